@@ -1,7 +1,7 @@
-"""Finds the user's absolute paths inside a longer text, such as a command line.
+"""Recognizes the user's absolute paths in a text, which may be a whole command line.
 
-Only those in the project are translated for a host.  Any other may well lead to a disk that the
-hosts share, with far more data than could be sent.
+Inside a longer text, only those in the project or in the home directory are translated for a host.
+Any other may well lead to a disk that the hosts share, with far more data than could be sent.
 """
 
 from __future__ import annotations
@@ -10,11 +10,12 @@ import os
 import re
 from functools import cache
 
-from pyboinc.introspection.user_code import is_shared_folder
-from pyboinc.slave.host_paths import HostPaths
+from pyboinc.introspection.user_code import is_shared_folder, is_users_file
+from pyboinc.slave.host_paths import HostPaths, mark_of
 
 _MAX_TEXT_LENGTH = 10_000
 _PATH_PATTERN = re.compile(r"""(?<=[\s="'<>])/[^\s"';|&<>\0]+""")
+_TILDE_PATTERN = re.compile(r"(?<![^\s<>])~(?=/)")
 
 
 @cache
@@ -25,12 +26,51 @@ def _project_of(job_directory: str) -> HostPaths:
     return HostPaths(parent if is_own else job_directory, job_directory)
 
 
+def home_directory() -> str:
+    return os.path.abspath(os.path.expanduser("~"))
+
+
+def expand_home(text: str) -> str:
+    """Expand ``~/`` at the beginning of each word, as a shell does."""
+    return _TILDE_PATTERN.sub(lambda _: home_directory(), text) if "~/" in text else text
+
+
+def directory_for(path: str) -> str | None:
+    """Return the existing directory that the absolute *path* is, is in, or would be created in.
+
+    Return None if the text is more likely a command, a URL's path or a key, as ``/run/1/energy``.
+    """
+    parent = os.path.dirname(path)
+    if os.path.isdir(path) or os.path.isdir(parent):
+        return path if os.path.isdir(path) else parent
+    while not os.path.isdir(parent):
+        parent = os.path.dirname(parent)
+    is_top_level = os.path.dirname(parent) == "/"
+    if not parent.strip("/") or " " in path.removeprefix(parent) or not os.access(parent, os.W_OK):
+        return None
+    return None if is_top_level and parent != home_directory() else parent
+
+
 def mark_paths_in(text: str, job_directory: str) -> str:
-    """Return *text* itself if it has no path in the project."""
+    """Return *text* itself if it has no path in the project or in the home directory."""
     if "/" not in text or len(text) > _MAX_TEXT_LENGTH or job_directory == "/":
         return text
     marked = _project_of(job_directory).mark(text)
+    # The space lets the pattern match at the beginning too.
+    marked = _PATH_PATTERN.sub(lambda path: _mark_if_in_home(path[0], job_directory), f" {marked}")[
+        1:
+    ]
     return text if marked == text else marked
+
+
+def _mark_if_in_home(path: str, job_directory: str) -> str:
+    home = home_directory()
+    if not (path.startswith(f"{home}/") and is_users_file(path)):
+        return path
+    if os.path.isfile(path) and os.access(path, os.X_OK):  # a program would lack its libraries
+        return path
+    parent = os.path.commonpath([home, job_directory]).rstrip("/")
+    return mark_of(job_directory.removeprefix(parent).count("/")) + path.removeprefix(parent)
 
 
 def paths_in(text: str) -> list[str]:

@@ -35,7 +35,7 @@ from pyboinc.archive.credential_guard import is_copy_of_environment
 from pyboinc.codec.class_checks import PLAIN_TYPES, imported_attribute
 from pyboinc.executor.function_pickling import reduce_bytecode, reduce_function, reduce_identity
 from pyboinc.executor.named_directories import NamedDirectories
-from pyboinc.executor.paths_in_text import mark_paths_in
+from pyboinc.executor.paths_in_text import directory_for, mark_paths_in
 from pyboinc.introspection.closures import annotations_of, share_assigned_variable
 from pyboinc.introspection.user_code import is_users_file
 from pyboinc.reuse.object_keys import (
@@ -165,13 +165,12 @@ def encode_users_path(value: Any, job_directory: str) -> str | None:
 
 def _is_users_path(text: str, job_directory: str) -> bool:
     """Whether *text* is the path of a file or directory of the user's, which may not exist yet."""
-    parent = os.path.dirname(text)
     could_be_path = len(text) <= _MAX_PATH_LENGTH and "\0" not in text and text.strip("/")
     if not could_be_path or not is_users_file(text):
         return False
     if text.startswith(f"{job_directory}/") and os.path.normpath(text) == text.rstrip("/"):
         return True
-    return os.path.lexists(text) or (parent != "/" and os.path.isdir(parent))
+    return os.path.lexists(text) or directory_for(text) not in (None, "/")
 
 
 def names_in_pickle(data: bytes) -> set[str]:

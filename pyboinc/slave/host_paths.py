@@ -25,7 +25,7 @@ class HostPaths:
         for levels, path in enumerate(self._directories):
             # A Windows path has doubled backslashes in JSON and in a repr().
             for spelling in (path.replace("\\", "\\\\"), path):
-                self._marks[spelling] = f"{_MARK_START}{levels}\0"
+                self._marks[spelling] = mark_of(levels)
         # The spellings are in order of depth, so the longest matches first.
         directories = "|".join(map(re.escape, self._marks))
         self._pattern = re.compile(rf"(?<![\w.-])({directories})(?![\w-])([^\s\"']*)")
@@ -63,6 +63,11 @@ def _directories_up_to(root: str, directory: str) -> list[str]:
         directory = os.path.dirname(directory)
         directories.append(directory)
     return directories
+
+
+def mark_of(levels: int) -> str:
+    """Return the mark of the directory that is this many *levels* above the job directory."""
+    return f"{_MARK_START}{levels}\0"
 
 
 def has_marks(text: str) -> bool:

@@ -2,10 +2,11 @@
 
 Before a function is sent to volunteers, it runs in two trials: in a fork of the program, and in a
 sandbox that imitates a volunteer's computer.  Each trial writes these hashes to a file.  If the
-results of the trials differ, a variable or setting whose hashes differ too is shown to the user as
-the likely cause.  That is why the entries have readable names::
+results of the trials differ, a setting whose hashes differ too is shown to the user as the likely
+cause.  Of a variable, only the type counts, because a path in it is meant to differ.  The entries
+have readable names::
 
-    5f0c... __main__.RATE
+    5f0c... the type of __main__.RATE
     9a41... the time zone
     c2d7... mpmath::dps
 """
@@ -26,6 +27,8 @@ _FILE_NAME = "dependency_hashes"
 
 PACKAGE_SEPARATOR = "::"
 """Separates module and variable in the name of an installed package's variable."""
+
+TYPE_OF = "the type of "
 
 
 def find_dependencies(value: Any, name: str, names_read: Iterable[str] = ()) -> Dependencies:
@@ -56,16 +59,14 @@ def is_same_value(imported: object, original: object) -> bool:
 
 def write_dependency_hashes(function: Any, initializer: Any, directory: str) -> None:
     """Write the hashes for *function* and the pool's *initializer* to a file in *directory*."""
-    function_label = "the function"
-    dependencies = find_dependencies((function, initializer), function_label)
+    dependencies = find_dependencies((function, initializer), "the function")
     own_package = str(getattr(function, "__module__", "")).partition(".")[0]
-    hashes = dependencies.keys | hash_process_settings()
-    # A job runs the copy of PyBOINC in its archive, whose functions have other hashes.
-    hashes = {name: hashes[name] for name in hashes if ".pyboinc_" not in name}
+    hashes = hash_process_settings()
+    for (module, name), value in dependencies.variables.items():
+        hashes[f"{TYPE_OF}{module}.{name}"] = digest(type(value).__name__.encode())
     for (module, name), value in package_variables({*dependencies.packages, own_package}).items():
         hashes[f"{module}{PACKAGE_SEPARATOR}{name}"] = digest(text_of(value))
-    # Leave out the hash of the function itself, which would not point to a cause.
-    lines = [f"{value.hex()} {name}\n" for name, value in hashes.items() if name != function_label]
+    lines = [f"{value.hex()} {name}\n" for name, value in hashes.items()]
     Path(directory, _FILE_NAME).write_text("".join(lines), "utf-8")
 
 

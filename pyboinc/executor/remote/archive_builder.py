@@ -32,6 +32,7 @@ from pyboinc.executor.cache.stored_jobs import StoredArchive
 from pyboinc.executor.call_reads import ARGUMENTS, Dependency, first_change, state_of
 from pyboinc.executor.inherited_files import list_open_files
 from pyboinc.executor.job_sizes import CallTime
+from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.remote.archive_updates import ArchiveUpdates
 from pyboinc.executor.remote.packing.archive_for_volunteers import (
     Needs,
@@ -55,11 +56,10 @@ from pyboinc.executor.remote.program.function_for_volunteers import (
 from pyboinc.executor.remote.program.replaced_functions import find_replaced
 from pyboinc.executor.remote.program.unsendable_objects import (
     explain_shared_object,
-    explain_unsendable,
 )
 from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.executor.remote.trials import trial_files
-from pyboinc.executor.remote.trials.causes import explain_problem
+from pyboinc.executor.remote.trials.causes import explain_problem, missing_programs
 from pyboinc.executor.remote.trials.comparison import CallComparer, CallComparison, TriedCalls
 from pyboinc.executor.remote.trials.early_sandbox import EarlySandbox
 from pyboinc.executor.remote.trials.input_trials import add_derived_inputs, send_on_demand
@@ -76,6 +76,7 @@ from pyboinc.messages.formatting import Alert, Remark, shorten_list
 from pyboinc.reuse.os_hooks import ALL_VARIABLES
 from pyboinc.reuse.record import ReadKind
 from pyboinc.reuse.recorder import may_be_data
+from pyboinc.slave.calls.shared_directories import PATH_ADVICE
 
 _MAX_SAMPLE_SIZE = 32
 _MAX_PATTERNS_SHOWN = 8
@@ -173,7 +174,7 @@ class ArchiveBuilder:
         replaced = find_replaced(imported_values, first.trials.remote.imports)
         about_dates = self._notes_about_dates(archive, first.trials.local)
         if tried[-1].comparison.problem:
-            causes = [*about_dates, *self._other_causes(), *map(_explain_replaced, replaced)]
+            causes = [*about_dates, *map(_explain_replaced, replaced)]
             raise self._refusal(explain_problem(archive, tried[-1], self.reports, causes))
         archive = self._generalise(archive, tried, shared_values)
         # A simulation's hosts are like this computer, and its later runs skip the sandbox.
@@ -306,26 +307,26 @@ class ArchiveBuilder:
             unobserved -= trial_files.unobserved_inputs(archive, calls[0], comparison.trials.local)
         if unobserved and not self.hosts.are_simulated:
             notes += self.reports.of_unobserved_reads(digest, archive.needs, unobserved)
-        paths = function.named_directories.untranslated_paths(archive.needs.named_variables)
+        in_commands = (path for _, each in tried for path in each.trials.remote.command_paths)
+        paths = function.named_directories.untranslated_paths(
+            archive.needs.named_variables, in_commands
+        )
         if paths and archive.needs.starts_program:
+            noun = "path" if len(paths) == 1 else "paths"
             notes.append(
                 Alert(
-                    f"{function.name}() may give a program the path {paths[0]}, which hosts have "
-                    "only if they share your disk, so its results may be wrong; pass the path as "
-                    "an argument of its own, or use a relative one"
+                    f"{function.name}() may give a program the {noun} "
+                    f"{shorten_list(paths, _MAX_PATTERNS_SHOWN)}, which hosts have only if they "
+                    f"share your disk; otherwise {PATH_ADVICE}"
                 )
             )
+        notes += map(Alert, missing_programs(archive, first.trials.local))
         if archive.needs.returns_any_file and (patterns := function.derived_outputs.patterns):
             shown = shorten_list(
                 [*map(function.program.display_name, patterns)], _MAX_PATTERNS_SHOWN
             )
             notes.append(Remark(f"{function.name}() brings back {shown}"))
         return notes
-
-    def _other_causes(self) -> list[str]:
-        advice = "create it in the pool's initializer, or outside the `if __name__` block"
-        explanation = explain_unsendable(self.function.unsent_values(), advice)
-        return [explanation] if explanation else []
 
     def _notes_about_dates(self, archive: VolunteerArchive, local: Trial) -> list[Remark]:
         """Return a note if the first call examines what its function wrote in an earlier run.
@@ -442,8 +443,17 @@ class ArchiveBuilder:
             input_patterns=list(self.function.derived_inputs.patterns),
             imported_variables=[] if self.settings.gpus else None,
             are_hosts_private=self.hosts.are_private,
+            home=self._name_of_home(),
             derived=self.function.derived_outputs,
         )
+
+    def _name_of_home(self, paths_used: Iterable[str] = ()) -> str:
+        """Return where ``~`` leads on hosts; "" to keep the user's name from public ones."""
+        home = home_directory()
+        visible = (path for path in paths_used if path != home and not path.startswith(f"{home}/."))
+        paths = self.function.program.job_directory, *visible
+        is_used = any(Path(path).is_relative_to(home) for path in paths)
+        return self.function.program.name_of(home) if is_used or self.hosts.are_private else ""
 
     def _candidate_needs(
         self, first_call: VolunteerCall, local: Trial, other_calls: Sequence[VolunteerCall]
@@ -473,6 +483,7 @@ class ArchiveBuilder:
             # A program that consumes a file, as gzip does, is not seen to read it.
             sends_named_files=bool(needs.outputs) or not named_files.keys().isdisjoint(reads),
             sends_arguments=ARGUMENTS in reads,
+            home=self._name_of_home(trial_files.paths_used(self.function, local)),
         )
         # The first call's file may be missing, or that call may have skipped it.
         with_files = (call for call in reversed(other_calls) if call.files)

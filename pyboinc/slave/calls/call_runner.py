@@ -43,6 +43,7 @@ from .file_writes import FileWrites
 from .job_options import JobOptions
 from .overrun_watch import OverrunWatch
 from .script import ImportedProgram
+from .shared_directories import SharedDirectories
 from .unsent_files import UNSENT_FILES_ATTACHMENT, UnsentFiles
 from .written_files import AllWrittenFiles
 
@@ -108,6 +109,7 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
         # that they can be compared with those in the submitting program.
         sys.audit("pyboinc.function", function, initializer)
         files.begin_calls()
+        shared = SharedDirectories(options.shared_directories)
         watch = OverrunWatch(attachments)
         for index, (key, call) in enumerate(zip(split_keys(keys), calls)):
             slave.set_current(CallInstance(job, index, len(calls), decoder))
@@ -117,7 +119,7 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
             try:
                 own_function, args, kwargs = decoder.decode_call(call, key)
                 # The function comes with the call, or with the archive, or as the first argument.
-                with unsent.checking():
+                with unsent.checking(), shared.checking():
                     result = (own_function or function or _call_first_argument)(*args, **kwargs)
                 is_added = output.add_result(index, result)
             except _HOST_ERRORS:

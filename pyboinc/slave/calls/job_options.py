@@ -32,6 +32,8 @@ class JobOptions(NamedTuple):
     reports: bool = False
     #: the program's logging configuration, as ``log_records.describe_loggers`` returns it
     loggers: Mapping[str, Sequence[int]] = {}
+    #: absolute paths that commands get untranslated, and that a host must therefore have
+    shared_directories: Sequence[str] = ()
     is_trial: bool = False
 
     def as_attachments(self) -> dict[str, bytes]:

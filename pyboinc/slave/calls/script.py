@@ -29,6 +29,7 @@ from pyboinc.slave.portable_paths import absolute_path, encode_path, encode_text
 from pyboinc.slave.program import compile_file
 
 from . import FILES_DIRECTORY, MANIFEST_FILE
+from .home import Home
 from .missing_packages import import_or_stand_in, stand_ins_for
 from .output_patterns import matches_outputs
 
@@ -57,6 +58,7 @@ class ImportedProgram:
         #: the paths of the files that a killed attempt at the job has written
         self.leftovers: set[str] = set()
         self.paths = HostPaths(root, self.directory)
+        self.home = Home(self.manifest, self.directory)
 
     @property
     def output_roots(self) -> list[str]:
@@ -98,6 +100,7 @@ class ImportedProgram:
         self._copy_files()
         for name in (manifest["working_directory"], *manifest["output_folders"]):
             os.makedirs(self.path_of(name), exist_ok=True)
+        self.home.set_up()
         self._set_up_process(script)
         modules = {name: self.path_of(file) for name, file in manifest["modules"].items()}
         sys.meta_path.insert(0, _UserModuleFinder(modules))

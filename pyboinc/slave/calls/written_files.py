@@ -136,7 +136,8 @@ class AllWrittenFiles(CallFiles):
         changed = {
             path: stamp
             for path, stamp in stamps.items()
-            if stamp != before.get(path) or path in touched
+            if (stamp != before.get(path) or path in touched)
+            and not self._program.home.belongs_to_library(path)
         }
         self._has_unseen_writes |= bool(changed.keys() - writes.opened - writes.streams)
         # A file that was opened earlier, as at the top of the script, grows by each call's part.

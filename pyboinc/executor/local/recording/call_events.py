@@ -18,6 +18,7 @@ from pyboinc.executor.local.recording.file_journal import FileJournal
 from pyboinc.executor.local.recording.native_use import NativeFileUse
 from pyboinc.executor.local.recording.read_set import ReadSet, unescape
 from pyboinc.executor.local.recording.write_set import Removals, WriteSet
+from pyboinc.executor.paths_in_text import expand_home
 from pyboinc.file_events import path_of
 from pyboinc.reuse import os_hooks
 from pyboinc.reuse.record import ReadKind
@@ -191,6 +192,7 @@ class CallEvents(Recorder):
         if arguments and not isinstance(arguments, str | bytes):
             for word in map(os.fsdecode, arguments):
                 words |= {word, *_SHELL_SEPARATOR_PATTERN.split(word)}  # it may be a shell command
+        words = set(map(expand_home, words))
         self._native.watch_command(os.path.join(os.fsdecode(cwd or ""), word) for word in words)
         search_path = os.get_exec_path(environment) if environment else os.get_exec_path()
         for word in words:

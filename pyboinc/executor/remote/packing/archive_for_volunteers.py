@@ -57,6 +57,7 @@ from pyboinc.executor.call_reads import (
     state_of,
     with_kind,
 )
+from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.program_calls import encode_job_input
 from pyboinc.executor.remote.outgoing_files import Selection
 from pyboinc.executor.remote.packing.summary import describe_variables, format_summary
@@ -121,6 +122,8 @@ class Needs:
     """The derived patterns, whose matches are among the *included_files* if there is room."""
     imported_variables: list[str] | None = None
     """The variables that a GPU job computes by importing the script; None for other jobs."""
+    home: str = ""
+    """The name of the user's home directory, if ``~`` is to lead to its copy on a host."""
     are_hosts_private: bool | None = None
     """For which hosts the files were chosen; None in the archives of earlier releases."""
     derived: DerivedOutputs = field(default_factory=DerivedOutputs, repr=False)
@@ -452,6 +455,8 @@ def variables_matching(patterns: Sequence[str]) -> list[str]:
 def environment_of(needs: Needs) -> dict[str, str]:
     """Return the environment variables to send: those that the call read by name, and ``TZ``."""
     names = of_kind(needs.reads, ReadKind.ENVIRONMENT)
+    if "HOME" not in needs.named_variables:  # a host translates it
+        names.pop("HOME", None)
     variables = {name: os.environ[name] for name in names if name in os.environ}
     return variables | {"TZ": os.environ.get("TZ") or _time_zone()}
 
@@ -517,12 +522,21 @@ def _manifest(
         "package_settings": list(function.definitions.package_settings),
         "imported_variables": needs.imported_variables,
         "output_folders": needs.output_folders,
+        "own_entries_of_home": _own_entries_of_home(function),
         "executable": [
             program.archive_path(name)
             for name in data_files
             if os.access(absolute_path(name, program.job_directory), os.X_OK)
         ],
     }
+
+
+def _own_entries_of_home(function: FunctionForVolunteers) -> list[str]:
+    """Return the hidden entries that the program names, and "." if it works in that directory."""
+    home = home_directory()
+    paths = *function.directories(), *(function.named_directories.paths - {home})
+    entries = {relative_name(path, home).partition("/")[0] for path in paths}
+    return sorted(entry for entry in entries if entry.startswith(".") and entry != os.pardir)
 
 
 def files_to_send(

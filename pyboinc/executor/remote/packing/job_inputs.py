@@ -61,7 +61,9 @@ class JobInputs:
     ) -> PreparedJob:
         """Return a job that stops early if its calls take far more than *seconds_per_call*."""
         derived = self.function.derived_outputs
-        options = self._options(archive)._replace(headers=self._headers_for(calls))
+        options = self._options(archive)._replace(
+            headers=self._headers_for(calls), shared_directories=derived.shared_directories or ()
+        )
         if self.has_quorum and options.returns_any_file:
             stable = [pattern for pattern in derived.patterns if pattern not in derived.varying]
             options = options._replace(only=stable)

@@ -39,6 +39,8 @@ class DerivedOutputs:
     """The files that all calls write, and that stay on their hosts."""
     directories: list[str] = field(default_factory=list)
     """Patterns for the user's directories to which calls write."""
+    shared_directories: list[str] = field(default_factory=list)
+    """The absolute paths of the directories that the calls' commands name without translation."""
 
     def covers(self, name: str) -> bool:
         return any(covers(pattern, name) for pattern in self.patterns)

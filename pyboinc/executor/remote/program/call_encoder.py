@@ -38,6 +38,7 @@ from pyboinc.executor import pickles
 from pyboinc.executor.function_pickling import is_local_function
 from pyboinc.executor.local.recording.native_use import looks_like_path
 from pyboinc.executor.named_directories import NamedDirectories
+from pyboinc.executor.paths_in_text import expand_home
 from pyboinc.executor.program_calls import (
     FUNCTION_TYPES,
     PLAIN_VALUE_BYTES,
@@ -107,8 +108,8 @@ class _PathRegistry(Registry):
     def persistent_id(self, item: Any) -> str | None:
         is_path = isinstance(item, Path) or (isinstance(item, str) and looks_like_path(item))
         self._named_directories.note(item)
-        if is_path and os.path.isfile(item):
-            self.files.add(os.path.abspath(item))
+        if is_path and os.path.isfile(path := expand_home(str(item))):
+            self.files.add(os.path.abspath(path))
         return encode_users_path(item, self._job_directory)
 
     def persistent_load(self, name: str) -> Any:

@@ -2,18 +2,42 @@
 
 from __future__ import annotations
 
+import io
 import os
+import shutil
 from collections.abc import Iterable, Iterator
+from types import CodeType
 
 from pyboinc import system
 from pyboinc.credentials import redact
-from pyboinc.executor.remote.packing.archive_for_volunteers import VolunteerArchive
+from pyboinc.executor.call_reads import of_kind
+from pyboinc.executor.paths_in_text import paths_in
+from pyboinc.executor.remote.packing.archive_for_volunteers import (
+    VolunteerArchive,
+    describe_withheld,
+    environment_of,
+    files_to_send,
+)
+from pyboinc.executor.remote.program.function_for_volunteers import (
+    FunctionForVolunteers,
+    shown_name,
+)
+from pyboinc.executor.remote.program.unsendable_objects import explain_unsendable
 from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.comparison import TriedCalls
+from pyboinc.executor.remote.trials.launcher import Trial, TrialPair
+from pyboinc.executor.variable_pickler import encode_users_path
 from pyboinc.messages.formatting import excerpt_line, printable_line, shorten_list
+from pyboinc.reuse.record import ReadKind
+from pyboinc.slave.calls.shared_directories import PATH_ADVICE
 from pyboinc.slave.file_report import FileReport
+from pyboinc.slave.job_environment import COMMANDS
 from pyboinc.slave.remedies import without_advice
+from pyboinc.worker.processes import slave_environment
+
+_VARIABLE_ADVICE = "create it in the pool's initializer, or outside the `if __name__` block"
+_MAX_PATHS_SHOWN = 20
 
 
 def explain_problem(
@@ -21,9 +45,17 @@ def explain_problem(
 ) -> str:
     """Return the problem of the *tried* calls with its causes, which end with the *others*."""
     trials, problem, _ = tried.comparison
-    if cause := _absolute_path_in_code(archive, tried):
-        return f"{cause}\n{without_advice(str(problem))}"
-    causes = [*_causes_in_files(archive, tried, reports), *others]
+    function = archive.function
+    seen = [
+        *_absolute_paths(function, trials),
+        *_missing_variables(function, trials),
+        *missing_programs(archive, trials.local),
+        *_withheld_files(archive),
+    ]
+    if seen:
+        return "\n".join([*seen, without_advice(str(problem))])
+    unsendable = explain_unsendable(function.unsent_values(), _VARIABLE_ADVICE)
+    causes = filter(None, [*_causes_in_files(archive, tried, reports), unsendable, *others])
     lines = [str(problem), *(f"A possible cause: {cause}" for cause in causes)]
     if archive.needs.starts_program:
         if printed := trials.remote.output.report(0).stderr.strip():
@@ -42,18 +74,76 @@ def explain_problem(
     return "\n".join(lines)
 
 
-def _absolute_path_in_code(archive: VolunteerArchive, tried: TriedCalls) -> str | None:
-    """Describe a path of this computer that a call uses here, and has also tried in the sandbox."""
-    function = archive.function
-    _, local, remote = tried.comparison.trials
-    used = trial_files.paths_used(function, local)
-    for path in remote.hidden_paths:
-        if not used.isdisjoint([path, os.path.realpath(path)]):
-            return (
-                f"{function.name}() spells out the path {printable_line(path)}, which hosts do not "
-                "have; pass it or its directory as an argument, or put that into a global variable"
+def _absolute_paths(function: FunctionForVolunteers, trials: TrialPair) -> Iterator[str]:
+    """Describe the paths of this computer that a call uses here, if the sandbox has hidden one."""
+    used = trial_files.paths_used(function, trials.local)
+    hidden = [path for path in trials.remote.hidden_paths if {path, os.path.realpath(path)} & used]
+    if not hidden:
+        return
+    # The call has stopped at the first.  The others are used here, and are written in its code.
+    written = {
+        path
+        for each in (*function.live.dependencies.functions, *function.definitions.functions)
+        for text in _strings_in(each.__code__)
+        for path in (text, *paths_in(text))
+        if os.path.isabs(path) and encode_users_path(path, function.program.job_directory)
+    }
+    paths = {start for start in written if any(path.startswith(start) for path in used)}
+    paths |= {path for path in hidden if not path.startswith(tuple(paths))}
+    shown = printable_line(shorten_list(sorted(paths), _MAX_PATHS_SHOWN))
+    noun = "path" if len(paths) == 1 else "paths"
+    yield f"{function.name}() spells out the {noun} {shown}, which hosts do not have; {PATH_ADVICE}"
+
+
+def _strings_in(constant: object) -> Iterator[str]:
+    if isinstance(constant, str):
+        yield constant
+    elif isinstance(constant, CodeType):
+        yield from _strings_in(constant.co_consts)
+    elif isinstance(constant, tuple):
+        for item in constant:
+            yield from _strings_in(item)
+
+
+def _missing_variables(function: FunctionForVolunteers, trials: TrialPair) -> Iterator[str]:
+    """Describe the variables that cannot be sent, and that a host's import does not replace."""
+    for variable in sorted(function.unsent_variables):
+        value = function.live.dependencies.variables[variable]
+        place = f"the variable {shown_name(*variable)}"
+        is_missing = not trials.has_same_type(".".join(variable))
+        is_file = isinstance(value, io.IOBase) and not value.closed
+        if is_file and (is_missing or not trials.remote.output.exceptions):
+            mode = ', with the mode "a" to add to it' if value.writable() else ""
+            yield (
+                f"{place} is an open file, which cannot be sent to hosts; open the file in a "
+                f"`with` block inside {function.name}(){mode}"
             )
-    return None
+        elif is_missing and (explanation := explain_unsendable({place: value}, _VARIABLE_ADVICE)):
+            yield explanation
+
+
+def missing_programs(archive: VolunteerArchive, local: Trial) -> Iterator[str]:
+    """Describe the programs that a *local* trial's commands name, and that no job would find."""
+    search_path = (slave_environment() | environment_of(archive.needs))["PATH"]
+    names = {
+        name for each in local.output.records for name in of_kind(each.reads, ReadKind.PROGRAM)
+    }
+    for name in sorted(names.difference(COMMANDS)):
+        if (
+            os.sep not in name
+            and (path := shutil.which(name))
+            and not shutil.which(name, path=search_path)
+        ):
+            yield (
+                f"a command of {archive.function.name}() names the program {name} ({path}), which "
+                "is not sent, and which jobs do not find there; install it on each host, and link "
+                "it into /usr/local/bin there and on this computer"
+            )
+
+
+def _withheld_files(archive: VolunteerArchive) -> Iterator[str]:
+    if withheld := files_to_send(archive.function, archive.needs.paths).withheld:
+        yield describe_withheld(archive.function, withheld)
 
 
 def _causes_in_files(

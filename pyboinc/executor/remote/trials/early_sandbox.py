@@ -120,7 +120,12 @@ class EarlySandbox:
 def _inputs_of(archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> tuple[object, ...]:
     """Return what a job of *calls* is given, besides the program's code and variables."""
     has_arguments = archive.needs.sends_arguments and bool(program_arguments())
-    return _files_of(archive, calls), environment_of(archive.needs), has_arguments
+    return (
+        _files_of(archive, calls),
+        environment_of(archive.needs),
+        archive.needs.home,
+        has_arguments,
+    )
 
 
 def _files_of(archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> set[str]:

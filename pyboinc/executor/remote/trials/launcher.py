@@ -27,7 +27,11 @@ from pyboinc.credentials import hide_environment, redact
 from pyboinc.errors import ConfigurationError, EncodeError, RejectedResult, SlaveError
 from pyboinc.executor import simulation_hooks
 from pyboinc.executor.job_output import JobOutput, Unpack
-from pyboinc.executor.local.dependency_hashes import PACKAGE_SEPARATOR, read_dependency_hashes
+from pyboinc.executor.local.dependency_hashes import (
+    PACKAGE_SEPARATOR,
+    TYPE_OF,
+    read_dependency_hashes,
+)
 from pyboinc.executor.local.job_server import SCRATCH_DIRECTORY
 from pyboinc.executor.local.local_runner import MAX_TRIAL_SECONDS
 from pyboinc.executor.local.trial_options import BESIDE_LOCAL, TrialOptions
@@ -35,8 +39,8 @@ from pyboinc.executor.program_calls import PoolCall, encode_job_input
 from pyboinc.executor.remote.program.call_encoder import LoadedClassRegistry
 from pyboinc.executor.remote.program.function_for_volunteers import FunctionForVolunteers
 from pyboinc.executor.remote.program.replaced_functions import ImportListing, read_import_listing
-from pyboinc.executor.remote.trials.hidden_paths import read_hidden_paths
 from pyboinc.executor.remote.trials.imported_variables import read_imported_variables
+from pyboinc.executor.remote.trials.path_records import COMMAND_PATHS, HIDDEN_PATHS
 from pyboinc.filesystem import disk
 from pyboinc.messages.formatting import excerpt, excerpt_line, shorten_list
 from pyboinc.reuse.object_keys import key_of
@@ -78,6 +82,8 @@ class Trial(NamedTuple):
     """The directories to which the ``root`` of a local trial's changes refers."""
     hidden_paths: Sequence[str] = ()
     """The absolute paths of the user's that a sandbox has kept its calls from using."""
+    command_paths: Sequence[str] = ()
+    """The absolute paths outside a sandbox that its calls have put into command lines."""
     imported_variables: Sequence[str] = ()
     """The variables to which the import in a GPU job's sandbox has given the program's value."""
 
@@ -135,6 +141,11 @@ class TrialPair(NamedTuple):
         names = (name.partition(PACKAGE_SEPARATOR) for name in self._differing_dependencies())
         return [(module, variable) for module, separator, variable in names if separator]
 
+    def has_same_type(self, variable: str) -> bool:
+        """Whether a *variable*, such as ``__main__.RATE``, has one type in both trials."""
+        local, remote = (trial.dependency_hashes for trial in (self.local, self.remote))
+        return local.get(TYPE_OF + variable) == remote.get(TYPE_OF + variable)
+
     def _describe_call(self, position: int) -> str:
         error = self.remote.output.exceptions.get(position)
         if isinstance(error, EncodeError):
@@ -149,7 +160,8 @@ class TrialPair(NamedTuple):
                 f"{self.name}() fails there: {excerpt_line(redact(str(error)))}\n{traceback_text}"
             )
         if traceback_text:
-            return f"{self.name}() fails there{self._likely_cause()}\n{traceback_text}"
+            summary = excerpt_line(redact(f"{type(error).__name__}: {error}"))
+            return f"{self.name}() fails there ({summary}){self._likely_cause()}\n{traceback_text}"
         local_text = _result_text(self.local.output, position)
         remote_text = _result_text(self.remote.output, position)
         return (
@@ -162,7 +174,7 @@ class TrialPair(NamedTuple):
         return [name for name in local if name in remote and local[name] != remote[name]]
 
     def _likely_cause(self) -> str:
-        names = [name.removeprefix("__main__.") for name in self._differing_dependencies()]
+        names = [name for name in self._differing_dependencies() if not name.startswith(TYPE_OF)]
         if not names:
             return ""
         return (
@@ -347,12 +359,13 @@ class TrialLauncher:
     def _read_trial(self, slot: str, ended: EndedInstance) -> Trial:
         stderr = redact(read_stderr(slot).rstrip())
         imported = read_imported_variables(slot)
+        commands = COMMAND_PATHS.read(slot)
         # The pool's initializer may fail only because it finds no GPU.
         may_need_gpu = self.lacks_gpu and ended.exit_status and not ended.reason
         if ended.reason == "time limit" or may_need_gpu:
             stderr = stderr if may_need_gpu else ""
             trial = Trial(JobOutput(), {}, ended.elapsed, stderr, read_import_listing(slot))
-            return trial._replace(imported_variables=imported)
+            return trial._replace(command_paths=commands, imported_variables=imported)
         if ended.exit_status:
             cause = ended.slot_error or self._limit_reached(ended) or stderr
             raise ConfigurationError(f"{self.function.name}() fails as a volunteer's job: {cause}")
@@ -362,4 +375,8 @@ class TrialLauncher:
         output = self.unpack(raw_output)
         hashes = read_dependency_hashes(slot)
         trial = Trial(output, hashes, ended.elapsed, stderr, read_import_listing(slot))
-        return trial._replace(hidden_paths=read_hidden_paths(slot), imported_variables=imported)
+        return trial._replace(
+            hidden_paths=HIDDEN_PATHS.read(slot),
+            command_paths=commands,
+            imported_variables=imported,
+        )

@@ -15,6 +15,7 @@ from glob import escape
 from typing import NamedTuple
 
 from pyboinc.errors import ConfigurationError, EncodeError
+from pyboinc.executor.named_directories import own_directories_of
 from pyboinc.executor.remote.packing.archive_for_volunteers import VolunteerArchive
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs, extend
 from pyboinc.executor.remote.patterns.file_patterns import derive_patterns
@@ -89,6 +90,7 @@ class OutputTrials:
         for calls, comparison in tried:
             _, local, remote = comparison.trials
             self.learn_directories(local)
+            extend(self._derived.shared_directories, own_directories_of(remote.command_paths))
             there = list(SandboxedCall.all_of(remote, calls))
             sandboxed += there
             existing = trial_files.changed_existing(function, local)

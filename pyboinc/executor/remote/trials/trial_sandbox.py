@@ -20,14 +20,16 @@ from typing import Any
 from pyboinc import file_events
 from pyboinc.executor.local.dependency_hashes import write_dependency_hashes
 from pyboinc.executor.local.trial_options import BESIDE_LOCAL
+from pyboinc.executor.paths_in_text import paths_in
 from pyboinc.executor.remote.program.replaced_functions import (
     ImportListing,
     add_lazy_imports,
     write_import_listing,
 )
-from pyboinc.executor.remote.trials.hidden_paths import forget_hidden_paths, record_hidden_path
 from pyboinc.executor.remote.trials.imported_variables import record_imported_variables
+from pyboinc.executor.remote.trials.path_records import COMMAND_PATHS, HIDDEN_PATHS
 from pyboinc.introspection.user_code import is_shared_folder, is_users_file
+from pyboinc.slave.calls.shared_directories import command_in
 from pyboinc.slave_detection import IN_SLOT
 
 _HIDDEN_OPERATIONS = (
@@ -65,22 +67,29 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
         record_imported_variables(slot, *arguments)
     elif event == "pyboinc.imported":  # before the pool's initializer can replace any
         _import_listing.update(write_import_listing(slot))
-        forget_hidden_paths(slot)  # the program's variables replace what the import has missed
+        HIDDEN_PATHS.clear(slot)  # the program's variables replace what the import has missed
     elif event in _UNOBSERVABLE_EVENTS:
         if _IS_BESIDE_LOCAL:
             os._exit(1)
+        for path in paths_in(command_in(event, arguments)):
+            if not path.startswith(_own_directories(slot)):
+                COMMAND_PATHS.add(slot, path)
     elif file_event := file_events.decode(event, arguments):
         _check_file_event(file_event, slot)
 
 
+def _own_directories(slot: str) -> tuple[str, str]:
+    return os.path.dirname(slot), os.environ.get("TMPDIR", slot)
+
+
 def _check_file_event(event: file_events.FileEvent, slot: str) -> None:
-    own_directories = os.path.dirname(slot), os.environ.get("TMPDIR", slot)
+    own_directories = _own_directories(slot)
     outside = [
         path for path in (event.path, event.target) if path and not path.startswith(own_directories)
     ]
     is_hidden = event.operation in _HIDDEN_OPERATIONS and event.path in outside
     if is_hidden and _is_missing_for_volunteers(event.path):
-        record_hidden_path(slot, event.path)
+        HIDDEN_PATHS.add(slot, event.path)
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), event.path)
     if _IS_BESIDE_LOCAL:
         may_change = event.writes or event.operation in _CHANGING_OPERATIONS

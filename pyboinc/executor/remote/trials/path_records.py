@@ -1,0 +1,37 @@
+"""Records the absolute paths of the user's computer that the calls of a sandboxed trial have used.
+
+A path in a variable or an argument is translated for a host.  So a call that uses one of these has
+it in its code, or has got it from the environment or from a file.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+
+class PathRecord(NamedTuple):
+    """A list of paths in the file *name* of a job's slot."""
+
+    name: str
+
+    def add(self, slot: str, path: str) -> None:
+        with open(os.path.join(slot, self.name), "ab") as file:
+            file.write(os.fsencode(path) + b"\0")
+
+    def clear(self, slot: str) -> None:
+        Path(slot, self.name).unlink(missing_ok=True)
+
+    def read(self, slot: str) -> list[str]:
+        with suppress(FileNotFoundError):
+            return os.fsdecode(Path(slot, self.name).read_bytes()).split("\0")[:-1]
+        return []
+
+
+HIDDEN_PATHS = PathRecord("hidden_paths")
+"""The paths that the sandbox has kept Python code from using."""
+
+COMMAND_PATHS = PathRecord("command_paths")
+"""The paths in command lines, which the sandbox cannot hide."""

@@ -1,0 +1,35 @@
+"""Makes ``~`` lead to the job's copy of the user's home directory, for subprocesses too.
+
+Libraries keep caches and settings in hidden entries of that directory.  Those are no outputs, so
+they stay on the host unless the program names them.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Any, Mapping
+
+from pyboinc.slave.portable_paths import absolute_path
+
+
+class Home:
+    """The home directory in an archive's *manifest*, whose names are relative to *directory*."""
+
+    def __init__(self, manifest: Mapping[str, Any], directory: str) -> None:
+        name = manifest.get("needs", {}).get("home")
+        self._path = name and absolute_path(name, directory)
+        self._own_entries = manifest.get("own_entries_of_home", ())
+
+    def set_up(self) -> None:
+        if not self._path:
+            return
+        os.makedirs(self._path, exist_ok=True)
+        # A host's cache outlasts the job, which spares later jobs from filling it again.
+        os.environ.setdefault("XDG_CACHE_HOME", os.path.expanduser("~/.cache"))
+        os.environ["USERPROFILE" if os.name == "nt" else "HOME"] = self._path
+
+    def belongs_to_library(self, path: str) -> bool:
+        if not (self._path and path.startswith(os.path.join(self._path, "."))):
+            return False
+        entry = os.path.relpath(path, self._path).partition(os.sep)[0]
+        return entry not in self._own_entries and os.curdir not in self._own_entries

@@ -1,0 +1,28 @@
+"""Tests that the hosts of a lab with ``--project`` count as public."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from contextlib import closing
+
+from boinc_project.place import StandIn
+from lab_site import LabSite
+from pool_files import script
+
+
+def test_forwarding_lab_gets_no_file_on_a_guess(tmp_path):
+    workdir = script(tmp_path / "job", "return Path(f'{argument}.csv').read_text()", "", [1, 2])
+    for number in (1, 2, 3):
+        (workdir / f"{number}.csv").touch()
+    with closing(StandIn(tmp_path / "project")) as project:
+        project.install_app_version()
+        flags = "--project", str(project.root), "--signing-key", str(project.key)
+        lab = LabSite(tmp_path, *flags, "--batch-user", "ada@example.org")
+        try:
+            environ = {**lab.invite("ann"), "PYBOINC_BACKEND": "lab"}
+            ran = workdir.run(command=[sys.executable, "fit.py"], environ=environ)
+        finally:
+            lab.kill(signal.SIGTERM)
+    assert ran.code == 2, ran
+    assert "nothing was sent to volunteers' computers: calls of call() may need 3.csv" in ran.stderr
