@@ -796,13 +796,13 @@ def test_attributes_that_the_main_block_sets_on_functions_reach_hosts(tmp_path: 
 USES_A_COMPILED_MODULE = """
 import labtools
 from pyboinc import ProcessPoolExecutor
-from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 
 def quote(text):
     return labtools.encode_basestring(text)
 
 if __name__ == "__main__":
-    ArchiveBuilder._is_for_lab = True
+    from pyboinc.backends import hosts, local
+    local.LocalBackend.describe_hosts = lambda self: hosts.LAB
     with ProcessPoolExecutor() as pool:
         print(*pool.map(quote, ["a"]))
 """

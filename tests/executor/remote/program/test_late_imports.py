@@ -111,7 +111,8 @@ def score(x):
     return labtools.score(x)
 
 if __name__ == "__main__":
-    archive_builder.ArchiveBuilder._is_for_lab = True
+    from pyboinc.backends import hosts, local
+    local.LocalBackend.describe_hosts = lambda self: hosts.LAB
     archive_builder._MAX_SAMPLE_SIZE = 0  # as if calls were slow, so that only the first is tried
     job_files.MAX_ARCHIVE_BYTES = 2_000_000
     with ProcessPoolExecutor() as pool:
