@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 from weakref import WeakSet
 
+from pyboinc.config import PoolSize
 from pyboinc.config.limits import GPU_LIMITS
 from pyboinc.errors import ConfigurationError, Interrupted, PyboincError
 from pyboinc.executor.dispatch.call_replay import SLOT_VARIABLE, PoolReplay
@@ -285,7 +286,9 @@ def session_at(path: Path, settings: Mapping[str, Any], caller: Caller) -> Sessi
         session.master.change_settings(session.settings_for_pool(settings))
     if not _without_workers(settings):
         session.mention_kept_hosts()
-    session.workers = settings.get("workers")
+    workers = settings.get("workers")
+    # A message to a server can hold only a plain number.
+    session.workers = int(workers) if isinstance(workers, PoolSize) else workers
     if caller.program is None:  # in a notebook, a new pool begins a new run
         session.was_interrupted = False
     return session

@@ -21,8 +21,9 @@ def square(number):
     return number**2
 
 if __name__ == "__main__":
-    with Pool(4) as pool:
-        print(sum(pool.map(square, range(4))))
+    for size in 4, 3:
+        with Pool(size) as pool:
+            print(sum(pool.map(square, range(size))))
 """
 
 
@@ -81,4 +82,4 @@ def test_running_server_accepts_a_pool_of_any_size(tmp_path: Path) -> None:
     server, _ = serve(workdir)
     ran = workdir.run(command=[sys.executable, "squares.py"])
     stop(server)
-    assert (ran.code, ran.stdout) == (0, "14\n"), ran
+    assert (ran.code, ran.stdout) == (0, "14\n5\n"), ran
