@@ -9,9 +9,10 @@ from dataclasses import dataclass
 class Hosts:
     """What a backend says about its hosts.  The defaults assume that anybody may own them.
 
-    A backend for the user's own cluster might return::
+    A backend for the user's own cluster might return:
 
-        Hosts(label="the cluster", destination="the cluster's nodes", are_private=True)
+    >>> from pyboinc.backends import Hosts
+    >>> hosts = Hosts(label="the cluster", destination="the cluster's nodes", are_private=True)
     """
 
     label: str = "other computers"

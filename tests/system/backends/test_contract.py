@@ -512,6 +512,7 @@ KEEPS_DEFAULT: dict[str, dict[str, str]] = {
         "lab": "The lab retires an idle batch by itself.",
         "simulated": "The project ends with the simulation.",
     },
+    "describe_hosts": {},
     "last_trickle": {"simulated": "Only `pyboinc status` asks, and it can't reach a simulation."},
     "measurements": {"simulated": "Only `pyboinc status` asks, and it can't reach a simulation."},
     "longest_running": {"simulated": "Warnings about stalls go by real time, not virtual time."},
@@ -652,6 +653,11 @@ def test_set_workers_lets_more_jobs_run_at_once(create_harness: CreateHarness) -
     backend.start()
     harness.wait_until(lambda: backend.counts().running >= 2)
     assert backend.counts() == Counts(total=3, queued=1, running=2)
+
+
+@covers("describe_hosts")
+def test_only_a_boinc_project_has_public_hosts(create_harness, backend_name) -> None:
+    assert create_harness().open().describe_hosts().are_private is (backend_name != "boinc")
 
 
 @covers("offline_label")
