@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -44,7 +44,7 @@ def with_agreed_files(
 ) -> bytes:
     """Return the *canonical* output with the optional files that a *majority* of all have.
 
-    Its reports still list the others, from which the program learns what is left out.
+    Its reports list those of any host, from which the program learns what is left out.
     """
     try:
         own = _split(canonical, max_size)
@@ -54,16 +54,30 @@ def with_agreed_files(
     for other in others:
         with suppress(*_ERRORS):
             votes.update(_split(other, max_size).optional)
-    agreed = {(index, file[1]): file for index, file in votes if votes[index, file] >= majority}
-    if {(index, file) for (index, _), file in agreed.items()} == own.optional:
+    if not votes:
         return canonical
+    agreed = {(index, file[1]): file for index, file in votes if votes[index, file] >= majority}
     files = own.required
     for (index, _), file in sorted(agreed.items()):
         files.setdefault(index, []).append(file)
     try:
-        return _encode((*own.results_and_exceptions, files, own.reports), max_size)
-    except EncodeError:
+        reports = _listing_as_optional(own.reports, votes)
+        return _encode((*own.results_and_exceptions, files, reports), max_size)
+    except _ERRORS:
         return b""  # the program refuses this, and has the job run again
+
+
+def _listing_as_optional(
+    reports: dict[int, bytes], files: Iterable[tuple[int, ReturnedFile]]
+) -> dict[int, bytes]:
+    names: dict[int, set[str]] = {}
+    for index, (_, name, _) in files:
+        names.setdefault(index, set()).add(name)
+    extended = dict(reports)
+    for index, its_names in names.items():
+        fields = json.loads(reports.get(index, b"{}")) | {_FIELD: sorted(its_names)}
+        extended[index] = json.dumps(fields).encode()
+    return extended
 
 
 def _split(output: bytes, max_size: int) -> _SplitOutput:

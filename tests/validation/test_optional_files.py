@@ -59,3 +59,9 @@ def test_optional_file_is_delivered_only_if_a_majority_has_it(tmp_path, outputs,
 
 def test_output_of_a_slave_has_no_optional_part(tmp_path):
     assert delivered_files(tmp_path, [output(b"a"), output(b"b")], "app_slave.py") is None
+
+
+def test_host_cannot_hide_that_a_file_is_left_out(tmp_path):
+    assert delivered_files(tmp_path, [codec.encode(([4], {})), output(b"a")]) == {}
+    reports = codec.decode((tmp_path / "new/1_0.out").read_bytes(), codec.Registry({}))[3]
+    assert CallReport.decode(reports[0]).optional == ["a.csv", "a.log"]
