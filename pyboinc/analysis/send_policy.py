@@ -5,7 +5,7 @@ table shows what :func:`reason_not_to_send` allows for each member of :class:`Re
 "Private" means that only private hosts get the file.
 
 ==================================  ====  ====  =======  ======  =======  =======
-kind of file                        name  call  pattern  source  package  guess
+kind of file                        name  call  pattern  source  related  guess
 ==================================  ====  ====  =======  ======  =======  =======
 PyBOINC's own, or a private key     no    no    no       no      no       no
 named like a password, or in .git   yes   no    no       no      no       no
@@ -15,8 +15,8 @@ a log, or large                     yes   yes   yes      no      private  privat
 any other file                      yes   yes   yes      yes     private  private
 ==================================  ====  ====  =======  ======  =======  =======
 
-A hidden file is also sent if both a pattern and the source request it.  A guess or a package has
-a hidden part in its path only if the program has used that very directory, or such a name.
+A hidden file is also sent if both a pattern and the source request it.  A related or guessed file
+has a hidden part in its path only if the program has used that very directory, or such a name.
 """
 
 from __future__ import annotations
@@ -78,8 +78,8 @@ class RequestedBy(Flag):
     """The setting ``include`` gives a pattern or a directory that matches it."""
     SOURCE = auto()
     """The source code of the slave refers to it."""
-    PACKAGE = auto()
-    """It lies in one of the user's packages that a pool's function uses."""
+    RELATED = auto()
+    """It lies in a package that a pool's function uses, or is one of a series of its inputs."""
     GUESS = auto()
     """Any other reason: it resembles a file that a call has read, or a host has asked for it."""
 
@@ -110,11 +110,11 @@ def reason_not_to_send(
     if RequestedBy.CALL in requested_by or RequestedBy.PATTERN | RequestedBy.SOURCE in requested_by:
         return None
 
-    may_be_secret = _POSSIBLY_SECRET_PATTERN.fullmatch(path.name)
+    may_be_secret = may_name_a_secret(path.name)
     if requested_by == RequestedBy.GUESS:
         if may_be_secret:
             return Withheld("it may hold a secret")
-    elif RequestedBy.PACKAGE not in requested_by and is_hidden(name.removeprefix(prefix)):
+    elif RequestedBy.RELATED not in requested_by and is_hidden(name.removeprefix(prefix)):
         return Withheld("it is hidden")
     if requested_by == RequestedBy.SOURCE:
         if may_be_secret or _is_log(path):
@@ -124,6 +124,10 @@ def reason_not_to_send(
     elif RequestedBy.PATTERN not in requested_by and not are_hosts_private:
         return Withheld("no call has read it here, and the hosts are public")
     return None
+
+
+def may_name_a_secret(file_name: str) -> bool:
+    return _POSSIBLY_SECRET_PATTERN.fullmatch(file_name) is not None
 
 
 def _is_log(path: Path) -> bool:
@@ -143,7 +147,7 @@ def is_secret(path: Path) -> bool:
     """Return whether a file holds a private key, or is named like a key, a password or a log."""
     return (
         _has_secret_name(path.as_posix(), path)
-        or _POSSIBLY_SECRET_PATTERN.fullmatch(path.name) is not None
+        or may_name_a_secret(path.name)
         or _is_log(path)
         or has_private_key(path)
     )

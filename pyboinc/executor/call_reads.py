@@ -57,6 +57,7 @@ UNWATCHED = Dependency(ReadKind.UNKNOWN)
 
 # States that are not digests.
 MISSING = "missing"
+EXAMINED = "examined"  # in a trial, a file whose existence or status is all that the call has read
 ANY_STATE = "overwritten"  # a later call overwrote this scratch file, so any content is accepted
 SERVER_REPLY = "?"  # marks the use of a socket in the results of earlier releases
 UNKNOWN = "changed while the call may have read it"  # never counts as unchanged

@@ -56,11 +56,20 @@ def mark_paths_in(text: str, job_directory: str) -> str:
     if "/" not in text or len(text) > _MAX_TEXT_LENGTH or job_directory == "/":
         return text
     marked = _project_of(job_directory).mark(text)
-    # The space lets the pattern match at the beginning too.
-    marked = _PATH_PATTERN.sub(lambda path: _mark_if_in_home(path[0], job_directory), f" {marked}")[
-        1:
-    ]
+    padded = f" {marked}"  # lets the pattern match at the beginning too
+    marked = _PATH_PATTERN.sub(lambda path: _mark_if_in_home(path[0], job_directory), padded)[1:]
     return text if marked == text else marked
+
+
+def home_files_in(text: str, job_directory: str) -> list[str]:
+    """Return the files outside the project whose paths inside *text* are translated."""
+    return [
+        path
+        for path in paths_in(expand_home(text))
+        if _mark_if_in_home(path, job_directory) != path
+        and _project_of(job_directory).mark(path) == path
+        and os.path.isfile(path)
+    ]
 
 
 def _mark_if_in_home(path: str, job_directory: str) -> str:

@@ -7,9 +7,9 @@ they stay on the host unless the program names them.
 from __future__ import annotations
 
 import os
-from typing import Any, Mapping
+from typing import Any, Container, Mapping
 
-from pyboinc.slave.portable_paths import absolute_path
+from pyboinc.slave.portable_paths import absolute_path, relative_name
 
 
 class Home:
@@ -31,5 +31,11 @@ class Home:
     def belongs_to_library(self, path: str) -> bool:
         if not (self._path and path.startswith(os.path.join(self._path, "."))):
             return False
-        entry = os.path.relpath(path, self._path).partition(os.sep)[0]
-        return entry not in self._own_entries and os.curdir not in self._own_entries
+        return is_left_on_host(relative_name(path, self._path), self._own_entries)
+
+
+def is_left_on_host(name: str, own_entries: Container[str]) -> bool:
+    """Whether *name*, relative to the home directory, is hidden and not among the program's own."""
+    entry = name.partition("/")[0]
+    is_hidden = entry.startswith(".") and entry != os.pardir
+    return is_hidden and entry not in own_entries and os.curdir not in own_entries

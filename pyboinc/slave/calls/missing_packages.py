@@ -149,5 +149,5 @@ def stand_ins_for(packages: Collection[str], modules: Collection[str], root: str
 
 
 def import_or_stand_in(name: str) -> ModuleType:
-    """Import a module on behalf of the user's code."""
+    """Import a module for the user's code.  This module gets stand-ins as that code does."""
     return importlib.import_module(name)

@@ -28,7 +28,7 @@ PUBLIC = {
 RECEIVERS = {"all": [*PRIVATE, *PUBLIC], "private": [*PRIVATE], "none": []}
 
 TABLE = """
-                NAME  CALL  PATTERN  SOURCE  PACKAGE  GUESS
+                NAME  CALL  PATTERN  SOURCE  RELATED  GUESS
 pyboinc.toml    none  none  none     none    none     none
 passwords.txt   all   none  none     none    none     none
 .ssh/config     all   none  none     none    none     none
@@ -70,6 +70,13 @@ def test_file_without_a_recorded_reason_is_a_guess(tmp_path, are_private, in_adv
     assert list(filter(inputs.may_be_asked_for, names)) == in_advance + on_request
 
 
+@pytest.mark.parametrize(("pattern", "sent"), [("tokens_*.txt", ["tokens_a.txt"]), ("*.txt", [])])
+def test_wildcard_never_stands_for_the_word_token(tmp_path, pattern, sent):
+    (tmp_path / "tokens_a.txt").touch()
+    outgoing = OutgoingFiles(str(tmp_path), are_hosts_private=True)
+    assert DerivedInputs(outgoing, DerivedOutputs(), [pattern]).files() == sent
+
+
 def test_hosts_pattern_that_is_longer_than_any_name_is_not_searched(tmp_path):
     (tmp_path / "a.csv").touch()
     assert find_missed_files([str(tmp_path)], ["*" * 255], (), bool) == ["a.csv"]
@@ -104,6 +111,8 @@ TESTS_ENTRIES = "return len(min(filter(Path.is_file, Path('data').iterdir())).re
         pytest.param(LISTS, "no", {"zinc"}, id="listed, private"),
         pytest.param(LISTS, "yes", set(), id="listed, public"),
         pytest.param(TESTS_ENTRIES, "yes", {"iron"}, id="only tested, public"),
+        pytest.param(TESTS_ENTRIES, "no", {"iron", "tin", "zinc"}, id="only tested, private"),
+        pytest.param("return os.path.exists('data/tin.json')", "yes", set(), id="tested by name"),
     ],
 )
 def test_only_private_hosts_get_files_on_a_guess(tmp_path, body, are_public, sent):

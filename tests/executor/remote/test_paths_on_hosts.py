@@ -68,6 +68,9 @@ def test_command_line_may_have_paths_in_the_home_directory(home, has_tilde):
     top = "~" if has_tilde else home
     (home / "out").mkdir()
     commands = [f"cp {top}/data/{number}.txt {top}/out/{number}.txt" for number in range(3)]
+    commands[0] += "; sleep 2.1"  # so that the second call is not tried
+    commands[1] = commands[1].replace("data/1.txt", "odd.dat")
+    (home / "data/1.txt").rename(home / "odd.dat")
     workdir = script(home / "job", "return os.system(argument)", "", commands)
     ran = run(workdir, "fit.py", HOME=str(home))
     assert ran.stdout == "[0, 0, 0]\n"
@@ -78,6 +81,16 @@ def test_command_line_may_have_paths_in_the_home_directory(home, has_tilde):
 def refusal_of(workdir, **environ):
     stderr = run(workdir, "fit.py", code=2, **environ).stderr
     return stderr.partition("nothing was sent to your computers: ")[2].partition("\n")[0]
+
+
+@pytest.mark.slow
+def test_only_result_in_a_hidden_directory_needs_a_variable(home):
+    body = "os.makedirs(OUT, exist_ok=True); Path(OUT, 'a.txt').touch()"
+    workdir = script(home / "job", body.replace("OUT", "Path.home() / '.fit'"), "", [0])
+    assert "writes ~/.fit/a.txt, but hidden" in refusal_of(workdir, HOME=str(home))
+
+    workdir = script(home / "job", f"{body}\nOUT = Path.home() / '.fit'", "", [0])
+    assert "brings back ../.fit/a.txt" in run(workdir, "fit.py", HOME=str(home)).stderr
 
 
 COPIES = """text = Path(DATA + f"{argument}.txt").read_text()

@@ -90,7 +90,7 @@ class CallEvents(Recorder):
                 self.reads.add(name, kind)
         elif self._is_trial and (path := _file_examined(kind, name)):
             # Hashing would open the file, as if C code had read it.  Packing adds its state.
-            self.reads.states.setdefault(self.reads.dependency_on(path), "")
+            self.reads.states.setdefault(self.reads.dependency_on(path), call_reads.EXAMINED)
         elif kind is ReadKind.MATCHES:
             self.reads.add_pattern(name)
         elif kind is ReadKind.LISTING and overlay is not None and overlay.is_handling_event:
@@ -99,8 +99,6 @@ class CallEvents(Recorder):
         else:
             if kind is ReadKind.LISTING and not self._is_trial:  # files lose their dates on hosts
                 self.reads.note_listing(name)
-            if kind is ReadKind.CONTENT and self._is_trial:  # public hosts get only what is read
-                self.reads.states[self.reads.dependency_on(name, kind)] = ""
             self.reads.files.add(name)
             self.reads.add(name)
 

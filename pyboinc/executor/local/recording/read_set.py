@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable
 from glob import escape
 
-from pyboinc.executor.call_reads import Dependency, Reads, state_of
+from pyboinc.executor.call_reads import EXAMINED, Dependency, Reads, state_of
 from pyboinc.reuse import os_hooks
 from pyboinc.reuse.record import ReadKind, StateReader, hash_of_entries
 
@@ -39,7 +39,7 @@ class ReadSet:
 
     def add(self, name: str, kind: ReadKind = ReadKind.PATH) -> None:
         dependency = self.dependency_on(name, kind)
-        if dependency not in self.states:
+        if self.states.get(dependency, EXAMINED) == EXAMINED:
             self.states[dependency] = state_of(dependency, self.root)
 
     def discard(self, path: str) -> None:

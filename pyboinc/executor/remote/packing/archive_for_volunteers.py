@@ -522,7 +522,7 @@ def _manifest(
         "package_settings": list(function.definitions.package_settings),
         "imported_variables": needs.imported_variables,
         "output_folders": needs.output_folders,
-        "own_entries_of_home": _own_entries_of_home(function),
+        "own_entries_of_home": own_entries_of_home(function),
         "executable": [
             program.archive_path(name)
             for name in data_files
@@ -531,7 +531,7 @@ def _manifest(
     }
 
 
-def _own_entries_of_home(function: FunctionForVolunteers) -> list[str]:
+def own_entries_of_home(function: FunctionForVolunteers) -> list[str]:
     """Return the hidden entries that the program names, and "." if it works in that directory."""
     home = home_directory()
     paths = *function.directories(), *(function.named_directories.paths - {home})

@@ -7,6 +7,7 @@ import os
 from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, field
 
+from pyboinc.analysis.send_policy import RequestedBy, may_name_a_secret
 from pyboinc.executor.remote.outgoing_files import OutgoingFiles, Selection
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.patterns.file_patterns import derive_patterns, has_plain_numbers
@@ -48,12 +49,17 @@ class DerivedInputs:
 
     def select(self, patterns: Iterable[str], is_for_trial: bool = False) -> Selection:
         """Decide on the files that *patterns* match closely, and that are not outputs."""
-        names = {
-            name
-            for pattern in patterns
-            for name in find_matches(self.outgoing.job_directory, [pattern])
-            if has_plain_numbers(pattern, name) and not self.outputs.covers(name)
-        }
+        names: set[str] = set()
+        for pattern in patterns:
+            matches = [
+                name
+                for name in find_matches(self.outgoing.job_directory, [pattern])
+                if has_plain_numbers(pattern, name) and not self.outputs.covers(name)
+            ]
+            # The calls' own inputs are named so, as with tokens_*.txt, so the name is no sign.
+            if may_name_a_secret(os.path.basename(pattern)):
+                self.outgoing.request(matches, RequestedBy.RELATED)
+            names.update(matches)
         return self.outgoing.select(sorted(names), is_for_trial)
 
     def size_of(self, names: Iterable[str]) -> int:

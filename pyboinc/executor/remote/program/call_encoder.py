@@ -38,7 +38,7 @@ from pyboinc.executor import pickles
 from pyboinc.executor.function_pickling import is_local_function
 from pyboinc.executor.local.recording.native_use import looks_like_path
 from pyboinc.executor.named_directories import NamedDirectories
-from pyboinc.executor.paths_in_text import expand_home
+from pyboinc.executor.paths_in_text import expand_home, home_files_in
 from pyboinc.executor.program_calls import (
     FUNCTION_TYPES,
     PLAIN_VALUE_BYTES,
@@ -110,6 +110,8 @@ class _PathRegistry(Registry):
         self._named_directories.note(item)
         if is_path and os.path.isfile(path := expand_home(str(item))):
             self.files.add(os.path.abspath(path))
+        elif type(item) is str and "/" in item:
+            self.files.update(map(os.path.abspath, home_files_in(item, self._job_directory)))
         return encode_users_path(item, self._job_directory)
 
     def persistent_load(self, name: str) -> Any:

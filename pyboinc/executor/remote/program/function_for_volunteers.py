@@ -189,7 +189,7 @@ class FunctionForVolunteers(FunctionSnapshot):
         modules |= {module for module, _ in self.sent_variables()}
         modules |= {origin[0] for origin in self.definitions.imports.values()}
         files = self.late_files.find(functions, modules, files_read)
-        self.outgoing.request(map(str, files), RequestedBy.PACKAGE)
+        self.outgoing.request(map(str, files), RequestedBy.RELATED)
         self.outgoing.request(map(str, filter(_is_code, files)), RequestedBy.NAME)
         return files
 

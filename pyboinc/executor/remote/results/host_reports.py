@@ -23,6 +23,7 @@ from itertools import chain
 from pathlib import Path
 
 from pyboinc.analysis.missed_files import find_missed_files
+from pyboinc.analysis.send_policy import may_name_a_secret
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.remote.packing.archive_for_volunteers import Needs
 from pyboinc.executor.remote.program.function_for_volunteers import (
@@ -182,11 +183,14 @@ class HostReports:
         lacked = self.files_lacked(needs, calls, patterns, returned, "searched" in report.widened)
         if not lacked:
             return None
+        include = repr(os.path.dirname(lacked[0]) or lacked[0])
+        if any(may_name_a_secret(os.path.basename(name)) for name in lacked):
+            include = "..."  # their directory would send that one too
         text = (
             "has searched for files on a host that lacked "
             f"{shorten_list(lacked)}, so its results may be wrong; pass "
             "each call the paths of its files, or give the pool "
-            f"include=[{os.path.dirname(lacked[0]) or lacked[0]!r}]"
+            f"include=[{include}]"
         )
         if self._existing_outputs(needs, lacked[:1]):
             text += "; if they are only left from an earlier run, delete them before each run"

@@ -46,17 +46,12 @@ def explain_problem(
     """Return the problem of the *tried* calls with its causes, which end with the *others*."""
     trials, problem, _ = tried.comparison
     function = archive.function
-    seen = [
-        *_absolute_paths(function, trials),
-        *_missing_variables(function, trials),
-        *missing_programs(archive, trials.local),
-        *_withheld_files(archive),
-    ]
-    if seen:
-        return "\n".join([*seen, without_advice(str(problem))])
+    if certain := [*_absolute_paths(function, trials), *_missing_variables(function, trials)]:
+        return "\n".join([*certain, without_advice(str(problem))])
+    missing = [*missing_programs(archive, trials.local), *_withheld_files(archive)]
     unsendable = explain_unsendable(function.unsent_values(), _VARIABLE_ADVICE)
     causes = filter(None, [*_causes_in_files(archive, tried, reports), unsendable, *others])
-    lines = [str(problem), *(f"A possible cause: {cause}" for cause in causes)]
+    lines = [*missing, str(problem), *(f"A possible cause: {cause}" for cause in causes)]
     if archive.needs.starts_program:
         if printed := trials.remote.output.report(0).stderr.strip():
             lines.append(

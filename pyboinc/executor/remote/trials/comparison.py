@@ -19,7 +19,6 @@ from typing import NamedTuple
 from zipfile import ZipFile
 
 from pyboinc.analysis.job_files import MAX_MEMBERS
-from pyboinc.analysis.send_policy import RequestedBy
 from pyboinc.archive.bundle import Bundle
 from pyboinc.backends import Hosts
 from pyboinc.config import Settings
@@ -114,9 +113,7 @@ class CallComparer:
         trial = run(beside.start_or_restart) if beside and may_overlap else run()
         if self._clear_way(trial):
             return self.run_locally(calls)
-        if not self.hosts.are_private:
-            trial = trial_files.without_listed_files(self.function, trial)
-        self.function.outgoing.request(trial_files.names_read(trial), RequestedBy.CALL)
+        trial = trial_files.request_files_read(self.function, trial)
         for path in trial_files.lasting_writes(self.function, trial):
             self.jobs.written_by_trials.add(path)
             if self.settings.outputs:
@@ -303,6 +300,16 @@ class CallComparer:
             )
             if archive.needs.outputs or trials.local.output.results[0] is None:
                 return f"{self.function.name}() {text}"
+            notes += self.reports.of_missing_files(archive.bundle.digest, text)
+        if hidden := trial_files.written_out_of_sight(self.function, trials.local):
+            text = (
+                f"writes {shorten_list(hidden)}, but hidden files below ~ stay on hosts; if you "
+                "need them, put their directory into a global variable"
+            )
+            there = trials.remote.output
+            has_nothing_else = trials.remote.has_only_results and there.results[0] is None
+            if archive.needs.returns_any_file and has_nothing_else and not there.returned_files:
+                return f"{self.function.name}() returns None and {text}"
             notes += self.reports.of_missing_files(archive.bundle.digest, text)
         if different:
             notes += self.reports.of_different_files(archive.bundle.digest, different)

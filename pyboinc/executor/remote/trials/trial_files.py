@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import glob
 import os
-from collections.abc import Iterator, Sequence, Set
+from collections.abc import Iterable, Iterator, Sequence, Set
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from itertools import chain, zip_longest
@@ -19,13 +19,15 @@ from typing import NamedTuple
 from pyboinc.analysis.missed_files import find_missed_files, with_directories
 from pyboinc.analysis.send_policy import RequestedBy, is_program
 from pyboinc.codec.output_files import problem_with_name
-from pyboinc.executor.call_reads import Dependency, Reads, as_record, of_kind
+from pyboinc.executor.call_reads import EXAMINED, Dependency, Reads, as_record, of_kind
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.own_files import Change, content_hash, hash_start
+from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.remote.packing.archive_for_volunteers import (
     Needs,
     VolunteerArchive,
     files_to_send,
+    own_entries_of_home,
 )
 from pyboinc.executor.remote.program.function_for_volunteers import (
     FunctionForVolunteers,
@@ -35,6 +37,7 @@ from pyboinc.executor.remote.trials.launcher import Trial, TrialPair
 from pyboinc.introspection.user_code import is_users_file
 from pyboinc.reuse.record import EXISTS, ReadKind
 from pyboinc.slave.call_format import APPENDED, BEGUN
+from pyboinc.slave.calls.home import is_left_on_host
 from pyboinc.slave.calls.output_patterns import covers, matches_outputs, split_parents
 from pyboinc.slave.files import chunks_of
 from pyboinc.slave.files_left import is_idle_database_file
@@ -80,7 +83,7 @@ class LackedFiles(NamedTuple):
 
     by_call: Sequence[Set[str]]
     listed: Set[str]
-    """Those that no call has read or has asked for by name, but that match one of its searches."""
+    """Those that are only guesses, such as the matches of a call's searches."""
 
     @classmethod
     def none(cls) -> LackedFiles:
@@ -235,6 +238,20 @@ def paths_written(function: FunctionForVolunteers, trial: Trial) -> set[str]:
     return real | {path for kind in ("file", "folder") for path, _ in _changes(trial, kind)}
 
 
+def written_out_of_sight(function: FunctionForVolunteers, trial: Trial) -> list[str]:
+    """Return a local *trial*'s files in hidden parts of the home directory, which hosts keep."""
+    home = home_directory()
+    own = own_entries_of_home(function)
+    names = (
+        relative_name(path, home) for path in paths_written(function, trial) if os.path.isfile(path)
+    )
+    return sorted(
+        f"~/{name}"
+        for name in names
+        if is_left_on_host(name, own) and not name.startswith((".cache/", ".config/"))
+    )
+
+
 def directories_written_to(function: FunctionForVolunteers, trial: Trial) -> set[str]:
     """Return the user's directories that a local *trial* has written to, but has not created."""
     written = paths_written(function, trial)
@@ -280,34 +297,38 @@ def names_read(trial: Trial) -> set[str]:
     return {name for each in trial.output.records for name in of_kind(each.reads, ReadKind.PATH)}
 
 
-def without_listed_files(function: FunctionForVolunteers, trial: Trial) -> Trial:
-    """Drop from a local *trial*'s reads the files that a search has found, but no call has opened.
+def request_files_read(function: FunctionForVolunteers, trial: Trial) -> Trial:
+    """Let hosts get the files that a local *trial* has read.
 
-    Testing each entry of a directory, as with ``is_file()``, is recorded like reading them all.
+    A file that a call has only examined, as with ``is_file()``, is a guess.  Return the trial
+    without those that are withheld, so that the sandbox shows whether they matter.
     """
-    records = [
-        record._replace(dependencies=as_record(_without_listed_files(function, record.reads)))
-        for record in trial.output.records
-    ]
+    outgoing = function.outgoing
+    records = []
+    for record in trial.output.records:
+        reads = record.reads
+        states = of_kind(reads, ReadKind.PATH)
+        guesses = {name for name in states if states[name].startswith(EXAMINED)}
+        if outgoing.are_hosts_private:  # they get whatever a call asks for by name
+            guesses = _found_by_searches(function, reads, guesses)
+        outgoing.request(states.keys() - guesses, RequestedBy.CALL)
+        for name in guesses:
+            if files_to_send(function, [name]).withheld:
+                del reads[Dependency(ReadKind.PATH, name)]
+        records.append(record._replace(dependencies=as_record(reads)))
     return trial._replace(output=trial.output._replace(records=records))
 
 
-def _without_listed_files(function: FunctionForVolunteers, reads: Reads) -> Reads:
-    def paths_of(*kinds: ReadKind) -> set[str]:
-        return set(map(function.program.path_for, of_kind(reads, *kinds)))
+def _found_by_searches(function: FunctionForVolunteers, reads: Reads, names: Set[str]) -> set[str]:
+    """Return those *names* that a listing or a glob pattern among the *reads* covers."""
+    path_for = function.program.path_for
+    listed = set(map(path_for, of_kind(reads, ReadKind.PATH)))
+    patterns = [path_for(each).replace("**/", "*") for each in of_kind(reads, ReadKind.MATCHES)]
 
-    examined = paths_of(ReadKind.PATH)
-    opened = paths_of(ReadKind.CONTENT, ReadKind.OPENED, ReadKind.PROGRAM)
-    searches = [pattern.replace("**/", "*") for pattern in paths_of(ReadKind.MATCHES)]
+    def is_found(path: str) -> bool:
+        return os.path.dirname(path) in listed or any(fnmatchcase(path, each) for each in patterns)
 
-    def is_only_listed(read: Dependency) -> bool:
-        path = function.program.path_for(read.name)
-        if read.kind is not ReadKind.PATH or path in opened or path in function.encoder.use_counts:
-            return False
-        is_found = os.path.dirname(path) in examined or any(fnmatchcase(path, p) for p in searches)
-        return is_found and os.path.isfile(path) and not path.endswith(".py")
-
-    return {read: state for read, state in reads.items() if not is_only_listed(read)}
+    return {name for name in names if is_found(path_for(name))}
 
 
 def data_files_read(function: FunctionForVolunteers, trial: Trial, position: int) -> set[str]:
@@ -387,9 +408,10 @@ def find_lacked(
     sent = archive.names_sent(calls) | set(map(program.name_of, written_by_trials))
     own = written_unread(function, trials.local)
 
-    def search(patterns: Sequence[str], requested_by: RequestedBy) -> set[str]:
-        found = find_missed_files((program.job_directory, os.sep), patterns, sent, is_users_file)
-        function.outgoing.request(found, requested_by)
+    def find(patterns: Iterable[str]) -> list[str]:
+        return find_missed_files((program.job_directory, os.sep), patterns, sent, is_users_file)
+
+    def for_sandbox(found: Sequence[str]) -> set[str]:
         may_send = files_to_send(function, found, is_for_trial=True).sent
         return {name for name in found if name in may_send or os.path.isdir(program.path_for(name))}
 
@@ -397,12 +419,13 @@ def find_lacked(
     needed: set[str] = set()
     for position, call in enumerate(calls):
         patterns = remote.report(position).looked_for
-        asked_for = search(
-            [each for each in patterns if not glob.has_magic(each)], RequestedBy.CALL
-        )
-        names = asked_for | (data_files_read(function, trials.local, position) - sent)
-        needed |= names
-        names |= search([each for each in patterns if glob.has_magic(each)], RequestedBy.GUESS)
+        asked_for = find(each for each in patterns if not glob.has_magic(each))
+        has_failed_to_open = isinstance(remote.exceptions.get(position), FileNotFoundError)
+        if function.outgoing.are_hosts_private or (has_failed_to_open and len(asked_for) == 1):
+            function.outgoing.request(asked_for, RequestedBy.CALL)
+        names = for_sandbox(asked_for) | (data_files_read(function, trials.local, position) - sent)
+        needed |= names - files_to_send(function, names).withheld.keys()
+        names |= for_sandbox(find(filter(glob.has_magic, patterns)))
         if position not in remote.exceptions:
             names -= own
         if len(calls) == 1 and not archive.needs.sends_named_files:
