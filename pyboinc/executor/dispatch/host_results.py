@@ -62,6 +62,10 @@ class HostResults:
         because a later run finds other files.
         """
         if not isinstance(job.queue, VolunteerCallQueue):
+            # A local run must not reuse what a run on hosts has rejected.
+            for position in list(job.calls) if job.is_cached else ():
+                if self._reviews.get(self._key_of_review(job.sequence, position)) == _RESENT:
+                    yield job.calls.pop(position), None
             return
         needs = self._returned_files.needs_of(job.sequence)
         if needs is None:

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 
 from pyboinc.errors import ConfigurationError, EncodeError, SlaveError
 from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.remote.missing_programs import describe_missing_programs, not_found_by_shell
 from pyboinc.executor.remote.packing.archive_for_volunteers import Needs, VolunteerArchive
 from pyboinc.executor.remote.patterns.derived_outputs import extend
 from pyboinc.executor.remote.program.function_for_volunteers import VolunteerCall
@@ -45,10 +46,12 @@ class CallReview:
     ) -> bool:
         """Review the *call* at *position* in the *output* of a job that was sent with *needs*.
 
-        Raise ``SlaveError`` if hosts do not write the files that the calls write here.
+        Raise ``SlaveError`` if its host lacks a program, or writes no files where calls here do.
         """
         function = self.comparer.function
         error = output.exceptions.get(position)
+        if needs.starts_program and error is None:
+            self._require_programs(needs, output, position)
         written = [name for _, name, _ in output.returned_files.get(position, ())]
         lacked = self.comparer.reports.files_lacked(
             needs,
@@ -87,6 +90,13 @@ class CallReview:
         is_covered_now = has_unknown_file and not self._uncovered(needs, written)
         self._fruitless_trials += not (must_resend or is_covered_now)
         return must_resend
+
+    def _require_programs(self, needs: Needs, output: JobOutput, position: int) -> None:
+        stderr = output.report(position).stderr.encode(errors="replace")
+        files = (content for _, _, content in output.returned_files.get(position, ()))
+        names = not_found_by_shell([stderr, *files])
+        if problems := list(describe_missing_programs(self.comparer.function.name, needs, names)):
+            raise SlaveError("\n".join(problems))
 
     def _expects_files(self, needs: Needs) -> bool:
         derived = self.comparer.function.derived_outputs

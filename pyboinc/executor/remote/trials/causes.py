@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import os
-import shutil
 from collections.abc import Iterable, Iterator
 from types import CodeType
 
@@ -12,10 +11,10 @@ from pyboinc import system
 from pyboinc.credentials import redact
 from pyboinc.executor.call_reads import of_kind
 from pyboinc.executor.paths_in_text import paths_in
+from pyboinc.executor.remote.missing_programs import describe_missing_programs
 from pyboinc.executor.remote.packing.archive_for_volunteers import (
     VolunteerArchive,
     describe_withheld,
-    environment_of,
     files_to_send,
 )
 from pyboinc.executor.remote.program.function_for_volunteers import (
@@ -32,9 +31,7 @@ from pyboinc.messages.formatting import excerpt_line, printable_line, shorten_li
 from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.calls.shared_directories import PATH_ADVICE
 from pyboinc.slave.file_report import FileReport
-from pyboinc.slave.job_environment import COMMANDS
 from pyboinc.slave.remedies import without_advice
-from pyboinc.worker.processes import slave_environment
 
 _VARIABLE_ADVICE = "create it in the pool's initializer, or outside the `if __name__` block"
 _MAX_PATHS_SHOWN = 20
@@ -119,21 +116,10 @@ def _missing_variables(function: FunctionForVolunteers, trials: TrialPair) -> It
 
 def missing_programs(archive: VolunteerArchive, local: Trial) -> Iterator[str]:
     """Describe the programs that a *local* trial's commands name, and that no job would find."""
-    search_path = (slave_environment() | environment_of(archive.needs))["PATH"]
     names = {
         name for each in local.output.records for name in of_kind(each.reads, ReadKind.PROGRAM)
     }
-    for name in sorted(names.difference(COMMANDS)):
-        if (
-            os.sep not in name
-            and (path := shutil.which(name))
-            and not shutil.which(name, path=search_path)
-        ):
-            yield (
-                f"a command of {archive.function.name}() names the program {name} ({path}), which "
-                "is not sent, and which jobs do not find there; install it on each host, and link "
-                "it into /usr/local/bin there and on this computer"
-            )
+    return describe_missing_programs(archive.function.name, archive.needs, names)
 
 
 def _withheld_files(archive: VolunteerArchive) -> Iterator[str]:
