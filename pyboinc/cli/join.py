@@ -27,4 +27,4 @@ def command(url: str, key: str) -> None:
     LabApiClient(lab, "join").request("/", {"protocol": PROTOCOL})
     path = save_membership(lab)
     echo(f"You have joined the lab at {lab.url} (saved in {path}).")
-    echo("To send a program's jobs there: python app_master.py --lab")
+    echo("To send a program's jobs there, add --lab to its command, or set PYBOINC_LAB=1")
