@@ -20,12 +20,16 @@ class Home:
         self._path = name and absolute_path(name, directory)
         self._own_entries = manifest.get("own_entries_of_home", ())
 
-    def set_up(self) -> None:
+    def set_up(self, root: str) -> None:
+        """Set the environment of a job whose files are below *root*."""
         if not self._path:
             return
         os.makedirs(self._path, exist_ok=True)
         # A host's cache outlasts the job, which spares later jobs from filling it again.
-        os.environ.setdefault("XDG_CACHE_HOME", os.path.expanduser("~/.cache"))
+        cache = os.path.expanduser("~/.cache")
+        if cache.startswith(root + os.sep):  # an emulated host's would be taken for outputs
+            cache = os.path.join(os.path.dirname(root), "cache")
+        os.environ.setdefault("XDG_CACHE_HOME", cache)
         os.environ["USERPROFILE" if os.name == "nt" else "HOME"] = self._path
 
     def belongs_to_library(self, path: str) -> bool:

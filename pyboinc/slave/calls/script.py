@@ -100,7 +100,7 @@ class ImportedProgram:
         self._copy_files()
         for name in (manifest["working_directory"], *manifest["output_folders"]):
             os.makedirs(self.path_of(name), exist_ok=True)
-        self.home.set_up()
+        self.home.set_up(self.root)
         self._set_up_process(script)
         modules = {name: self.path_of(file) for name, file in manifest["modules"].items()}
         sys.meta_path.insert(0, _UserModuleFinder(modules))

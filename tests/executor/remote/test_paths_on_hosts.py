@@ -50,12 +50,13 @@ USES_HOME = """out = Path.home() / "out" / str(argument)
     out.mkdir(parents=True)
     (out / "copy.txt").write_text(open(os.path.expanduser(f"~/data/{argument}.txt")).read())
     if not os.path.exists(".pyboinc"):
-        os.system("mkdir -p ~/.library; touch ~/.library/cache")"""
+        os.system("for d in ~/.library $XDG_CACHE_HOME; do mkdir -p $d; touch $d/fonts; done")"""
 
 
 @pytest.mark.slow
 def test_home_directory_leads_to_the_same_files_on_a_host(home):
-    run(script(home / "job", USES_HOME), "fit.py", HOME=str(home))
+    ran = run(script(home / "job", USES_HOME), "fit.py", HOME=str(home))
+    assert "fonts" not in ran.stderr
     copies = [path.read_text() for path in sorted(home.glob("out/*/copy.txt"))]
     assert copies == ["input 0", "input 1", "input 2"]
     assert not (home / ".library").exists()

@@ -13,6 +13,7 @@ from pyboinc.slave.call_format import APPENDED, BEGUN, WRITTEN
 from pyboinc.slave.calls import file_writes
 from pyboinc.slave.calls.call_files import DeclaredFiles, limit_attachments
 from pyboinc.slave.calls.file_writes import FileWrites, UnsuitableHost
+from pyboinc.slave.calls.home import Home
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.written_files import AllWrittenFiles
 from pyboinc.slave.files import problem_on_windows
@@ -34,6 +35,7 @@ class Host:
             output_roots=[directory] * 3,
             outputs=["*.txt"],
             given_files={},
+            home=Home({}, ""),
             leftovers={str(self.directory / name) for name in leftovers},
             paths=HostPaths(str(root), directory),
             manifest={"name": "call"},
