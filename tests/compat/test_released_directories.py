@@ -27,7 +27,6 @@ from masters import Workdir
 from released_data import BEFORE_FILES, COMMITS, FIRST, LATER, WITH_LABS, WITH_THREE_POOLS
 from released_directory import Released
 from served_masters import serve, stop
-from variants import sweep_only
 
 pytestmark = pytest.mark.slow
 
@@ -62,18 +61,7 @@ POOLS += [
 "pool" stands for ``Executor``.
 """
 
-SWEPT_POOLS = {
-    ("62d74467", "pool"),
-    ("62d74467", "multiprocessing_pool"),
-    ("30e4dc61", "pool"),
-    ("30e4dc61", "futures_pool"),
-    ("f9a1ada7", "futures_pool"),
-}
-"""These are left to ``make sweep``.  CI still has each release, and each class."""
-
-for_each_pool = pytest.mark.parametrize(
-    ("commit", "pool"), [sweep_only(*pair) if pair in SWEPT_POOLS else pair for pair in POOLS]
-)
+for_each_pool = pytest.mark.parametrize(("commit", "pool"), POOLS)
 
 
 @pytest.fixture(params=COMMITS)

@@ -47,7 +47,6 @@ def test_killed_pool_resumes_with_its_derived_files(commit: str, tmp_path: Path)
     assert sorted(logged) == [f"measured {number}" for number in range(8)]
 
 
-@pytest.mark.sweep
 def test_changed_derived_input_is_noticed(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "pool_derived_files_killed", tmp_path)
     (released.path / "scans/2.txt").write_text("100")

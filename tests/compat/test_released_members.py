@@ -27,7 +27,6 @@ from released.http_answers import send
 from released_data import WITH_FILES, WITH_LABS, install
 from served_masters import wait_briefly
 from starter import Process
-from variants import sweep_only
 
 pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
 
@@ -163,13 +162,7 @@ def lab_of(python: str, path: Path) -> Iterator[LabSite]:
     assert "Traceback" not in stopped.stderr, stopped.stderr
 
 
-# CI runs the release before this one and those after it, which all speak the same protocol.
-SWEPT = "62d74467"
-
-
-@pytest.fixture(
-    scope="module", params=[sweep_only(each) if each == SWEPT else each for each in WITH_LABS]
-)
+@pytest.fixture(scope="module", params=WITH_LABS)
 def commit(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
