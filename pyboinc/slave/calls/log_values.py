@@ -43,7 +43,6 @@ def encode_value(value: object, convert_text: Callable[[str], str]) -> Any:
 
 
 def _as_builtin_number(value: Any) -> Any:
-    # The module may be a stand-in for a package that this host lacks, unless it has made *value*.
     if type(value).__module__ != "numpy" or not isinstance(value, sys.modules["numpy"].generic):
         return value
     if value.dtype.kind == "f":

@@ -101,7 +101,8 @@ COPIES = """text = Path(DATA + f"{argument}.txt").read_text()
 
 @pytest.mark.slow
 def test_paths_in_code_are_reported_at_once_and_the_advice_works(home):
-    data, out = f"{home}/data/", f"{home.parent}/disk/new/out"
+    data = f"{home}/data/"
+    out = f"{home.parent}/disk/new/out"
     workdir = script(home / "job", COPIES.replace("DATA", repr(data)).replace("OUT", repr(out)))
     assert refusal_of(workdir).startswith(f"call() spells out the paths {out}, {data}, which")
 

@@ -49,7 +49,7 @@ from pyboinc.executor.remote.trials.launcher import (
     TrialLauncher,
     TrialPair,
 )
-from pyboinc.executor.remote.trials.leftovers import find_leftovers, move_aside, obstacle_of
+from pyboinc.executor.remote.trials.leftovers import conflicting_path, find_leftovers, move_aside
 from pyboinc.executor.remote.trials.trial_files import FileDifferences, LackedFiles
 from pyboinc.jobdir.text_log import TextLog
 from pyboinc.master.slave_archives import SlaveArchives
@@ -133,7 +133,7 @@ class CallComparer:
 
     def _clear_way(self, trial: Trial) -> bool:
         """Move aside an earlier run's output that has failed *trial*; return whether any has."""
-        obstacle = obstacle_of(self.function, trial)
+        obstacle = conflicting_path(self.function, trial)
         if obstacle is None or self.settings.outputs:
             return False
         leftovers = find_leftovers(self.function, self.writers)
@@ -301,7 +301,7 @@ class CallComparer:
             if archive.needs.outputs or trials.local.output.results[0] is None:
                 return f"{self.function.name}() {text}"
             notes += self.reports.of_missing_files(archive.bundle.digest, text)
-        if hidden := trial_files.written_out_of_sight(self.function, trials.local):
+        if hidden := trial_files.hidden_home_files_written(self.function, trials.local):
             text = (
                 f"writes {shorten_list(hidden)}, but hidden files below ~ stay on hosts; if you "
                 "need them, put their directory into a global variable"

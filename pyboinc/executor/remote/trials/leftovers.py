@@ -26,7 +26,7 @@ def find_leftovers(function: FunctionForVolunteers, writers: TextLog) -> set[str
     return {path for path in paths if path not in RETURNED_PATHS}
 
 
-def obstacle_of(function: FunctionForVolunteers, trial: Trial) -> Path | None:
+def conflicting_path(function: FunctionForVolunteers, trial: Trial) -> Path | None:
     """Return the path that a call of a local *trial* could not create, because it exists."""
     for error in trial.output.exceptions.values():
         if isinstance(error, FileExistsError) and isinstance(error.filename, str | Path):

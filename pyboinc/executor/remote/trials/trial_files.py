@@ -238,7 +238,7 @@ def paths_written(function: FunctionForVolunteers, trial: Trial) -> set[str]:
     return real | {path for kind in ("file", "folder") for path, _ in _changes(trial, kind)}
 
 
-def written_out_of_sight(function: FunctionForVolunteers, trial: Trial) -> list[str]:
+def hidden_home_files_written(function: FunctionForVolunteers, trial: Trial) -> list[str]:
     """Return a local *trial*'s files in hidden parts of the home directory, which hosts keep."""
     home = home_directory()
     own = own_entries_of_home(function)
