@@ -223,16 +223,21 @@ class Instance:
         self._write_checkpoint(_checkpoint_header(data) + b"\n" + data)
 
     def load_checkpoint(self) -> Any:
-        try:
-            header, _, data = self._read_checkpoint().partition(b"\n")
-        except FileNotFoundError:
-            return None
-        if header != _checkpoint_header(data):
+        data = self._intact_checkpoint()
+        if data is None:
             return None
         try:
             return self._checkpoint_classes().decode(data)
         except RejectedResult:
             return None
+
+    def _intact_checkpoint(self) -> bytes | None:
+        """Return the encoded state; None if there is no checkpoint or its checksum is wrong."""
+        try:
+            header, _, data = self._read_checkpoint().partition(b"\n")
+        except FileNotFoundError:
+            return None
+        return data if header == _checkpoint_header(data) else None
 
     def _checkpoint_classes(self) -> ModuleRegistry:
         return ModuleRegistry({*self.classes.modules, "__main__"})
@@ -454,7 +459,7 @@ def pyboinc_fraction_done(fraction: float) -> None:
     """Report how much of the job is done, from 0.0 to 1.0; cheap enough for an inner loop.
 
     Raises :class:`~pyboinc.errors.SlaveError` for a negative number or NaN; more than 1.0
-    counts as 1.0.
+    counts as 1.0.  In a pool's call, *fraction* refers to that call alone.
 
     For example::
 
@@ -471,7 +476,7 @@ def pyboinc_save_checkpoint(state: Any) -> None:
     checkpoint.  Volunteers limit how often the disk is written; a checkpoint that comes too early
     is held in memory, and written if the BOINC client tells the slave to quit.
 
-    In a pool's call that shares its job with other calls, nothing is saved.
+    In a pool, each call has its own checkpoint.  A call that resumes on a host keeps its files.
 
     For example::
 

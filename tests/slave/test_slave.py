@@ -17,7 +17,7 @@ import pyboinc
 from pyboinc import codec, slave
 from pyboinc.errors import EncodeError, RejectedResult, SlaveError
 from pyboinc.slave.calls import MANIFEST_FILE
-from pyboinc.slave.calls.call_runner import CallInstance
+from pyboinc.slave.calls.call_instance import CallInstance
 from pyboinc.slave.calls.script import ImportedProgram
 from pyboinc.slave.module_variables import _comparable_variables
 

@@ -2,23 +2,18 @@
 
 The archive is built by hand, in the layout that an executor uses.  Its script is deliberately
 untidy: it imports a missing package, and reads a file that only the user's computer has.
-
-The archive's directory ``.parts`` has ``about`` (the manifest, which says how to import the
-script), ``state`` (the pickled function and variables), ``things`` (the functions and classes that
-the calls refer to), the user's ``files``, and a ``library`` with PyBOINC's own code.  The
-directories above the script are all named ``_``, which hides their real names from volunteers.
 """
 
 from __future__ import annotations
 
-import pickle
 import sys
 import zipfile
 from hashlib import sha256
 from pathlib import Path
 
 import pytest
-from slot_python import PACKAGE, python
+from pool_slot import MANIFEST, write_archive
+from slot_python import python
 
 from pyboinc import codec
 from pyboinc.slave.large_files import LARGE_FILES_MEMBER, LargeFile, to_member
@@ -54,51 +49,12 @@ with Executor() as pool:
     print(*pool.map(area, range(3)))
 """
 
-MANIFEST = {
-    "job_directory": "_/_",
-    "working_directory": ".",
-    "script": "fit.py",
-    "package": "",
-    "arguments": ["2"],
-    "modules": {"settings": "../lib/settings.py"},
-    "import_path": [".", "../lib"],
-    "packages": ["plotted_by_others"],
-    "name": "area",
-    "environment": {"TZ": "UTC"},
-    "generator_states": {},
-    "executable": [],
-    "local_files": b"",
-    "imports": {},
-    "output_folders": ["notes"],
-}
-
-ASSIGNED_VARIABLES = {("__main__", "title"): "home", ("settings", "scale"): 7}
-"""The variables that the submitting program has assigned, by (module, name)."""
-
-STATE = b"\x80\x02c__main__\narea\nN\x86" + pickle.dumps(ASSIGNED_VARIABLES, 2)[2:-1] + b"\x86."
-"""A hand-written pickle of ``((area, None), ASSIGNED_VARIABLES)``; None is the initializer."""
-
 
 @pytest.fixture
 def slot(tmp_path: Path) -> Path:
     """A slot with the archive, and with an input of three calls."""
     plain = codec.Registry({})
-    parts = {
-        "about": codec.encode(MANIFEST, "it", plain),
-        "state": STATE,
-        "things": pickle.dumps((({}, []), {}), 2),
-        "files/_/_/fit.py": SCRIPT.encode(),
-        "files/_/_/data/factor.txt": b"3",
-        "files/_/lib/settings.py": b"scale = size = 1\n",
-    }
-    for path in PACKAGE.rglob("*.py"):
-        name = path.relative_to(PACKAGE).as_posix()
-        if name.startswith(("slave/", "codec/", "system/")) or "/" not in name:
-            parts["library/pyboinc/" + name] = path.read_bytes()
-    with zipfile.ZipFile(str(tmp_path / "archive.zip"), "w") as archive:
-        for name, data in parts.items():
-            archive.writestr(".parts/" + name, data)
-        archive.writestr("job.py", (PACKAGE / "slave/calls/begin.py").read_bytes())
+    write_archive(tmp_path, SCRIPT, MANIFEST)
     # The input has a key of 16 bytes for each call, and then the calls' arguments.
     calls = codec.encode((bytes(48), [[1, 2, 6]]), "the calls", plain)
     (tmp_path / "in").write_bytes(calls)

@@ -47,7 +47,7 @@ from pyboinc.reuse.function_keys import function_dependencies
 from pyboinc.reuse.object_keys import is_users_module
 from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.call_format import calls_and_attachments, split_keys
-from pyboinc.slave.calls.call_runner import CallInstance
+from pyboinc.slave.calls.call_instance import CallInstance
 from pyboinc.slave.random_generators import GeneratorAdapter, adapt, generators_in
 from pyboinc.slave.random_streams import Streams, seed_for_call, state_digest
 from pyboinc.worker.run_request import RunRequest

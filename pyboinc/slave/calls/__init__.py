@@ -38,6 +38,9 @@ LIBRARY_DIRECTORY = f"{EXECUTOR_DIRECTORY}/library"
 FUNCTION_VERSION_FILE = f"{EXECUTOR_DIRECTORY}/edition"
 """Hashes of everything that the function depends on, which identify its version."""
 
+CALL_RAISED_EVENT = "pyboinc.call_raised"
+"""The audit event that passes a call's exception to ``pyboinc replay --pdb``."""
+
 SIGNED_BUDGET = Budget(opcodes=1 << 31, unfolded=1 << 31)
 """The codec's limits for data from a signed archive, which are high because it is trusted.
 

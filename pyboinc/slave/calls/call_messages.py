@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 class CallMessages:
     """The messages of the job in *slot*.  Create it before the user's script is imported."""
 
-    def __init__(self, slot: str, options: JobOptions, paths: HostPaths) -> None:
+    def __init__(self, slot: str, options: JobOptions, paths: HostPaths, is_resumed: bool) -> None:
         self._options = options
         self._paths = paths
-        self._printed = PrintedOutput(slot) if options.reports else None
+        self._printed = PrintedOutput(slot, is_resumed) if options.reports else None
         self._log: RecordCollector | None = None
 
     def configure_logging(self) -> None:

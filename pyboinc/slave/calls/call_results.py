@@ -26,7 +26,7 @@ EncodedException = Tuple[str, str, Any, Dict[str, Any], str]
 
 # A budget holds the codec's limits on a value: its bytes, its pickle opcodes, and its number of
 # objects if each shared one is counted whenever it occurs ("unfolded").
-_ANY_SIZE = codec.Budget(bytes=sys.maxsize, opcodes=1 << 31, unfolded=1 << 31)
+ANY_SIZE = codec.Budget(bytes=sys.maxsize, opcodes=1 << 31, unfolded=1 << 31)
 
 
 class _ObjectRegistry(slave.ModuleRegistry):
@@ -73,6 +73,20 @@ class CallResults:
         self._exceptions[len(self._results)] = self._encode_exception(error)
         self._results.append(None)
 
+    def save(self, first: int) -> bytes:
+        """Encode the results and exceptions from the call *first* on, for :meth:`restore`."""
+        self._replace_unsendable_results(first)
+        exceptions = {index: error for index, error in self._exceptions.items() if index >= first}
+        saved = self._results[first:], exceptions
+        return codec.encode(saved, "the results", self._object_registry, ANY_SIZE)
+
+    def restore(self, data: bytes) -> int:
+        """Add the calls that :meth:`save` has encoded, and return their number."""
+        results, exceptions = self._object_registry.decode(data, ANY_SIZE)
+        self._results += results
+        self._exceptions.update(exceptions)
+        return len(results)
+
     def describe_exceptions(self) -> list[str]:
         """Return the class of each exception so far, with its message if that is plain text."""
         descriptions = []
@@ -92,7 +106,7 @@ class CallResults:
             return False
         half_budget = codec.Budget(bytes=max_bytes // 2, opcodes=codec.DEFAULT.opcodes // 2)
         try:
-            data = codec.encode(self._results, "the results", self._object_registry, _ANY_SIZE)
+            data = codec.encode(self._results, "the results", self._object_registry, ANY_SIZE)
             codec.decode(data, self._object_registry, half_budget)
         except EncodeError:  # a result is unsendable regardless of size; `output` reports that
             return False
@@ -110,7 +124,7 @@ class CallResults:
 
     def size_of(self, output: object) -> int:
         """Return the number of bytes to which a result of :meth:`output` is encoded."""
-        return len(codec.encode(output, "the results", codec.Registry({}), _ANY_SIZE))
+        return len(codec.encode(output, "the results", codec.Registry({}), ANY_SIZE))
 
     def _encode_results(self) -> list[Any] | bytes:
         results = self._results
@@ -120,8 +134,8 @@ class CallResults:
             results, "the results", self._object_registry, self._budget, in_order=True
         )
 
-    def _replace_unsendable_results(self) -> None:
-        for index, result in enumerate(self._results):
+    def _replace_unsendable_results(self, first: int = 0) -> None:
+        for index, result in enumerate(self._results[first:], first):
             try:
                 self._check_sendable(result)
             except EncodeError as error:

@@ -32,9 +32,16 @@ from pyboinc.slave.raised_calls import report_raised_calls
 from pyboinc.slave.random_generators import generators_in
 from pyboinc.slave.random_streams import seed_for_call
 
-from . import DEFINITIONS_FILE, SHARED_VALUES_DIRECTORY, SIGNED_BUDGET, VARIABLES_FILE
+from . import (
+    CALL_RAISED_EVENT,
+    DEFINITIONS_FILE,
+    SHARED_VALUES_DIRECTORY,
+    SIGNED_BUDGET,
+    VARIABLES_FILE,
+)
 from .by_value import VariableReader
 from .call_files import DeclaredFiles, attached_directories
+from .call_instance import CallInstance
 from .call_messages import CallMessages
 from .call_report import CallReport
 from .call_results import CallResults
@@ -42,6 +49,7 @@ from .calls_output import CallsOutput
 from .file_writes import FileWrites
 from .job_options import JobOptions
 from .overrun_watch import OverrunWatch
+from .recovery import Recovery, prepare_slot
 from .script import ImportedProgram
 from .shared_directories import SharedDirectories
 from .unsent_files import UNSENT_FILES_ATTACHMENT, UnsentFiles
@@ -70,15 +78,14 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     keys, packed_calls = job_input
     calls, attachments = calls_and_attachments(packed_calls)
     options = JobOptions.of(attachments)
-    # A job of several calls has no checkpoints, so after a restart it begins again with no files.
-    program.deal_with_leftovers(may_resume=len(calls) == 1)
+    resumed = prepare_slot(job, len(calls), program.root)
+    program.is_resumed = resumed is not None
     returned = attachments.get(UNSENT_FILES_ATTACHMENT, b"")
     unsent = UnsentFiles(program.manifest["local_files"], program.directory, program.root, returned)
     unsent.install()
-    has_checkpoint = os.path.exists(os.path.join(job.slot, slave.CHECKPOINT))
-    writes = FileWrites(program.root, unsent.was_looked_for, program.leftovers, has_checkpoint)
+    writes = FileWrites(program.root, unsent.was_looked_for, leftovers=(), has_checkpoint=False)
     writes.install()
-    with closing(CallMessages(job.slot, options, program.paths)) as messages:
+    with closing(CallMessages(job.slot, options, program.paths, program.is_resumed)) as messages:
         program.import_modules()  # first, because the pickles refer to these modules
         reader = VariableReader(program.directory)
         load = partial(reader.load_and_assign, kept=program.manifest.get("imported_variables"))
@@ -111,21 +118,24 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
         files.begin_calls()
         shared = SharedDirectories(options.shared_directories)
         watch = OverrunWatch(attachments)
-        for index, (key, call) in enumerate(zip(split_keys(keys), calls)):
-            slave.set_current(CallInstance(job, index, len(calls), decoder))
+        recovery = Recovery(job.slot, program.root, output, writes, unsent)
+        first = recovery.restore(resumed, len(calls))
+        for index, key in enumerate(split_keys(keys)[first:], first):
+            slave.set_current(CallInstance(job, index, len(calls), decoder, recovery.on_checkpoint))
             streams.begin(key)
             writes.begin_call()
             messages.begin_call()
             try:
-                own_function, args, kwargs = decoder.decode_call(call, key)
+                own_function, args, kwargs = decoder.decode_call(calls[index], key)
                 # The function comes with the call, or with the archive, or as the first argument.
-                with unsent.checking(), shared.checking():
+                with recovery.running(index), unsent.checking(), shared.checking():
                     result = (own_function or function or _call_first_argument)(*args, **kwargs)
                 is_added = output.add_result(index, result)
             except _HOST_ERRORS:
                 raise
             except BaseException as error:  # noqa: BLE001  # sent back to the caller, as in any pool
                 _fail_if_disk_is_full(error, job.slot)
+                sys.audit(CALL_RAISED_EVENT, error)
                 output.add_exception(index, error)
                 is_added = True
             finally:
@@ -188,9 +198,10 @@ def _write_files(
         if key.startswith(FILE_PREFIX):
             name = key[len(FILE_PREFIX) :]
             path = _place_for(name, program)
-            write_atomically(path, content)
             program.given_files[path] = content
-            program.leftovers.discard(path)
+            if program.is_resumed:  # the call may have changed the file
+                continue
+            write_atomically(path, content)
             if name in executable:
                 os.chmod(path, 0o755)
             if program.outputs:
@@ -206,7 +217,7 @@ def _write_headers(
         if path in program.given_files:
             writes.offsets.setdefault(path, 0)
             continue
-        if path not in program.leftovers:
+        if not program.is_resumed:
             write_bytes(path, header.encode("latin-1"))
         writes.offsets[path] = len(header)
         unsent.partial_files.add(path)
@@ -315,44 +326,3 @@ class _CallDecoder(ModuleRegistry):
         if not os.path.isdir(shared) or name not in os.listdir(shared):
             raise Refusal("a call refers to a value that is in neither the input nor the archive")
         return self.decode(read_bytes(os.path.join(shared, name)), SIGNED_BUDGET)
-
-
-class CallInstance(slave.Instance):
-    """Implements ``pyboinc_fraction_done`` and the other slave functions during one call.
-
-    The call has this *index* among the *total* calls of *job*, and its progress is scaled to match.
-    Checkpoints are disabled in a job with several calls, as one call would load another's state.
-    """
-
-    def __init__(
-        self, job: slave.Instance, index: int, total: int, classes: ModuleRegistry | None = None
-    ) -> None:
-        super().__init__(job.slot, classes or job.classes)
-        self._job = job
-        self._index = index
-        self._total = total
-
-    def get_input(self) -> Any:
-        raise SlaveError("a function that an Executor calls gets its input as arguments")
-
-    def return_output(self, output: Any) -> None:
-        raise SlaveError("a function that an Executor calls returns its result with `return`")
-
-    def fraction_done(self, fraction: float) -> None:
-        if fraction >= 0.0:  # an invalid value is passed on unchanged, for the job to reject
-            fraction = (self._index + min(fraction, 1.0)) / self._total
-        self._job.fraction_done(fraction)
-
-    def send_trickle_up(self, text: str) -> None:
-        self._job.send_trickle_up(text)
-
-    def save_checkpoint(self, state: Any) -> None:
-        if self._total == 1:
-            self._checkpointer().save_checkpoint(state)
-
-    def load_checkpoint(self) -> Any:
-        return self._checkpointer().load_checkpoint() if self._total == 1 else None
-
-    def _checkpointer(self) -> slave.Instance:
-        """Return an ``Instance`` for the job's slot that can encode the user's own classes."""
-        return slave.create_instance(self.slot, self.classes, self._job.task)

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from pyboinc import codec
+
 from .call_files import CallFiles
 from .call_report import CallReport
-from .call_results import CallResults
+from .call_results import ANY_SIZE, CallResults
 
 _BYTES_PER_REPORT = 16  # for its index and its length
 _BYTES_PER_FILE = 32  # besides its name
@@ -34,8 +36,29 @@ class CallsOutput:
 
     def add_report(self, index: int, report: CallReport) -> None:
         if data := report._replace(optional=self._files.optional_names(index)).encode():
-            self._reports[index] = data
-            self._report_bytes += len(data) + _BYTES_PER_REPORT
+            self._store_report(index, data)
+
+    def _store_report(self, index: int, data: bytes) -> None:
+        self._reports[index] = data
+        self._report_bytes += len(data) + _BYTES_PER_REPORT
+
+    def save(self, first: int) -> bytes:
+        """Encode the output of the calls from index *first* on, for :meth:`restore`."""
+        files = {index: files for index, files in self._files.by_call.items() if index >= first}
+        reports = {index: data for index, data in self._reports.items() if index >= first}
+        saved = self._results.save(first), files, reports
+        return codec.encode(saved, "the output", codec.Registry({}), ANY_SIZE)
+
+    def restore(self, data: bytes) -> int:
+        """Add the calls that :meth:`save` has encoded, and return their number."""
+        results, files_by_call, reports = codec.decode(data, codec.Registry({}), ANY_SIZE)
+        for index, files in files_by_call.items():
+            self._files.by_call[index] = files
+            self._files._count += len(files)
+            self._files.size += sum(len(content) for _, _, content in files)
+        for index, report in reports.items():
+            self._store_report(index, report)
+        return self._results.restore(results)
 
     def must_end_job(self, max_output: int) -> bool:
         """Whether further calls might not fit, or would not begin as the earlier ones have."""

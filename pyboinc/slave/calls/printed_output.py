@@ -30,7 +30,7 @@ class _CapturedStream(io.RawIOBase):
         self.name = "<stdout>" if descriptor == 1 else "<stderr>"
         self._job_stderr = job_stderr
         self._descriptor = descriptor
-        flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_APPEND | getattr(os, "O_BINARY", 0)
+        flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | getattr(os, "O_BINARY", 0)
         self._file = os.open(path, flags, 0o600)
         self._saved_descriptor: int | None = None
         self._head = b""
@@ -46,14 +46,19 @@ class _CapturedStream(io.RawIOBase):
 
     def write(self, data: Any) -> int:
         written = bytes(data)
-        with suppress(OSError, ValueError):  # losing a message must not fail the call
-            os.write(self._file, written)
-            self._unread_bytes += len(written)
-            if self._unread_bytes > _KEPT_BYTES:  # endless output must not fill the disk
-                self._read_file()
+        self.capture(written)
         if not self._is_passed_on_later:
             self._job_stderr.write(written)
         return len(written)
+
+    def capture(self, data: bytes) -> None:
+        if not data:
+            return
+        with suppress(OSError, ValueError):  # losing a message must not fail the call
+            os.write(self._file, data)
+            self._unread_bytes += len(data)
+            if self._unread_bytes > _KEPT_BYTES:  # endless output must not fill the disk
+                self._read_file()
 
     @property
     def _is_passed_on_later(self) -> bool:
@@ -101,19 +106,25 @@ class _CapturedStream(io.RawIOBase):
 class PrintedOutput:
     """Replaces ``sys.stdout`` and ``sys.stderr``; create it before the script is imported."""
 
-    def __init__(self, slot: str) -> None:
+    def __init__(self, slot: str, is_resumed: bool = False) -> None:
         self._originals = sys.stdout, sys.stderr
         self._job_stderr = ToStderr(os.dup(2))  # descriptor 2 itself may be redirected
         self._stdout = _CapturedStream(os.path.join(slot, "call_stdout"), 1, self._job_stderr)
         self._stderr = _CapturedStream(os.path.join(slot, "call_stderr"), 2, self._job_stderr)
         self._streams = _text_stream(self._stdout), _text_stream(self._stderr)
         self._is_in_call = False
+        leftover = self._take()
+        self._printed_before_restart = leftover if is_resumed else ("", "")
         sys.stdout, sys.stderr = self._streams
         sys.addaudithook(self._on_audit_event)
 
     def begin_call(self) -> None:
         # What the import or the initializer has printed would be repeated for each job.
         self._take()
+        stdout, stderr = self._printed_before_restart
+        self._printed_before_restart = "", ""
+        self._stdout.capture(stdout.encode())
+        self._stderr.capture(stderr.encode())
         self._stdout.redirect_descriptor()
         self._is_in_call = True
 

@@ -57,6 +57,8 @@ class ImportedProgram:
         self.given_files: dict[str, str | bytes] = {}
         #: the paths of the files that a killed attempt at the job has written
         self.leftovers: set[str] = set()
+        #: whether a call continues after a restart, with its files in place; see ``recovery.py``
+        self.is_resumed = False
         self.paths = HostPaths(root, self.directory)
         self.home = Home(self.manifest, self.directory)
 
@@ -82,16 +84,6 @@ class ImportedProgram:
 
     def _is_within_root(self, path: str) -> bool:
         return (path + "/").startswith((self.root + "/", self.root + os.sep))
-
-    def deal_with_leftovers(self, may_resume: bool) -> None:
-        """Note the files of an attempt that was killed if the job *may_resume*, or remove them."""
-        sent = os.path.join(self.archive, FILES_DIRECTORY)
-        for directory, _, names in os.walk(self.root):
-            for path in (os.path.join(directory, name) for name in names):
-                if not may_resume:
-                    os.unlink(path)
-                elif not os.path.lexists(os.path.join(sent, os.path.relpath(path, self.root))):
-                    self.leftovers.add(path)
 
     def import_modules(self) -> None:
         """Make this process resemble the user's, and import the script and the user's modules."""

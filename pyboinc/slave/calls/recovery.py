@@ -1,0 +1,187 @@
+"""Lets a pool's job continue after its host has restarted it.
+
+A call that has saved a checkpoint *resumes*: it finds its files as it left them, and returns them
+as if it had never been interrupted.  Any other call starts again with only the job's inputs.
+
+A call's first checkpoint creates these files in a directory in the slot:
+
+    current     which call is running, and what is needed to tell which files it has changed
+    0, 3, ...   the outputs of the calls before it, starting at that index; they do not run again
+
+A job whose calls save no checkpoints writes nothing.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from _thread import RLock
+from contextlib import contextmanager, suppress
+from typing import Any, Dict, Iterator, NamedTuple, cast
+
+from pyboinc import file_events, slave
+from pyboinc.slave.files import read_bytes, write_atomically
+
+from .call_instance import CallInstance
+from .calls_output import CallsOutput
+from .file_writes import FileWrites, Stamp
+from .unsent_files import UnsentFiles
+
+_DIRECTORY = "pyboinc..calls"  # a server cannot create a name with ".."; see job_environment.py
+_CURRENT_CALL_FILE = f"{_DIRECTORY}/current"
+
+
+class SavedCall(NamedTuple):
+    """The state of a call that can resume.  Its last fields are those of the file observers."""
+
+    position: int
+    root: str
+    has_restart_file: bool
+    found: dict[str, Any]
+    offsets: dict[str, int]
+    begun: list[str]
+    partial_files: list[str]
+
+
+def prepare_slot(job: slave.Instance, call_count: int, root: str) -> SavedCall | None:
+    """Return the call to resume.  If there is none, remove what is left in the directory *root*."""
+    with suppress(OSError, ValueError):  # the file is missing, or torn by a power failure
+        saved = SavedCall(*json.loads(read_bytes(f"{job.slot}/{_CURRENT_CALL_FILE}")))
+        has_checkpoint = CallInstance(job, saved.position, call_count).has_checkpoint()
+        if saved.root == root and (has_checkpoint or saved.has_restart_file):
+            return saved
+    for name in (_CURRENT_CALL_FILE, slave.CHECKPOINT):
+        with suppress(FileNotFoundError):
+            os.unlink(f"{job.slot}/{name}")
+    if os.path.isdir(root):
+        _empty_directory(root)
+    return None
+
+
+def _empty_directory(directory: str) -> None:
+    for entry in list(os.scandir(directory)):
+        if entry.is_dir(follow_symlinks=False):
+            os.chmod(entry.path, 0o700)  # it may be read-only
+            _empty_directory(entry.path)
+            os.rmdir(entry.path)
+        else:
+            try:
+                os.unlink(entry.path)
+            except PermissionError:  # Windows does not remove a read-only file
+                os.chmod(entry.path, 0o600)
+                os.unlink(entry.path)
+
+
+class Recovery:
+    """Saves and restores the progress of the job in *slot*, whose files are below *root*."""
+
+    def __init__(
+        self, slot: str, root: str, output: CallsOutput, writes: FileWrites, unsent: UnsentFiles
+    ) -> None:
+        self._slot = slot
+        self._root = root
+        self._output = output
+        self._writes = writes
+        self._unsent = unsent
+        self._position: int | None = None  # of the running call
+        self._saved_call: SavedCall | None = None
+        self._saved_outputs = 0
+        self._is_observing = False
+        self._uses_checkpoints = False
+        self._lock = RLock()  # a call's threads may open files at the same time
+
+    def restore(self, resumed: SavedCall | None, call_count: int) -> int:
+        """Restore what an interrupted run has saved; return the index of the next call to run."""
+        while os.path.exists(path := self._next_outputs_path()):
+            self._saved_outputs += self._output.restore(read_bytes(path))
+        if resumed:
+            self._restore_observers(resumed)
+            self._saved_call = resumed
+        if resumed or call_count == 1:
+            self._observe_files()
+        return self._saved_outputs
+
+    @contextmanager
+    def running(self, index: int) -> Iterator[None]:
+        """Allow the call *index* to resume if it is interrupted within the ``with`` block.
+
+        Afterwards its checkpoint is useless, because collecting its files may remove them.
+        """
+        if self._uses_checkpoints:
+            self._save_outputs(index)
+        self._position = index
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._position = None
+                if self._saved_call is not None:
+                    self._saved_call = None
+                    self._uses_checkpoints = True
+                    os.unlink(f"{self._slot}/{_CURRENT_CALL_FILE}")
+
+    def on_checkpoint(self) -> None:
+        if self._saved_call is None:
+            self._save_call(has_restart_file=False)
+            self._observe_files()
+
+    def _observe_files(self) -> None:
+        if self._is_observing:
+            return
+        self._is_observing = True
+        pid = os.getpid()
+        operations = file_events.OPEN, file_events.RENAME, file_events.REMOVE
+        file_events.add_hook(
+            self._on_file_event, *operations, is_ignored=lambda _: os.getpid() != pid
+        )
+
+    def _on_file_event(self, event: file_events.FileEvent) -> None:
+        saved = self._saved_call
+        if saved is None:
+            if self._updates_restart_file(event):
+                self._save_call(has_restart_file=True)
+        elif saved.offsets != self._writes.offsets or set(saved.begun) != self._writes.begun:
+            self._save_call(saved.has_restart_file)
+
+    def _updates_restart_file(self, event: file_events.FileEvent) -> bool:
+        """Whether the call replaces a file that it first looked for, and then created.
+
+        Such a file, like ``state.json``, serves as a checkpoint.
+        """
+        path = event.target or event.path
+        replaces = bool(event.target or event.flags & os.O_TRUNC)
+        return replaces and self._unsent.was_looked_for(path) and Stamp.of(path) is not None
+
+    def _save_call(self, has_restart_file: bool) -> None:
+        with self._lock:
+            if self._position is None:
+                return
+            os.makedirs(f"{self._slot}/{_DIRECTORY}", exist_ok=True)
+            self._save_outputs(self._position)
+            self._saved_call = SavedCall(
+                position=self._position,
+                root=self._root,
+                has_restart_file=has_restart_file,
+                found=dict(self._writes.found or {}),
+                offsets=dict(self._writes.offsets),
+                begun=list(self._writes.begun),
+                partial_files=list(self._unsent.partial_files),
+            )
+            data = json.dumps(self._saved_call).encode()
+            write_atomically(f"{self._slot}/{_CURRENT_CALL_FILE}", data)
+
+    def _restore_observers(self, saved: SavedCall) -> None:
+        found = cast(Dict[str, Any], self._writes.found)  # the collector of files shares it
+        found.clear()
+        found.update({path: Stamp(*stamp) for path, stamp in saved.found.items() if stamp})
+        self._writes.offsets = dict(saved.offsets)
+        self._writes.begun = set(saved.begun)
+        self._unsent.partial_files.update(saved.partial_files)
+
+    def _save_outputs(self, finished_calls: int) -> None:
+        if finished_calls > self._saved_outputs:
+            write_atomically(self._next_outputs_path(), self._output.save(self._saved_outputs))
+            self._saved_outputs = finished_calls
+
+    def _next_outputs_path(self) -> str:
+        return f"{self._slot}/{_DIRECTORY}/{self._saved_outputs}"
