@@ -17,7 +17,7 @@ from pyboinc.cli.common.options import directory_argument
 @click.command(short_help="Run one job locally, with its exact input.")
 @click.argument("job", metavar="JOB")
 @directory_argument
-@click.option("--pdb", is_flag=True, help="Open the debugger where the slave fails.")
+@click.option("--pdb", is_flag=True, help="Open the debugger where a slave or a call fails.")
 @click.option("--current", is_flag=True, help="Run the slave as it is in DIR now, to try a fix.")
 def command(job: str, directory: Path, pdb: bool, current: bool) -> None:
     """Run JOB of the batch in DIR again, locally, and show everything that it prints.

@@ -27,6 +27,7 @@ from pyboinc.executor.exceptions import append_advice, error_from_traceback, reb
 from pyboinc.executor.inherited_files import LogCapture
 from pyboinc.executor.local.dependency_hashes import write_dependency_hashes
 from pyboinc.executor.local.finished_calls import CallLogReader, CallLogs, CallLogWriter
+from pyboinc.executor.local.local_instance import LocalCallInstance
 from pyboinc.executor.local.private_files.collisions import Turns
 from pyboinc.executor.local.private_files.lock_files import unhandled_lock
 from pyboinc.executor.local.private_files.private_view import PrivateView
@@ -47,7 +48,6 @@ from pyboinc.reuse.function_keys import function_dependencies
 from pyboinc.reuse.object_keys import is_users_module
 from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.call_format import calls_and_attachments, split_keys
-from pyboinc.slave.calls.call_instance import CallInstance
 from pyboinc.slave.random_generators import GeneratorAdapter, adapt, generators_in
 from pyboinc.slave.random_streams import Streams, seed_for_call, state_digest
 from pyboinc.worker.run_request import RunRequest
@@ -313,7 +313,7 @@ class LocalRunner:
         call_log = self._open_call_log(instance, len(calls))
         output_bytes = 0
         for position, (key, content) in enumerate(zip(split_keys(keys), calls, strict=True)):
-            slave.set_current(CallInstance(job, position, len(calls)))  # for progress reports
+            slave.set_current(LocalCallInstance(job, position, len(calls)))
             self.random_streams.begin(key)
             outcome = self._execute_call(content, key, recorder, load)
             record = self._end_call(recorder, view, outcome)

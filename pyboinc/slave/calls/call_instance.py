@@ -13,8 +13,7 @@ class CallInstance(slave.Instance):
 
     Its progress is scaled to its share of the job.  The job has one checkpoint file.  Calls after
     the first label it with their index, so no call loads another's state.  *classes* are allowed
-    in a checkpoint.  *on_checkpoint* is called before each one is written, to save the rest of the
-    job.  Without it, as in a local pool, only a job with a single call saves checkpoints.
+    in a checkpoint.  *on_checkpoint* is called before each one is written, to save the job's state.
     """
 
     def __init__(
@@ -23,7 +22,7 @@ class CallInstance(slave.Instance):
         index: int,
         total: int,
         classes: slave.ModuleRegistry | None = None,
-        on_checkpoint: Callable[[], None] | None = None,
+        on_checkpoint: Callable[[], None] = lambda: None,
     ) -> None:
         super().__init__(job.slot, classes or job.classes)
         self._job = job
@@ -46,16 +45,11 @@ class CallInstance(slave.Instance):
     def send_trickle_up(self, text: str) -> None:
         self._job.send_trickle_up(text)
 
-    def save_checkpoint(self, state: Any) -> None:
-        if self._on_checkpoint or self._total == 1:
-            super().save_checkpoint(state)
-
     def has_checkpoint(self) -> bool:
         return self._intact_checkpoint() is not None
 
     def _write_checkpoint(self, checkpoint: bytes) -> None:
-        if self._on_checkpoint:
-            self._on_checkpoint()
+        self._on_checkpoint()
         self._storage()._write_checkpoint(self._label + checkpoint)
 
     def _read_checkpoint(self) -> bytes:

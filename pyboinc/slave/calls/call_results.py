@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import sys
 from copy import deepcopy
+from types import TracebackType
 from typing import Any, Dict, Sequence, Tuple
 
 from pyboinc import codec, slave
@@ -202,13 +203,18 @@ def _copy_of(result: Any) -> Any:
         return result
 
 
+def without_runner_frames(trace: TracebackType | None) -> TracebackType | None:
+    """Skip the frames of this package, so that *trace* begins in the user's function."""
+    while trace is not None and trace.tb_frame.f_globals.get("__package__") == __package__:
+        trace = trace.tb_next
+    return trace
+
+
 def _format_traceback(error: BaseException, program: ImportedProgram) -> str:
     """Return the traceback of *error* without our frames and long paths, followed by any advice."""
     from traceback import format_exception
 
-    trace = None if isinstance(error, EncodeError) else error.__traceback__
-    while trace is not None and trace.tb_frame.f_globals.get("__package__") == __package__:
-        trace = trace.tb_next
+    trace = None if isinstance(error, EncodeError) else without_runner_frames(error.__traceback__)
     text = "".join(format_exception(type(error), error, trace))
     text = program.paths.make_relative(text)
     advice = remedy(error, program.directory, os.getcwd(), from_executor=True)

@@ -1,7 +1,8 @@
 """Captures what a job's calls and their subprocesses print, so that the program can show it.
 
-Each stream is collected in a file in the job's slot.  What Python code prints also goes to the
-job's stderr at once, as a slave's output does, so that it can still be read if the job crashes.
+Each stream is collected in a file in the job's slot.  It is also copied to the job's stderr, where
+``pyboinc output`` finds it even if the job crashes.  Python's output is copied at once, and that of
+a subprocess with Python's next line or at the end of the call.
 """
 
 from __future__ import annotations
@@ -19,19 +20,23 @@ from .call_report import MAX_REPORT_BYTES, left_out, stdout_left_out
 _KEPT_BYTES = MAX_REPORT_BYTES // 5
 """How much of the beginning of each stream is kept for one call, and how much of its end."""
 
+_CHUNK_BYTES = 1 << 16
+_BINARY = getattr(os, "O_BINARY", 0)
 _SUBPROCESS_EVENTS = frozenset({"subprocess.Popen", "os.system", "os.posix_spawn", "os.spawn"})
 
 
 class _CapturedStream(io.RawIOBase):
-    """The raw file of a standard stream.  *job_stderr* gets a copy of what it is given."""
+    """The raw file of the standard stream *descriptor*, which is captured in the file *path*."""
 
     def __init__(self, path: str, descriptor: int, job_stderr: io.RawIOBase) -> None:
         super().__init__()
         self.name = "<stdout>" if descriptor == 1 else "<stderr>"
         self._job_stderr = job_stderr
         self._descriptor = descriptor
-        flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | getattr(os, "O_BINARY", 0)
-        self._file = os.open(path, flags, 0o600)
+        self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND | _BINARY, 0o600)
+        # Its position marks what has been copied to the job's stderr.  Forks share that position.
+        self._reader = os.open(path, os.O_RDONLY | _BINARY)
+        os.lseek(self._reader, 0, os.SEEK_END)
         self._saved_descriptor: int | None = None
         self._head = b""
         self._tail = b""
@@ -46,29 +51,26 @@ class _CapturedStream(io.RawIOBase):
 
     def write(self, data: Any) -> int:
         written = bytes(data)
-        self.capture(written)
-        if not self._is_passed_on_later:
+        try:
+            os.write(self._file, written)
+            self._copy_to_job_stderr()
+            self._unread_bytes += len(written)
+            if self._unread_bytes > _KEPT_BYTES:  # endless output must not fill the disk
+                self._drain_file()
+        except OSError:  # losing a message must not fail the call
             self._job_stderr.write(written)
         return len(written)
 
-    def capture(self, data: bytes) -> None:
-        if not data:
-            return
-        with suppress(OSError, ValueError):  # losing a message must not fail the call
-            os.write(self._file, data)
-            self._unread_bytes += len(data)
-            if self._unread_bytes > _KEPT_BYTES:  # endless output must not fill the disk
-                self._read_file()
-
-    @property
-    def _is_passed_on_later(self) -> bool:
-        """A subprocess's errors belong in the job's stderr too, but are only in the file."""
-        return self._descriptor == 2 and self._saved_descriptor is not None
+    def put_back(self, text: str) -> None:
+        """Capture a result of :meth:`take` again, without copying it to the job's stderr."""
+        if text:
+            with suppress(OSError):
+                os.write(self._file, text.encode())
+            os.lseek(self._reader, 0, os.SEEK_END)
 
     def redirect_descriptor(self) -> None:
-        """Also capture what is written to the descriptor, as by a subprocess."""
+        """Also capture what subprocesses and C libraries write to the descriptor."""
         if self._saved_descriptor is None:
-            self._read_file()
             with suppress(OSError):  # a BOINC client may start a job without the descriptor
                 self._saved_descriptor = os.dup(self._descriptor)
                 os.dup2(self._file, self._descriptor)
@@ -79,32 +81,41 @@ class _CapturedStream(io.RawIOBase):
             os.close(self._saved_descriptor)
             self._saved_descriptor = None
 
-    def _read_file(self) -> None:
+    def _copy_to_job_stderr(self) -> None:
+        while chunk := os.read(self._reader, _CHUNK_BYTES):
+            self._job_stderr.write(chunk)
+
+    def _drain_file(self) -> None:
+        """Empty the file, keeping the beginning and the end of the stream in memory."""
         if not os.fstat(self._file).st_size:
             return
+        self._copy_to_job_stderr()
         os.lseek(self._file, 0, os.SEEK_SET)
         while chunk := os.read(self._file, _KEPT_BYTES):
-            if self._is_passed_on_later:
-                self._job_stderr.write(chunk)
             room = _KEPT_BYTES - len(self._head)
             self._head += chunk[:room]
             self._tail = (self._tail + chunk[room:])[-_KEPT_BYTES:]
             self._size += len(chunk)
         os.ftruncate(self._file, 0)
+        os.lseek(self._reader, 0, os.SEEK_SET)
         self._unread_bytes = 0
 
     def take(self) -> tuple[str, int]:
-        """Return what was printed since the last time, and how many bytes of it are left out."""
-        self._read_file()
+        """Remove and return the captured text, with the number of bytes cut from its middle."""
+        self._drain_file()
         dropped = self._size - len(self._head) - len(self._tail)
-        data = self._head + (left_out(dropped).encode() if dropped else b"") + self._tail
+        gap = left_out(dropped).encode() if dropped else b""
+        data = self._head + gap + self._tail
         self._head = self._tail = b""
         self._size = 0
         return data.decode("utf-8", "replace"), dropped
 
 
 class PrintedOutput:
-    """Replaces ``sys.stdout`` and ``sys.stderr``; create it before the script is imported."""
+    """Replaces ``sys.stdout`` and ``sys.stderr``; create it before the script is imported.
+
+    If the first call *is_resumed*, its output begins with what it printed before the restart.
+    """
 
     def __init__(self, slot: str, is_resumed: bool = False) -> None:
         self._originals = sys.stdout, sys.stderr
@@ -113,23 +124,24 @@ class PrintedOutput:
         self._stderr = _CapturedStream(os.path.join(slot, "call_stderr"), 2, self._job_stderr)
         self._streams = _text_stream(self._stdout), _text_stream(self._stderr)
         self._is_in_call = False
-        leftover = self._take()
-        self._printed_before_restart = leftover if is_resumed else ("", "")
+        self._printed_before_restart = self._take() if is_resumed else None
         sys.stdout, sys.stderr = self._streams
         sys.addaudithook(self._on_audit_event)
 
     def begin_call(self) -> None:
-        # What the import or the initializer has printed would be repeated for each job.
+        # Discard what the import and the initializer printed, or each job would repeat it.
         self._take()
-        stdout, stderr = self._printed_before_restart
-        self._printed_before_restart = "", ""
-        self._stdout.capture(stdout.encode())
-        self._stderr.capture(stderr.encode())
+        if self._printed_before_restart:
+            stdout, stderr = self._printed_before_restart
+            self._stdout.put_back(stdout)
+            self._stderr.put_back(stderr)
+            self._printed_before_restart = None
         self._stdout.redirect_descriptor()
         self._is_in_call = True
 
     def _on_audit_event(self, event: str, _arguments: object) -> None:
-        # Until now, the last words of a crashing C library go straight to the job's stderr.
+        # Redirect stderr only when a subprocess needs it.  Otherwise the error message of a
+        # crashing C library would stay in the file, and never reach the job's stderr.
         if self._is_in_call and event in _SUBPROCESS_EVENTS:
             self._stderr.redirect_descriptor()
 
