@@ -160,8 +160,8 @@ class JobSizes:
         """
         hosts = self._hosts()
         if hosts.are_simulated:
-            # The last call gets a job of its own.  A local job with several calls saves no
-            # checkpoints, so the simulator could not test them otherwise.
+            # The last call gets a job of its own, as a long call would.  Only such a call resumes
+            # from a restart file, so the simulator could not test that otherwise.
             jobs_left = max(1, JOBS_OF_A_POOL - 1 - pending_jobs)
             return min(max(1, math.ceil((waiting - 1) / jobs_left)), _MAX_CALLS)
         target = self._LAB_JOB_SECONDS if hosts.are_managed else self._VOLUNTEER_JOB_SECONDS

@@ -1,21 +1,28 @@
-"""Keeps a program from overlooking that PyBOINC or its hosts could not run its calls.
+"""Makes sure that a script does not end successfully if its calls could not be run.
 
-That reaches the program as the exception of each affected call.  But many scripts catch the errors
-of single calls and go on, or never look at their futures.
+Such errors reach the script through each call's future, but many scripts ignore them::
 
-* A *refusal* means that PyBOINC would not run a call.  It is overlooked unless the program has met
-  just one, because then it has given up the rest, as ``map`` does.  The pool raises an overlooked
-  refusal again when it is shut down.
-* Jobs that have *failed* on their hosts are overlooked if the program has looked at none of them.
-  It may still do so after the pool has ended, so nothing is raised.
+    for future in futures:
+        try:
+            results.append(future.result())
+        except Exception:
+            continue
 
-Whatever is still overlooked when a script exits becomes its exit code.
+There are two kinds of error:
+
+* A *refusal*: PyBOINC would not run a call, for example because an argument cannot be sent.  If
+  exactly one refusal was raised in the script, it has stopped at the first error, as ``map`` does.
+  Otherwise the refusal counts as *overlooked*, and the pool raises it again at shutdown.
+* A job that has failed on its hosts.  It is overlooked if the script has checked none of the
+  failed futures.  The script may still do so after the shutdown, so nothing is raised there.
+
+An error that is still overlooked when the script ends determines its exit code.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from concurrent.futures import Future
 from copy import copy
 from types import TracebackType
@@ -35,27 +42,27 @@ _passed_on: WeakSet[BaseException] = WeakSet()
 
 
 def note_seen(outcome: object) -> None:
-    """Note that the program has learned of a call's *outcome* without having it raised."""
+    """Record that the script has received a call's *outcome* as a value, as in a callback."""
     if isinstance(outcome, JobsFailed):
         _seen_failures.add(outcome)
 
 
 def note_passed_on(error: BaseException) -> None:
-    """Note that *error* goes to a library that reads all results, but raises only one error."""
+    """Record that a library such as joblib is responsible for raising *error* in the script."""
     if isinstance(error, PyboincError):
         _passed_on.add(error)
 
 
 def peek_exception(future: Future[Any]) -> BaseException | None:
-    """Return ``future.exception()`` for PyBOINC's own use, which is no look by the program."""
+    """Return ``future.exception()`` without marking the future as checked by the script."""
     return Future.exception(future)
 
 
 class _WatchedFuture(Future[Any]):
-    """A future that tells *refusals* of its error, and knows whether the program has seen it."""
+    """A future that reports its error to ``refusals``, and records whether it was checked."""
 
     refusals: Refusals
-    was_asked = False
+    was_exception_read = False
 
     def set_exception(self, exception: BaseException | None) -> None:
         # A callback could run too late, when a waiting thread has raised the exception already.
@@ -63,30 +70,32 @@ class _WatchedFuture(Future[Any]):
             self.refusals.note_error(self, exception)
         super().set_exception(exception)
 
-    # A method would hide from the simulator that it is the user's code that waits.
+    # A property adds no stack frame while the caller waits.  The simulator inspects the stack to
+    # tell whether the user's code is waiting.
     @property
     def exception(self) -> Any:
-        self.was_asked = True
+        self.was_exception_read = True
         return super().exception
 
-    def was_looked_at(self) -> bool:
+    def was_checked(self) -> bool:
         error = peek_exception(self)
         was_raised = error is not None and error.__traceback__ is not None
-        return self.was_asked or was_raised or error in _seen_failures
+        return self.was_exception_read or was_raised or error in _seen_failures
 
 
 class Refusals:
-    """The refusals and the failed jobs among the outcomes of some calls."""
+    """Tracks the refusals and failed jobs among the futures given to :meth:`watch`."""
 
     def __init__(self) -> None:
         self.first: BaseException | None = None
         """The first refusal."""
-        # Raising an exception extends its traceback, which shows that the program has met it.
+        # Each refusal with its original traceback, by id.  A changed traceback means it was raised.
         self._refusals: dict[int, tuple[BaseException, TracebackType | None]] = {}
         self._checked_at_shutdown = 0
         self._failed: list[_WatchedFuture] = []
 
     def watch(self, future: Future[Any]) -> None:
+        """Track the outcome of an existing *future*."""
         future.__class__ = _WatchedFuture
         assert isinstance(future, _WatchedFuture)
         future.refusals = self
@@ -105,37 +114,42 @@ class Refusals:
 
     def _overlooked_refusal(self) -> BaseException | None:
         refusals = list(self._refusals.values())
-        met = sum(error.__traceback__ is not traceback for error, traceback in refusals)
+        raised_count = sum(error.__traceback__ is not traceback for error, traceback in refusals)
         is_passed_on = any(error in _passed_on for error, _ in refusals)
-        return None if met == 1 or is_passed_on else self.first
+        return None if raised_count == 1 or is_passed_on else self.first
 
     def raise_if_overlooked(self) -> None:
-        has_news = len(self._refusals) > self._checked_at_shutdown
+        """Raise an overlooked refusal at shutdown, unless that would mask another exception."""
+        has_new_refusals = len(self._refusals) > self._checked_at_shutdown
         self._checked_at_shutdown = len(self._refusals)
-        is_leaving_by_error = sys.exc_info()[1] is not None
-        if has_news and not is_leaving_by_error and (refusal := self._overlooked_refusal()):
+        is_handling_error = sys.exc_info()[1] is not None
+        if has_new_refusals and not is_handling_error and (refusal := self._overlooked_refusal()):
             raise refusal.with_traceback(None)
 
     def overlooked(self) -> BaseException | None:
         """Return the error of a refused or failed call, if the program has overlooked these."""
         if self.first:
             return self._overlooked_refusal()
-        if self._failed and not any(future.was_looked_at() for future in self._failed):
+        if self._failed and not any(future.was_checked() for future in self._failed):
             return peek_exception(self._failed[0])
         return None
 
 
 def own_copy(error: _Error) -> _Error:
-    """Return a copy of a refusal for one call, so that it shows whether that call's was raised."""
+    """Copy a refusal that affects several calls, so that each call has its own traceback."""
     duplicate = copy(error)
     duplicate.__cause__ = error.__cause__
     return duplicate
 
 
+def _first_error(errors: Iterable[BaseException | None]) -> BaseException | None:
+    return next(filter(None, errors), None)
+
+
 def report_at_exit(groups: Sequence[Refusals], may_set_exit_code: bool) -> bool:
-    """Show an error that has not ended the program; return whether it now fails the run."""
-    overlooked = next(filter(None, (refusals.overlooked() for refusals in groups)), None)
-    error = overlooked or next(filter(None, (refusals.first for refusals in groups)), None)
+    """Print the first refusal or overlooked failure; return whether the exit code was changed."""
+    overlooked = _first_error(group.overlooked() for group in groups)
+    error = overlooked or _first_error(group.first for group in groups)
     if error is None or has_shown_error():
         return False
     say(f"pyboinc: calls have failed: {printable(str(error))}")

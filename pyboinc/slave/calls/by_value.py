@@ -82,15 +82,16 @@ def code_from_bytes(data: bytes, version: list[int]) -> CodeType:
 def find_sentinel(cls: type, places: list[tuple[Any, str]]) -> Any:
     """Return this process's counterpart of a *sentinel*: a marker such as ``FAST = object()``.
 
-    *places* are the (module or class, name) pairs that held it in the process that pickled it, such
-    as ``FAST`` and a variable ``mode``.  In this process, ``mode`` may hold another sentinel,
-    ``EXACT``.  So a sentinel is preferred if no name outside *places* holds it.  If no place has a
-    sentinel, as when it is defined under ``if __name__ == "__main__"``, a new one is made.
+    Sentinels are compared by identity, so a copy would not do.  *places* are the (module or class,
+    name) pairs that referred to it when it was pickled, such as ``FAST`` and a variable ``mode``.
+    If none of them holds a sentinel here, a new one is created.
     """
     values = [vars(owner).get(name) for owner, name in places]
     candidates = [
         value for value in values if type(value) is cls and not getattr(value, "__dict__", None)
     ]
+    # After the import, `mode` may still hold its default, `EXACT`.  That one has a name outside
+    # *places*, so prefer a candidate that has none.
     held_elsewhere = {
         id(value)
         for owner, _ in places
@@ -222,7 +223,8 @@ class VariableReader:
     def load_and_assign(self, data: bytes, kept: Container[str] | None = None) -> Any:
         """Load a pickle, make the variable assignments in it, and return its main value.
 
-        In a GPU job, the variables with the dotted names in *kept* keep their imported values.
+        The variables in *kept*, such as ``"__main__.device"``, keep the values that the import gave
+        them.  GPU jobs need this, because the host's GPU may differ from the user's.
         """
         value, variables = self.load(data)
         if kept is not None:
@@ -244,18 +246,22 @@ class VariableReader:
         groups: Iterable[Set[tuple[str, str]]] = (),
         always: Set[tuple[str, str]] = frozenset(),
     ) -> set[tuple[str, str]]:
-        """Assign the *variables* that differ, each with the rest of its group; return all those.
+        """Assign the *variables* whose current values differ; return the names assigned.
 
-        Those in *always* count as different, whatever their values.
+        If one variable of a group in *groups* is assigned, all are.  The variables in *always* are
+        assigned even if their values are the same.
         """
         assigned = set()
         for name, value in variables.items():
-            if name in always or not self._is_same(getattr(*_place_of(name), _MISSING), value):
-                setattr(*_place_of(name), value)
+            owner, attribute = _owner_and_attribute(name)
+            if name in always or not self._is_same(getattr(owner, attribute, _MISSING), value):
+                setattr(owner, attribute, value)
                 assigned.add(name)
         for group in groups:
-            for name in variables.keys() & group if assigned & group else ():
-                setattr(*_place_of(name), variables[name])
+            if assigned.isdisjoint(group):
+                continue
+            for name in variables.keys() & group:
+                setattr(*_owner_and_attribute(name), variables[name])
                 assigned.add(name)
         return assigned
 
@@ -293,11 +299,11 @@ def _current_values(variables: Iterable[tuple[str, str]]) -> dict[tuple[str, str
     values = {}
     for name in variables:
         with suppress(AttributeError):  # the import has not defined it
-            values[name] = getattr(*_place_of(name))
+            values[name] = getattr(*_owner_and_attribute(name))
     return values
 
 
-def _place_of(variable: tuple[str, str]) -> tuple[Any, str]:
+def _owner_and_attribute(variable: tuple[str, str]) -> tuple[Any, str]:
     """Return the module, class or function that holds *variable*, and its name there."""
     module, dotted_name = variable
     *owner_names, name = dotted_name.split(".")
@@ -305,6 +311,8 @@ def _place_of(variable: tuple[str, str]) -> tuple[Any, str]:
 
 
 class _DefinitionsUnpickler(pickle.Unpickler):
+    """An unpickler that adds advice to the error for a missing class or function."""
+
     def find_class(self, module: str, name: str) -> Any:
         try:
             return super().find_class(module, name)

@@ -15,7 +15,11 @@ if TYPE_CHECKING:
 
 
 class CallMessages:
-    """The messages of the job in *slot*.  Create it before the user's script is imported."""
+    """Captures stdout, stderr and log records separately for each call of the job in *slot*.
+
+    Create it before the user's script is imported, which may keep a reference to ``sys.stdout``.
+    Nothing is captured unless the *options* ask for it.
+    """
 
     def __init__(self, slot: str, options: JobOptions, paths: HostPaths, is_resumed: bool) -> None:
         self._options = options
@@ -25,7 +29,7 @@ class CallMessages:
 
     def configure_logging(self) -> None:
         """Replace the handlers that the script's import has set up."""
-        if self._options.loggers:  # otherwise the job need not wait for this import
+        if self._options.loggers:  # `logging` is slow to import
             from .log_records import RecordCollector
 
             self._log = RecordCollector(self._options.loggers, self._paths.mark)
@@ -34,9 +38,10 @@ class CallMessages:
         if self._printed:
             self._printed.begin_call()
         if self._log:
-            self._log.take()
+            self._log.take()  # discard the records from before the call
 
     def end_call(self) -> CallReport:
+        """Return the call's messages, with this host's paths in a portable form."""
         stdout, stderr = self._printed.end_call() if self._printed else ("", "")
         records, dropped = self._log.take() if self._log else ([], 0)
         stderr += records_left_out(dropped)

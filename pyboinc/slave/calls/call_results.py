@@ -1,4 +1,4 @@
-"""Collects the results of an ``Executor``'s calls on a volunteer's computer, as a job's output.
+"""Collects the results of an ``Executor``'s calls on a host, as a job's output.
 
 A validator must be able to read the output without the user's classes.  If the results contain
 instances of such classes, the whole list is therefore replaced with the bytes that the codec
@@ -24,6 +24,7 @@ from pyboinc.slave.remedies import remedy
 from .script import ImportedProgram, skipped_statements
 
 EncodedException = Tuple[str, str, Any, Dict[str, Any], str]
+"""An exception's module, class name, arguments, attributes and formatted traceback."""
 
 # A budget holds the codec's limits on a value: its bytes, its pickle opcodes, and its number of
 # objects if each shared one is counted whenever it occurs ("unfolded").
@@ -58,10 +59,8 @@ class CallResults:
         self._max_output = max_output
         self._budget = results_budget(max_output)
         self._object_registry = _ObjectRegistry(program, installed)
-        # This registry tests whether a value is plain data.  It has no classes, so it refuses the
-        # user's objects.  It refuses paths in the job's directory too: it encodes them as
-        # persistent IDs, but has no persistent_load, and the codec refuses what it can't load
-        # again.
+        # Only plain data can be encoded with this registry.  It has no classes, and it rejects the
+        # job's paths because it has a `persistent_id` for them but no `persistent_load`.
         self._plain_registry = codec.Registry({})
         self._plain_registry.persistent_id = program.encode_path
         self._results: list[Any] = []
@@ -147,10 +146,7 @@ class CallResults:
         label = f"the result of {self._program.manifest['name']}()"
         size = len(codec.encode(result, label, self._object_registry, results_budget(sys.maxsize)))
         if size > self._max_output:
-            raise EncodeError(
-                f"{label} has {size:,} bytes, and the limit is {self._max_output:,}; return less, "
-                f"or give --max-output {2 * size // 10**6 + 1}MB"
-            )
+            raise _too_large_error(label, size, self._max_output)
         codec.encode(result, label, self._object_registry, self._budget)
 
     def _encode_exception(self, error: BaseException) -> EncodedException:
@@ -180,6 +176,14 @@ class CallResults:
         if isinstance(error, OSError):  # its `args` omit the file name
             return tuple(OSError.__reduce__(error)[1])
         return tuple(error.args)
+
+
+def _too_large_error(label: str, size: int, limit: int) -> EncodeError:
+    suggested_megabytes = 2 * size // 10**6 + 1
+    return EncodeError(
+        f"{label} has {size:,} bytes, and the limit is {limit:,}; return less, "
+        f"or give --max-output {suggested_megabytes}MB"
+    )
 
 
 def _can_encode(value: Any, registry: codec.Registry) -> bool:

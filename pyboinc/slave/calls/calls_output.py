@@ -1,4 +1,4 @@
-"""Puts the results, files and reports of a job's calls together, within the size of its output."""
+"""Assembles a job's output from its calls' results, files and reports, within a size limit."""
 
 from __future__ import annotations
 
@@ -12,10 +12,15 @@ from .call_results import ANY_SIZE, CallResults
 
 _BYTES_PER_REPORT = 16  # for its index and its length
 _BYTES_PER_FILE = 32  # besides its name
+_MAX_REPORT_SHARE = 1 / 8  # of the size limit; a job whose reports exceed it ends early
 
 
 class CallsOutput:
-    """Builds a job's output: (results, exceptions), followed by files and reports if any."""
+    """Builds the tuple ``(results, exceptions, files, reports)`` that a job returns.
+
+    The last three are dictionaries by call index.  Empty files and reports are omitted from the
+    end.  A report holds what a call has printed and logged.
+    """
 
     def __init__(self, results: CallResults, files: CallFiles) -> None:
         self._results = results
@@ -24,7 +29,7 @@ class CallsOutput:
         self._report_bytes = 0
 
     def add_result(self, index: int, result: Any) -> bool:
-        """Add a call's *result* and files; return False if they only fit into another job."""
+        """Add a call's *result* and files; return False if the files do not fit any more."""
         fits = self._files.collect(index, result)
         if fits:
             self._results.add_result(result)
@@ -35,7 +40,8 @@ class CallsOutput:
         self._files.collect_after_error(index)
 
     def add_report(self, index: int, report: CallReport) -> None:
-        if data := report._replace(optional=self._files.optional_names(index)).encode():
+        report = report._replace(optional=self._files.optional_names(index))
+        if data := report.encode():
             self._store_report(index, data)
 
     def _store_report(self, index: int, data: bytes) -> None:
@@ -61,14 +67,16 @@ class CallsOutput:
         return self._results.restore(results)
 
     def must_end_job(self, max_output: int) -> bool:
-        """Whether further calls might not fit, or would not begin as the earlier ones have."""
-        files = self._files
-        if files.must_end_job or files.may_outgrow or 8 * self._report_bytes > files.max_bytes:
-            return True
-        return self._results.may_outgrow(max_output)
+        """Whether the remaining calls need a new job, for lack of room or of unchanged inputs."""
+        return (
+            self._files.must_end_job
+            or self._files.may_outgrow
+            or self._report_bytes > _MAX_REPORT_SHARE * self._files.max_bytes
+            or self._results.may_outgrow(max_output)
+        )
 
     def finish(self) -> tuple[Any, ...]:
-        """Return the output.  The results come first, then the files, and then the messages."""
+        """Return the output.  If it is too large, shorten the reports, and then drop files."""
         results = self._results.output()
         files = self._files
         if not (files.by_call or self._reports):
@@ -83,6 +91,7 @@ class CallsOutput:
         return (*results, files.by_call) if files.by_call else results
 
     def _reports_within(self, max_bytes: float) -> dict[int, bytes]:
+        """Return the reports, each cut to an equal share of *max_bytes* if they exceed it."""
         if self._report_bytes <= max_bytes or not self._reports:
             return self._reports
         share = max_bytes / len(self._reports) - _BYTES_PER_REPORT

@@ -22,12 +22,13 @@ APPLIED_FILTERS = "pyboinc_filters"
 """The key of a record that names the filters which it has passed on the host."""
 
 LAST_RESORT = " last resort"
-"""Stands for a logger's name if no logger has a handler, so that Python prints the record."""
+"""The logger name for ``logging.lastResort``, which prints the records that have no handler."""
 
-_DISABLED_LEVEL = " disabled"  # a key beside the loggers' names
+_DISABLED_LEVEL = " disabled"  # the key for the level of `logging.disable`
+_NO_HANDLERS = -1
 _MAX_CHARACTERS = 20_000
 _BYTES_FOR_ATTRIBUTES = 400
-_LAST_RECORDS = 100  # kept however many there are, since they tell how the call has ended
+_LAST_RECORDS = 100  # kept even beyond the size limit, because they show how the call ended
 _LOCAL_ATTRIBUTES = frozenset({"args", "exc_info", "message", "asctime", "relativeCreated"})
 
 
@@ -46,16 +47,18 @@ def filter_name(log_filter: object) -> str:
 def describe_loggers() -> dict[str, Sequence[int]]:
     """Return each configured logger's level, ``propagate``, and the lowest level of its handlers.
 
-    The last is -1 if it has none that do anything.
+    For example, ``logging.basicConfig(level=logging.INFO)`` gives ``{"": (20, True, 0)}``.
     """
     descriptions: dict[str, Sequence[int]] = {}
     for name, logger in loggers_by_name().items():
         handlers = [each for each in logger.handlers if type(each) is not logging.NullHandler]
-        lowest = min((handler.level for handler in handlers), default=-1)
+        lowest = min((handler.level for handler in handlers), default=_NO_HANDLERS)
         description = logger.level, logger.propagate, lowest
-        if description != (logging.NOTSET if name else logging.WARNING, True, -1):
+        default_level = logging.NOTSET if name else logging.WARNING
+        if description != (default_level, True, _NO_HANDLERS):
             descriptions[name] = description
-        if (logger.filters or logger.disabled) and logging.lastResort and not logger.hasHandlers():
+        may_drop_records = logger.filters or logger.disabled
+        if may_drop_records and logging.lastResort and not logger.hasHandlers():
             descriptions[LAST_RESORT] = (logging.lastResort.level,)
     if logging.root.manager.disable:
         descriptions[_DISABLED_LEVEL] = (logging.root.manager.disable,)
@@ -63,7 +66,11 @@ def describe_loggers() -> dict[str, Sequence[int]]:
 
 
 class RecordCollector:
-    """Configures the *loggers* as described.  *mark_paths* is applied to each text of a record."""
+    """Collects log records on a host, as dictionaries that JSON can encode.
+
+    *loggers* is the result of :func:`describe_loggers` in the submitting program.  *mark_paths*
+    makes the host's paths in a text portable.
+    """
 
     def __init__(
         self, loggers: Mapping[str, Sequence[int]], mark_paths: Callable[[str], str]
@@ -74,20 +81,32 @@ class RecordCollector:
         self._bytes = 0
         self._dropped = 0
         for name, description in loggers.items():
-            if name == _DISABLED_LEVEL:
-                logging.disable(*description)
-                continue
-            if name == LAST_RESORT:
-                logging.lastResort = _Handler(name, description[0], self._add)
-                continue
-            level, propagates, lowest = description
+            self._configure(name, description)
+
+    def _configure(self, name: str, description: Sequence[int]) -> None:
+        if name == _DISABLED_LEVEL:
+            logging.disable(description[0])
+        elif name == LAST_RESORT:
+            logging.lastResort = _Handler(name, description[0], self._add)
+        else:
+            level, propagates, handler_level = description
             logger = logging.getLogger(name)
             logger.setLevel(level)
             logger.propagate = bool(propagates)
-            if lowest >= 0:
-                logger.handlers = [_Handler(name, lowest, self._add)]
+            if handler_level > _NO_HANDLERS:
+                logger.handlers = [_Handler(name, handler_level, self._add)]
 
     def _add(self, logger: str, record: logging.LogRecord) -> None:
+        encoded = self._encode(logger, record)
+        if self._bytes <= MAX_REPORT_BYTES // 2:
+            self._records.append(encoded)
+            self._bytes += _estimate_size(encoded)
+            return
+        if len(self._last) == _LAST_RECORDS:
+            self._dropped += 1
+        self._last.append(encoded)
+
+    def _encode(self, logger: str, record: logging.LogRecord) -> dict[str, Any]:
         attributes = {**vars(record), "msg": record.getMessage(), HANDLING_LOGGER: logger}
         if record.exc_info and not record.exc_text:
             attributes["exc_text"] = logging.Formatter().formatException(record.exc_info)
@@ -99,19 +118,13 @@ class RecordCollector:
         }
         if isinstance(origin, logging.Logger) and origin.filters:
             plain[APPLIED_FILTERS] = list(map(filter_name, origin.filters))
-        if self._bytes > MAX_REPORT_BYTES // 2:
-            self._dropped += len(self._last) == _LAST_RECORDS
-            self._last.append(plain)
-            return
-        self._records.append(plain)
-        self._bytes += _BYTES_FOR_ATTRIBUTES + len(plain["msg"]) + len(plain["exc_text"] or "")
-        self._bytes += sum(len(str(value)) for value in plain.values() if type(value) is list)
+        return plain
 
     def _convert_text(self, text: str) -> str:
         return shorten_text(self._mark_paths(text), _MAX_CHARACTERS)
 
     def take(self) -> tuple[list[dict[str, Any]], int]:
-        """Return the records since the last time, and the number of further ones."""
+        """Remove and return the collected records, with the number that were dropped."""
         taken = [*self._records, *self._last], self._dropped
         self._last.clear()
         self._records = []
@@ -120,7 +133,15 @@ class RecordCollector:
         return taken
 
 
+def _estimate_size(record: Mapping[str, Any]) -> int:
+    text_size = len(record["msg"]) + len(record["exc_text"] or "")
+    container_size = sum(len(str(value)) for value in record.values() if type(value) is list)
+    return _BYTES_FOR_ATTRIBUTES + text_size + container_size
+
+
 class _Handler(logging.Handler):
+    """Passes each record to *add*, with the name of the *logger* that this handler is on."""
+
     def __init__(
         self, logger: str, level: int, add: Callable[[str, logging.LogRecord], None]
     ) -> None:

@@ -1,4 +1,4 @@
-"""Converts the attributes of a log record to JSON and back, so that plain data stays data.
+"""Converts the attributes of a log record to JSON and back, preserving built-in types.
 
 JSON has neither tuples nor numbers as keys, so a container becomes a list that names its type:
 
@@ -19,7 +19,10 @@ _MAX_INTEGER_BITS = 2_000  # Python may refuse to write a longer one into JSON
 
 
 def encode_value(value: object, convert_text: Callable[[str], str]) -> Any:
-    """Return *value* for JSON.  Whatever is not plain data, or is too large, becomes text."""
+    """Return *value* in a form that JSON can encode, with *convert_text* applied to each string.
+
+    Objects of other types, and containers that are too large, are converted with ``str``.
+    """
     items_seen = count()
 
     def encode(item: Any, depth: int) -> Any:
@@ -43,11 +46,13 @@ def encode_value(value: object, convert_text: Callable[[str], str]) -> Any:
 
 
 def _as_builtin_number(value: Any) -> Any:
+    """Convert a NumPy scalar to a Python number; return any other *value* unchanged."""
     if type(value).__module__ != "numpy" or not isinstance(value, sys.modules["numpy"].generic):
         return value
     if value.dtype.kind == "f":
         return float(str(value))  # a float32 of 0.1 would otherwise be shown as 0.10000000149
-    return value.item() if value.dtype.kind in "biu" else value
+    is_bool_or_integer = value.dtype.kind in "biu"
+    return value.item() if is_bool_or_integer else value
 
 
 def decode_value(value: Any, convert_text: Callable[[str], str], depth: int = 0) -> Any:

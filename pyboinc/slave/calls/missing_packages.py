@@ -1,4 +1,4 @@
-"""Lets the user's script import packages that its calls do not use, and that the host lacks.
+"""Lets the user's script import packages that are missing on the host, if no call uses them.
 
 The script gets a *stand-in* for such a package, for example matplotlib.  While the script is being
 imported, a stand-in tolerates what scripts do at their top level.  Using it later raises
@@ -78,12 +78,14 @@ class _Importer:
         vars(importlib)["import_module"] = self._import_module
 
     def uninstall_if_unused(self) -> None:
+        """Restore Python's import functions, unless a package was missing."""
         if self._stand_ins:
             return  # a call may repeat an import
         # A package may have added a wrapper of its own meanwhile.
         if builtins.__import__ == self._import:
             builtins.__import__ = self._real_import
-        # A trial would report the user's `from importlib import import_module` as a difference.
+        # Also restore the copies made by `from importlib import import_module`.  A trial compares
+        # the script's variables with the program's, and would report the wrapper as a difference.
         for module in sys.modules.keys() & {"importlib", *self._modules}:
             variables = getattr(sys.modules[module], "__dict__", {})
             for name, value in list(variables.items()):
@@ -97,8 +99,9 @@ class _Importer:
             return self._real_import(name, globals, locals, fromlist, level)
         except ModuleNotFoundError as error:
             # C code such as pickle passes an empty list, and then looks into `sys.modules`.
+            needs_real_module = fromlist == []
             caller = globals or sys._getframe(1).f_globals
-            if level or fromlist == [] or not self._may_replace(name, error, caller):
+            if level or needs_real_module or not self._may_replace(name, error, caller):
                 raise
         module = self._stand_in(name)
         return module if fromlist else self._stand_in(name.partition(".")[0])
@@ -115,10 +118,13 @@ class _Importer:
         """Whether the module with the globals *caller* gets a stand-in instead of the *error*."""
         package = name.partition(".")[0]
         is_in_root = str(caller.get("__file__")).startswith(self._root)
-        if error.name != package or not (is_in_root or caller.get("__name__") in self._modules):
+        is_user_code = is_in_root or caller.get("__name__") in self._modules
+        if error.name != package or not is_user_code:
             return False
-        # A call's own import may be optional, and must then fail as usual.
-        return name in self._stand_ins if self.is_script_imported else package in self._packages
+        if self.is_script_imported:
+            # A new import inside a call may be in a `try` block, so it must fail as usual.
+            return name in self._stand_ins
+        return package in self._packages
 
     def _stand_in(self, name: str) -> _MissingModule:
         if name not in self._stand_ins:
@@ -149,5 +155,5 @@ def stand_ins_for(packages: Collection[str], modules: Collection[str], root: str
 
 
 def import_or_stand_in(name: str) -> ModuleType:
-    """Import a module for the user's code.  This module gets stand-ins as that code does."""
+    """Import the module *name* as the user's code would, with a stand-in if it is missing."""
     return importlib.import_module(name)

@@ -1,8 +1,8 @@
-"""Tells a job of several calls when it has *overrun*: run far longer than was planned.
+"""Ends a job of several calls early if it *overruns*: takes far longer than planned.
 
-The job then returns the results that it has, and the submitting program puts the other calls into
-new jobs.  That program sets the limit, and sends it as an attachment of the job's input, which the
-archives of earlier releases ignore.
+For example, 100 calls are grouped because the first took a second, but the others take a minute
+each.  The job then returns the results so far, and the submitting program spreads the remaining
+calls over new jobs.  The time limit is an attachment of the job's input.
 
 If two hosts finish the same job and stop at different calls, the later result counts as invalid.
 """
@@ -40,4 +40,5 @@ class OverrunWatch:
         now = self._clock()
         self._longest_call = max(self._longest_call, now - self._call_start)
         self._call_start = now
-        return now - self._job_start - self._longest_call > self._limit
+        elapsed = now - self._job_start
+        return elapsed - self._longest_call > self._limit

@@ -1,4 +1,4 @@
-"""Imports the user's script on a volunteer's computer, so that a job can call its functions.
+"""Imports the user's script on a host, so that a job can call its functions.
 
 As with the "spawn" start method of ``multiprocessing``, ``__name__`` is not ``__main__`` during the
 import.  Afterwards, ``by_value.py`` sets the variables of the script and of the user's other
@@ -86,7 +86,7 @@ class ImportedProgram:
         return (path + "/").startswith((self.root + "/", self.root + os.sep))
 
     def import_modules(self) -> None:
-        """Make this process resemble the user's, and import the script and the user's modules."""
+        """Set up the job's files and environment, then import the script and the user's modules."""
         manifest = self.manifest
         script = self.path_of(manifest["script"]) if manifest["script"] else ""  # "" in a notebook
         self._copy_files()
@@ -101,10 +101,11 @@ class ImportedProgram:
             for module in modules:
                 __import__(module)
             add_late_imports(manifest["imports"])
-        # The script may have changed it, but the program's is the one that its calls had.
+        # Undo any `chdir` of the import: calls start in the directory where they were submitted.
         os.chdir(self.path_of(manifest["working_directory"]))
 
     def _copy_files(self) -> None:
+        """Copy the user's files from the read-only archive into ``root``; link the large ones."""
         source = os.path.join(self.archive, FILES_DIRECTORY)
         large = {file.name for file in listed_in(self.archive)}
         roots = self.output_roots
@@ -114,13 +115,14 @@ class ImportedProgram:
                 copy = os.path.join(self.root, os.path.relpath(path, source))
                 is_large = relative_name(path, self.archive) in large
                 is_output = not is_large and matches_outputs(copy, roots, self.outputs)
-                copy_or_link(path, copy, bool(self.outputs), is_output)
+                copy_or_link(path, copy, marks_copy=bool(self.outputs), is_output=is_output)
                 self.given_files[copy] = path
                 # A large file has its mode already, and is shared with other jobs.
                 if not is_large and relative_name(path, source) in self.manifest["executable"]:
                     os.chmod(copy, 0o755)
 
     def _set_up_process(self, script: str) -> None:
+        """Reproduce the program's working directory, environment, arguments and import path."""
         os.chdir(self.path_of(self.manifest["working_directory"]))
         variables = dict(self.manifest["environment"])
         if DEVICES_VARIABLE in os.environ:  # the host assigns its GPUs
@@ -194,7 +196,7 @@ def _run_statements(module: ModuleType, path: str) -> bool:
 def import_script(path: str, package: str = "") -> bool:
     """Import the user's script as ``__main__``; *path* is empty for a notebook.
 
-    Return whether the whole script was imported, as it is if it has a main block.
+    Return whether the import reached the end.  It stops at a pool that has no main guard.
     """
     # Under this name, which multiprocessing uses too, `if __name__ == "__main__"` is skipped.
     main = ModuleType("__mp_main__")

@@ -1,7 +1,7 @@
-"""Fails a call that gives a program a path of the user's computer, if this host lacks that path.
+"""Fails a call whose command line names a directory that is missing on the host.
 
-Such a path is not translated, and works only on a disk that the hosts share.  Elsewhere the program
-often fails without a sign, as with ``os.system``.
+In ``os.system("solver /mnt/data/mesh.dat")``, the path is not translated for the host, so it works
+only if the host mounts the same disk.  Without this check, the command could fail unnoticed.
 """
 
 from __future__ import annotations
@@ -15,20 +15,21 @@ from pyboinc.errors import SlaveError
 
 PATH_ADVICE = "put each into a global variable or an argument of its own, or use relative paths"
 
-_POSITIONS_OF_COMMAND = {"subprocess.Popen": 1, "os.posix_spawn": 1, "os.system": 0}
+_COMMAND_INDEX = {"subprocess.Popen": 1, "os.posix_spawn": 1, "os.system": 0}
+"""The audit events that start a process, and which of their arguments is the command."""
 
 
 def command_in(event: str, arguments: Sequence[Any]) -> str:
     """Return the command line that an audit *event* starts; "" for any other event."""
-    if event not in _POSITIONS_OF_COMMAND:
+    if event not in _COMMAND_INDEX:
         return ""
-    command = arguments[_POSITIONS_OF_COMMAND[event]]
+    command = arguments[_COMMAND_INDEX[event]]
     words = command if isinstance(command, (list, tuple)) else [command]
     return " ".join(map(os.fsdecode, words))
 
 
 class SharedDirectories:
-    """Watches the commands of calls for the *directories* that a trial's commands have named."""
+    """Checks the *directories* that appeared in command lines during the local trial."""
 
     def __init__(self, directories: Sequence[str]) -> None:
         self._directories = directories
@@ -42,13 +43,18 @@ class SharedDirectories:
 
     @contextmanager
     def checking(self) -> Iterator[None]:
+        """Raise ``SlaveError`` if a command in the ``with`` block names a missing directory."""
         self._used.clear()
         try:
             yield
         finally:
             # The command itself may have created a directory, so look only now.
             if missing := sorted(path for path in self._used if not os.path.isdir(path)):
-                raise SlaveError(
-                    f"the call has given a program paths in {', '.join(missing)}, which its host "
-                    f"does not have; {PATH_ADVICE}"
-                )
+                raise _missing_directories_error(missing)
+
+
+def _missing_directories_error(directories: Sequence[str]) -> SlaveError:
+    return SlaveError(
+        f"the call has given a program paths in {', '.join(directories)}, which its host "
+        f"does not have; {PATH_ADVICE}"
+    )

@@ -1,4 +1,4 @@
-"""Encodes the arguments of a pool's calls so that they can be sent to volunteers' computers.
+"""Encodes the arguments of a pool's calls so that they can be sent to hosts.
 
 Each function has one :class:`CallEncoder`.  It is a *registry* of the codec: a table of the classes
 and functions that may be encoded.
@@ -127,7 +127,7 @@ class CallEncoder(LoadedClassRegistry):
         """The definitions that calls refer to, by the names that stand for them."""
         # A *local* function is one that can't be imported by name, such as a lambda or a closure.
         # This is the pickle of each such definition, made when a call first referred to it.
-        self._first_states: dict[str, bytes] = {}
+        self._original_pickles: dict[str, bytes] = {}
         # The local functions that need not be compared with that pickle until `forget_objects`.
         self._checked_names: set[str] = set()
         self.packages: set[str] = set()
@@ -143,7 +143,7 @@ class CallEncoder(LoadedClassRegistry):
         # The object is stored too, so that its id cannot be reused by another object.
         self._large_by_id: dict[int, tuple[Any, LargeValue | None]] = {}
         # Likewise, each callable object that was tested, and whether the codec has refused it.
-        self._refusals_by_id: dict[int, tuple[Any, bool]] = {}
+        self._unencodable_by_id: dict[int, tuple[Any, bool]] = {}
         self.named_directories = NamedDirectories(job_directory)
         # The files and the large values that the call being encoded refers to.
         self._paths = _PathRegistry(job_directory, self.named_directories)
@@ -166,16 +166,13 @@ class CallEncoder(LoadedClassRegistry):
         states = list(generator_states)
         with suppress(EncodeError):
             return self._encode_value((function, False, states, *arguments), name)
-        # The codec rejects classes, wrapper objects, built-in methods and `SimpleNamespace`
-        # objects.  So a second, slower try sends the first two as definitions, the methods as
-        # partials, and namespaces as stand-ins.  The tuple's second field tells the host to undo
-        # the latter.
+        # Retry in a slower mode, which also handles classes, wrapper objects, built-in methods and
+        # `SimpleNamespace` objects.  Setting `class_id` turns that mode on in the codec.
         replaced = replace_items(arguments, _stand_in_for)
+        has_placeholders = replaced is not arguments
         self.class_id = self._add_definition
         try:
-            return self._encode_value(
-                (function, replaced is not arguments, states, *replaced), name
-            )
+            return self._encode_value((function, has_placeholders, states, *replaced), name)
         except EncodeError:
             self._raise_for_bad_argument(replaced, name)
             raise
@@ -188,7 +185,7 @@ class CallEncoder(LoadedClassRegistry):
         Call this each time that the program submits calls.
         """
         self._large_by_id.clear()
-        self._refusals_by_id.clear()
+        self._unencodable_by_id.clear()
         self._checked_names.clear()
 
     def freeze_changed_functions(self) -> None:
@@ -196,15 +193,15 @@ class CallEncoder(LoadedClassRegistry):
 
         Call this before the archive is built, since the program may have changed a closure.
         """
-        for name in [*self._first_states]:
+        for name in [*self._original_pickles]:
             self._freeze_if_changed(name)
 
     def _freeze_if_changed(self, name: str) -> None:
-        """Replace a local function with a copy of its first state, if its closure has changed."""
-        if name in self._first_states and name not in self._checked_names:
+        """Replace a local function with a copy of the original, if its closure has changed."""
+        if name in self._original_pickles and name not in self._checked_names:
             self._checked_names.add(name)
-            if _state_of(self.definitions[name]) != self._first_states[name]:
-                self.definitions[name] = pickles.loads(self._first_states.pop(name))
+            if _try_pickle(self.definitions[name]) != self._original_pickles[name]:
+                self.definitions[name] = pickles.loads(self._original_pickles.pop(name))
 
     def definition_count(self) -> int:
         """Count the functions, methods and classes that calls have referred to so far."""
@@ -242,29 +239,30 @@ class CallEncoder(LoadedClassRegistry):
 
     def _name_of_local(self, definition: Any) -> str:
         """Name an object that cannot be imported.  A function gets a new name when it changes."""
-        for name in [name for name, other in self.definitions.items() if other is definition]:
+        known_names = [name for name, other in self.definitions.items() if other is definition]
+        for name in known_names:
             self._freeze_if_changed(name)
             if self.definitions[name] is definition:
                 return name
         name = f"{type(definition).__name__}-{len(self.definitions):0{_NAME_SUFFIX_LENGTH}}"
         may_change = is_local_function(definition) or _is_wrapper_object(definition)
-        if may_change and (state := _state_of(definition)):
-            self._first_states[name] = state
+        if may_change and (state := _try_pickle(definition)):
+            self._original_pickles[name] = state
             self._checked_names.add(name)
         return name
 
-    def _is_refused_callable(self, item: Any) -> bool:
-        """Whether *item* is a callable object that only a definition can send, like a closure."""
+    def _is_unencodable_wrapper(self, item: Any) -> bool:
+        """Whether *item* is a wrapper object that the codec rejects, so it must be a definition."""
         # A definition loses the state of its random generators, so such an object stays an error.
         if not _is_wrapper_object(item) or generators_in(item):
             return False
-        if id(item) not in self._refusals_by_id:
-            self._refusals_by_id[id(item)] = item, False  # the test must not replace the item
+        if id(item) not in self._unencodable_by_id:
+            self._unencodable_by_id[id(item)] = item, False  # stops the recursion
             try:
                 codec.encode(item, "a callable object", self, CALLS_BUDGET)
             except EncodeError:
-                self._refusals_by_id[id(item)] = item, True
-        return self._refusals_by_id[id(item)][1]
+                self._unencodable_by_id[id(item)] = item, True
+        return self._unencodable_by_id[id(item)][1]
 
     def _add_large_value(self, item: Any) -> str | None:
         """Attach *item* to the current call; return its name, or None if it must be inline."""
@@ -290,18 +288,21 @@ class CallEncoder(LoadedClassRegistry):
         name = f"{type(item).__name__}-{digest}"
         return self._large_by_name.setdefault(name, LargeValue(name, data, item, paths.files))
 
+    def _is_definition(self, item: Any) -> bool:
+        """Whether *item* must be sent in the archive, rather than with the call."""
+        if is_sentinel(item) and variables_holding(item):
+            return True
+        if isinstance(item, re.Pattern | logging.Logger) or is_local_function(item):
+            return True
+        is_slow_mode = self.class_id is not None
+        return is_slow_mode and self._is_unencodable_wrapper(item)
+
     # The codec calls the next two methods for each object.
 
     def persistent_id(self, item: Any) -> str | None:
         if type(item) in PLAIN_TYPES and type(item) not in (str, bytes):
             return None
-        is_named_sentinel = is_sentinel(item) and variables_holding(item)
-        if (
-            is_named_sentinel
-            or isinstance(item, re.Pattern | logging.Logger)
-            or is_local_function(item)
-            or (self.class_id is not None and self._is_refused_callable(item))
-        ):
+        if self._is_definition(item):
             return self._add_definition(item)
         if type(item) is MethodType:
             self.method_names.add(getattr(item, "__name__", ""))
@@ -350,7 +351,7 @@ class _OnDemandFunctions(dict[tuple[str, str], Any]):
 
 
 def arguments_by_place(arguments: Arguments, function_name: str) -> dict[str, Any]:
-    """Return the *arguments* by their names in messages, such as "argument 1 of fit()"."""
+    """Return the *arguments* keyed by labels for messages, such as "argument 1 of fit()"."""
     positional, keywords = arguments
     numbered = {f"argument {number}": value for number, value in enumerate(positional, 1)}
     return {f"{name} of {function_name}()": value for name, value in (numbered | keywords).items()}
@@ -369,7 +370,7 @@ def _is_wrapper_object(item: Any) -> bool:
     return is_object and not WRAPPER_ATTRIBUTES.isdisjoint(getattr(item, "__dict__", ()))
 
 
-def _state_of(function: Any) -> bytes:
+def _try_pickle(function: Any) -> bytes:
     """Pickle a local *function* with its closure; return b"" if that is impossible."""
     try:
         return pickles.dumps(function)

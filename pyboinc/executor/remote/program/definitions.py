@@ -33,7 +33,11 @@ from pyboinc.slave.program import names_in
 
 
 class Definitions:
-    """The definitions that *encoder* has met so far in the calls of the function *live*."""
+    """The definitions that *encoder* has found so far in the calls of the function *live*.
+
+    ``pickled`` holds them, together with the ``sent_variables`` that they use.  Variables that
+    cannot be pickled are in ``unsent_variables``.  ``revision`` counts the pickled definitions.
+    """
 
     def __init__(self, live: LiveFunction, encoder: CallEncoder) -> None:
         self._live = live
@@ -49,7 +53,7 @@ class Definitions:
         self.package_settings: dict[VariableName, Any] = {}
         """Variables of installed packages that the program has changed."""
         self.imported_values = describe_functions(live.dependencies.named_functions)
-        """The functions and numbers that hosts get by an import, as the program has them."""
+        """Descriptions of the functions and numbers that hosts import, rather than receive."""
         self.imports: dict[str, list[str]] = {}
         """The origin of each imported name that the calls use: a module, followed by attribute
         names, as in ``["scipy.special", "comb"]``."""
@@ -74,7 +78,7 @@ class Definitions:
         return len(self.package_settings) > count_before
 
     def allow_classes_in(self, result: Any) -> None:
-        """Allow volunteers to return the classes that appear in *result*, a local call's result."""
+        """Allow hosts to return the classes that appear in *result*, a local call's result."""
         encoder = CallEncoder(str(self._live.directory))
         with suppress(EncodeError):  # the trial reports a result that can't be sent
             encoder.encode(((result,), {}), "a result")
@@ -85,7 +89,7 @@ class Definitions:
         """Record the methods of the user's classes in the arguments, and the numbers they read.
 
         These variables are not sent.  It is unknown which methods the calls use, and the rest may
-        refer to large or private data.  So the trial only checks that an import gives the same.
+        refer to large or private data.  So the trial only checks that hosts import equal values.
         """
         for cls in self._encoder.classes():
             if cls in self._examined_classes or not is_users_module(cls.__module__):
@@ -104,9 +108,10 @@ class Definitions:
             self.imported_values = descriptions | self.imported_values
 
     def _find_packages(self, dependencies: Dependencies) -> None:
-        """Record what the definitions' *dependencies* need, and the methods that calls refer to.
+        """Record the packages that the function, the definitions and their methods use.
 
-        Other methods, such as one that plots, must not make hosts need their packages.
+        A method counts only if reachable code mentions its name.  For example, an unused
+        ``Model.plot`` does not make hosts need matplotlib.
         """
         names = {"__call__", *self._encoder.method_names}
         unused = dict(self._methods)
@@ -117,8 +122,20 @@ class Definitions:
             self.packages = self.packages | found.packages
             self.unbound_names = self.unbound_names | found.unbound_names
             names.update(*(names_in(function.__code__) for function in found.functions))
-            if used := [key for key in unused if key[1].rpartition(".")[2] in names]:
+            used = [(module, name) for module, name in unused if name.split(".")[-1] in names]
+            if used:
                 pending.append(find_dependencies([unused.pop(key) for key in used], ""))
+
+    def _installed_classes(self) -> list[type]:
+        """Return the classes of installed packages that arguments and results may contain.
+
+        Result classes, such as SciPy's, are excluded, because each host uses its own version.
+        """
+        return [
+            cls
+            for cls in dict.fromkeys(self.classes())
+            if not (is_users_module(cls.__module__) or is_result_class(cls))
+        ]
 
     def _pickle(self) -> None:
         """Pickle the definitions now, not when they are needed: the program may change them."""
@@ -135,15 +152,8 @@ class Definitions:
             for name in self._live.dependencies.variables:  # these are pickled with the function
                 dependencies.variables.pop(name, None)
             dependencies.variables.update(self.package_settings)
-            # Leave out the classes in which libraries such as SciPy return their results.  Each
-            # host uses its own version of them.
-            installed_classes = [
-                cls
-                for cls in dict.fromkeys(self.classes())
-                if not (is_users_module(cls.__module__) or is_result_class(cls))
-            ]
             self.pickled, unsent = pickle_with_variables(
-                (definitions, installed_classes),
+                (definitions, self._installed_classes()),
                 dependencies,
                 str(self._live.directory),
                 self._encoder.named_directories,
@@ -154,7 +164,5 @@ class Definitions:
             self.unsent_variables = {
                 name: dependencies.variables[name] for name in unsent if is_users_module(name[0])
             }
-            # The revision is the number of definitions in the pickle, and shows whether an archive
-            # has them all.  Set it last, so that another thread never sees a revision that is newer
-            # than the pickle.
+            # Set this last, so that another thread never sees a revision newer than the pickle.
             self.revision = revision

@@ -1,12 +1,11 @@
-"""Prepares a function of the user's program, and its calls, for volunteers' computers.
+"""Prepares a function of the user's program, and its calls, for hosts.
 
 A pool uses a :class:`FunctionForVolunteers` whenever jobs cannot run in forks of the program.  A
-volunteer's computer imports the user's script, and then loads two pickles from the function's
+host imports the user's script, and then loads two pickles from the function's
 archive: the *variables* that the function uses, and the *definitions* (functions and classes) that
 its calls refer to.
 
-Each call is encoded twice, for volunteers and for a local fork, so that a trial can compare the two
-results.
+Each call is encoded twice, for hosts and for a local fork, so that a trial can compare the results.
 """
 
 from __future__ import annotations
@@ -66,7 +65,7 @@ _NUMBER_TYPES = frozenset({int, float, complex, bool, type(None)})
 
 @dataclass(eq=False, kw_only=True)
 class VolunteerCall(PoolCall):
-    """A call that is encoded for volunteers; ``local_call`` is the same call for a local trial."""
+    """A call that is encoded for hosts; ``local_call`` is the same call for a local trial."""
 
     local_call: PoolCall
     large_values: Mapping[str, LargeValue] = field(default_factory=dict)
@@ -86,7 +85,7 @@ class VolunteerCall(PoolCall):
 
 
 class FunctionForVolunteers(FunctionSnapshot):
-    """A function together with everything that volunteers need to call it.
+    """A function together with everything that hosts need to call it.
 
     The base class encodes calls for local processes, and explains the arguments.  *live* holds the
     user's function itself, with the variables in memory that it depends on.
@@ -113,7 +112,7 @@ class FunctionForVolunteers(FunctionSnapshot):
 
     @property
     def unsent_variables(self) -> set[VariableName]:
-        """The user's variables that cannot be pickled.  Hosts have their own of any package's."""
+        """The variables of the user's own modules that cannot be pickled."""
         return {(module, name) for module, name in self._unpicklable if is_users_module(module)}
 
     def _pickle_function(self) -> tuple[bytes, set[VariableName]]:
@@ -128,12 +127,12 @@ class FunctionForVolunteers(FunctionSnapshot):
             )
         except Exception as error:
             advice = "pass what it is made from, and create it in the initializer or in the call"
-            if explanation := explain_unsendable(self._functions_by_place(), advice):
+            if explanation := explain_unsendable(self._labelled_functions(), advice):
                 raise EncodeError(explanation) from error
             raise
 
-    def _functions_by_place(self) -> dict[str, Any]:
-        """Return the bound values, and then the functions that hold them, by name in messages."""
+    def _labelled_functions(self) -> dict[str, Any]:
+        """Return the bound values and the functions, keyed by their labels in error messages."""
         return self.bound_values() | {
             "the pool's initializer": self.live.runner.initializer,
             f"{self.name}()": self._plain_function,
@@ -146,16 +145,16 @@ class FunctionForVolunteers(FunctionSnapshot):
         return list(dict.fromkeys([program.job_directory, program.working_directory, *named]))
 
     def unsent_values(self) -> dict[str, Any]:
-        """Return the user's variables that calls use but hosts don't get, by name in messages."""
+        """Return the user's variables that calls use but hosts don't get, keyed by label."""
         variables = self.live.dependencies.variables
         unsent = {name: variables[name] for name in self.unsent_variables}
-        return _variables_by_place(unsent | self.definitions.unsent_variables)
+        return _labelled_variables(unsent | self.definitions.unsent_variables)
 
     def sent_values(self) -> dict[str, Any]:
-        """Return the values that the archive's pickles contain, by name in messages."""
-        variables = _variables_by_place(self.sent_variables())
+        """Return the values that the archive's pickles contain, keyed by label."""
+        variables = _labelled_variables(self.sent_variables())
         definitions = {f"an argument of {self.name}()": self.encoder.definitions.copy()}
-        return variables | self._functions_by_place() | definitions
+        return variables | self._labelled_functions() | definitions
 
     def packages(self, files_read: Iterable[str]) -> list[str]:
         """Return the installed packages that the function, its variables and its calls need.
@@ -167,21 +166,22 @@ class FunctionForVolunteers(FunctionSnapshot):
         names |= self.definitions.packages | self.encoder.packages
         names = {name for name in names if name in sys.modules and not is_users_module(name)}
         names = {name for name in names if not _is_users_namespace(sys.modules[name])}
-        imported_by_calls = {name.partition(".")[0] for name in self.definitions.unbound_names}
-        for name in set(files_read) - self.program.sources.keys():
-            imported_by_calls |= top_level_imports(Path(self.program.job_directory, name))
-        for name in imported_by_calls - vars(builtins).keys():
-            spec = PathFinder.find_spec(name)
-            if spec and spec.origin and not is_users_file(os.path.abspath(spec.origin)):
-                names.add(name)
-        # From this list, a lab learns that only computers like this one can run the jobs.
+        names |= self._packages_imported_in_calls(files_read)
+        # Listing a compiled package restricts a lab's jobs to hosts of this computer's platform.
         names |= self.program.compiled_packages() | self.late_files.packages
         return sorted(names - {"pyboinc", *sys.stdlib_module_names})
 
-    def find_late_files(self, files_read: Iterable[str]) -> list[Path]:
-        """Return the user's files that calls may import or read, although the first one has not.
+    def _packages_imported_in_calls(self, files_read: Iterable[str]) -> set[str]:
+        """Return the installed packages that are imported only when the function runs."""
+        imported = {name.partition(".")[0] for name in self.definitions.unbound_names}
+        for name in set(files_read) - self.program.sources.keys():
+            imported |= top_level_imports(Path(self.program.job_directory, name))
+        return set(filter(_is_installed, imported - vars(builtins).keys()))
 
-        *files_read* are those of that call.  From now on, `packages` includes what they need.
+    def find_late_files(self, files_read: Iterable[str]) -> list[Path]:
+        """Return the user's files that later calls may need; see ``late_imports.py``.
+
+        *files_read* are the first call's files.  Afterwards, `packages` covers the returned files.
         """
         functions = [*self.live.dependencies.functions, *self.definitions.functions]
         functions = [function for function in functions if is_users_module(function.__module__)]
@@ -238,9 +238,7 @@ class FunctionForVolunteers(FunctionSnapshot):
         known_secrets = [finding.secret for finding in findings if finding.secret]
         for data in (self.pickled_variables, self.definitions.pickled):
             for finding in search.in_pickle(self.name, place, data):
-                if not any(
-                    secret in finding.secret or finding.secret in secret for secret in known_secrets
-                ):
+                if not _overlaps_any(finding.secret, known_secrets):
                     yield finding
 
     def encode_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[PoolCall]:
@@ -256,11 +254,8 @@ class FunctionForVolunteers(FunctionSnapshot):
         for local_call, (positional, keywords) in zip(local_calls, arguments, strict=True):
             # The partial would raise this error, but hosts call the plain function.
             if len(positional) < needed_count and not local_call.future.done():
-                problem = (
-                    f"the partial of {self.name}() has {needed_count} placeholders, but the call "
-                    f"fills {len(positional)}; pass a positional argument for each"
-                )
-                local_call.future.set_exception(TypeError(problem))
+                error = _placeholder_error(self.name, needed_count, len(positional))
+                local_call.future.set_exception(error)
             all_positional = join_arguments(bound_arguments, positional)
             all_arguments = all_positional, {**bound_keywords, **keywords}
             calls.append(self._encode_call(local_call, variant, all_arguments))
@@ -275,16 +270,18 @@ class FunctionForVolunteers(FunctionSnapshot):
         positional, keywords = arguments
         are_numbers = not keywords and _NUMBER_TYPES.issuperset(map(type, positional))
         if are_numbers and positional == local.content:
-            return call  # a tuple of numbers needs no encoding, neither locally nor for volunteers
+            return call  # a tuple of numbers needs no encoding, neither locally nor for hosts
         try:
             # If an earlier call got the same random generator, this call needs a seed of its own.
             generators = generators_in(arguments) if local.needs_reseeding else []
             states = list(map(state_digest, generators))
             encoded = self.encoder.encode(arguments, self.name, variant, states)
-            call.content, call.large_values, call.files = encoded
         except EncodeError as error:
             call.future.set_exception(error)
             return self._with_better_error(call, variant, arguments)
+        call.content = encoded.data
+        call.large_values = encoded.large_values
+        call.files = encoded.files
         if self.searches_arguments:
             self.credentials_in_calls.add_call(arguments)
         return call
@@ -292,7 +289,7 @@ class FunctionForVolunteers(FunctionSnapshot):
     def _with_better_error(
         self, call: VolunteerCall, variant: Any, arguments: Arguments
     ) -> VolunteerCall:
-        """Return the failed *call*, with another error if it has a lock, a queue or the like."""
+        """Return the failed *call*, with a clearer error if an argument is a lock or a queue."""
         values = arguments_by_place(arguments, self.name) | {f"{self.name}()": variant}
         if explanation := explain_shared_object(values):
             call.future = Future()
@@ -322,6 +319,22 @@ class _ArgumentCredentials:
                 self.found.setdefault(place, finding)
 
 
+def _placeholder_error(function_name: str, needed: int, given: int) -> TypeError:
+    return TypeError(
+        f"the partial of {function_name}() has {needed} placeholders, but the call "
+        f"fills {given}; pass a positional argument for each"
+    )
+
+
+def _overlaps_any(secret: str, others: Iterable[str]) -> bool:
+    return any(other in secret or secret in other for other in others)
+
+
+def _is_installed(package: str) -> bool:
+    spec = PathFinder.find_spec(package)
+    return bool(spec and spec.origin and not is_users_file(os.path.abspath(spec.origin)))
+
+
 def _is_code(path: Path) -> bool:
     return path.suffix == ".py" or is_compiled(path.name)
 
@@ -331,7 +344,7 @@ def shown_name(module: str, name: str) -> str:
     return name if module == "__main__" else f"{module}.{name}"
 
 
-def _variables_by_place(variables: Mapping[VariableName, Any]) -> dict[str, Any]:
+def _labelled_variables(variables: Mapping[VariableName, Any]) -> dict[str, Any]:
     return {f"the variable {shown_name(*name)}": variables[name] for name in sorted(variables)}
 
 

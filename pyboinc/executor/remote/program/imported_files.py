@@ -115,12 +115,7 @@ class ImportedFiles:
         pending = deque(sorted(roots))
         while pending:  # breadth first, as there may be too many to list
             directory = pending.popleft()
-            try:
-                names = sorted(
-                    name for name in os.listdir(directory) if not _is_hidden_or_cache(name)
-                )
-            except OSError:
-                continue
+            names = _visible_entries(directory)
             if names:
                 yield self.name_of(directory)
             for name in names:
@@ -164,16 +159,21 @@ class ImportedFiles:
         return posixpath.normpath(posixpath.join(self._mirror, self.name_of(self.path_for(name))))
 
 
-def _is_hidden_or_cache(name: str) -> bool:
-    return name.startswith(".") or name == "__pycache__"
+def _visible_entries(directory: str) -> list[str]:
+    """List *directory* without hidden files and bytecode; empty if it cannot be read."""
+    try:
+        names = os.listdir(directory)
+    except OSError:
+        return []
+    return sorted(name for name in names if not name.startswith(".") and name != "__pycache__")
 
 
 def _mirrored_path(job_directory: str) -> str:
     """Return the path of the job directory in a host's copy of the user's directory tree.
 
     The directories keep their names, because a script may leave one and enter it again, as with
-    ``Path(__file__).parents[1] / "tools"``.  A name becomes ``_`` if it would tell who the user is,
-    if a host with Windows could not hold it, or if it would make the paths there too long.
+    ``Path(__file__).parents[1] / "tools"``.  A name becomes ``_`` if it could identify the user,
+    is invalid on Windows, or makes the path too long.  So ``/home/ann/study`` gives ``_/_/study``.
     """
     names: list[str] = []
     characters = 0

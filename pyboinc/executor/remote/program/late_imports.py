@@ -1,13 +1,16 @@
-"""Finds the user's files that a pool's calls may need in a lab, although the program has not.
+"""Finds the user's modules that calls import *late*: only when they run.
 
-A call may import a module that nothing has imported yet, and the trials see only a few calls.  So
-the imports in the functions' source are followed.  A package that is installed with ``pip install
--e`` or found through ``PYTHONPATH`` is sent whole, as it is for a slave.
+For example, nothing has imported ``stiff`` when this function is sent to a lab::
 
-The calls may well work without these files, so a file that can't be sent is named, but is no error.
+    def solve(problem):
+        if problem.is_stiff:
+            from solvers import stiff
 
-No wheel is looked up for a package that conda has compiled, if only a module that the first call
-does not load imports it.
+A trial runs only a few calls, and may miss that branch.  So the import statements in the source are
+followed instead.  A package from ``pip install -e`` or ``PYTHONPATH`` is sent whole.
+
+The calls may not need these files, so one that cannot be sent causes only a warning.  Likewise, a
+compiled conda package that only a late module imports is skipped, without a search for its wheel.
 """
 
 from __future__ import annotations
@@ -33,6 +36,17 @@ _MAX_BYTES = 16_000_000
 _MAX_FILES = 10_000
 _MAX_NAMES_SHOWN = 5
 
+_ARCHIVE_FULL_WARNING = (
+    "the files of {function}() are so large that only the modules which the program "
+    "or the first call imports are sent; import the others at the top of the script"
+)
+# The reasons why files are not sent.
+_SECRET = "hidden or may hold secrets; name those that calls need with include"
+_TOO_LARGE = "too large together; name those that calls need with include"
+_COMPILED = (
+    "compiled, and the first calls work without them; if others don't, import them in the function"
+)
+
 
 class LateFiles:
     """The files that are sent in case the calls of the function *name* import or read them."""
@@ -43,17 +57,20 @@ class LateFiles:
         self._imports: LateImports | None = None
         self._are_sent = True
         self.packages: set[str] = set()
-        """The packages that hosts need for the files of the last search."""
+        """The packages that hosts need for the files that :meth:`find` returned."""
         self.notes: list[str] = []
-        """The warnings about the files that it has left out."""
+        """Warnings about the files that are not sent."""
 
     def find(
         self, functions: Iterable[FunctionType], modules: set[str], files_read: Iterable[str]
     ) -> list[Path]:
-        """Search from the *functions* and *modules* that calls use, and the first call's files."""
+        """Return the files to send for the *functions* and *modules* that calls use.
+
+        *files_read* are the files that the first call has read.
+        """
         if not self._are_sent:
             return []
-        # Only a lab gets here, so other pools need not wait for this import.
+        # This import is slow, and only labs need it.
         from pyboinc.app_versions.installed_packages import InstalledPackages
 
         program = self._program
@@ -74,26 +91,22 @@ class LateFiles:
         if self._program.sends_compiled:
             return False
         late = self._imports
-        are_new = late is not None and not late.compiled_packages(True) <= self.packages
+        are_new = late is not None and not late.compiled_packages(with_all=True) <= self.packages
         return self._program.add_compiled_modules() or are_new
 
     def leave_out(self) -> bool:
-        """Make room in the archive; return whether it may have had any late files."""
+        """Stop sending late files; return whether that may make the archive smaller."""
         if self._imports is None:
             return False
         self._are_sent = False
         self._imports = None
         self.packages = set()
-        note = (
-            f"the files of {self._name}() are so large that only the modules which the program "
-            "or the first call imports are sent; import the others at the top of the script"
-        )
-        self.notes = [note]
+        self.notes = [_ARCHIVE_FULL_WARNING.format(function=self._name)]
         return True
 
 
 class LateImports:
-    """What the *functions* may import, and the rest of the user's packages among *modules*.
+    """Follows the imports of *functions*, and lists the user's packages that contain *modules*.
 
     *directories* are those of the program itself.  A package in or around them is not sent whole,
     because it may hold the program's inputs and results.
@@ -105,7 +118,7 @@ class LateImports:
         self.installed: set[str] = set()
         """The installed top-level modules that the user's late modules import."""
         self.import_path: set[Path] = set()
-        """The directories that have the top-level modules which the program has not imported."""
+        """The directories that hosts must add to ``sys.path`` to find the late modules."""
         self._directories = set(directories)
         self._locations: dict[Path, str] = {}  # of the user's top-level modules, with their names
         self._imported: dict[Path, str] = {}  # the late modules' files, with their top-level names
@@ -116,10 +129,11 @@ class LateImports:
         while pending:
             pending += self._follow(*pending.pop())
         self._trees = {
-            path: SourceTree.read(path) for path in self._locations if self._is_whole(path)
+            path: SourceTree.read(path) for path in self._locations if self._is_sent_whole(path)
         }
 
     def _locate(self, top_level: str) -> list[Path]:
+        """Return the paths of a top-level module, and record those that are the user's."""
         if top_level in ("", "__main__", "__mp_main__", "pyboinc", *sys.stdlib_module_names):
             return []
         locations = locations_of(top_level)
@@ -147,12 +161,13 @@ class LateImports:
                     with suppress(OSError):
                         yield from _imports_of_source(file.read_bytes(), package)
 
-    def _is_whole(self, location: Path) -> bool:
+    def _is_sent_whole(self, location: Path) -> bool:
         return location.parent not in self._directories and not any(
             directory.is_relative_to(location) for directory in self._directories
         )
 
     def _candidates(self) -> dict[Path, str]:
+        """Return each file that could be sent, with the name of its top-level module."""
         return self._imported | {
             file: self._locations[location]
             for location, tree in self._trees.items()
@@ -160,7 +175,7 @@ class LateImports:
         }
 
     def add_files_read(self, paths: Iterable[Path]) -> None:
-        """Take into account that a call has read these files, as ``ctypes`` reads a library."""
+        """Mark the compiled files among *paths* as needed; a call may load them with ``ctypes``."""
         candidates = self._candidates()
         compiled = (path for path in paths if is_compiled(path.name))
         self._need_compiled.update(candidates[path] for path in compiled if path in candidates)
@@ -191,6 +206,7 @@ class LateImports:
         unused: list[str] = []
         files: list[Path] = []
         room = _MAX_BYTES
+        # Source files have priority, and then small files.
         for file in sorted(sizes, key=lambda file: (file.suffix != ".py", sizes[file], file)):
             module = candidates[file]
             name = self._name_of(file)
@@ -206,23 +222,18 @@ class LateImports:
             else:
                 files.append(file)
                 room -= sizes[file]
-        reasons = {
-            "hidden or may hold secrets; name those that calls need with include": secret,
-            "too large together; name those that calls need with include": large,
-            "compiled, and the first calls work without them; if others don't, import them in "
-            "the function": unused,
-        }
-        return sorted(files), [
-            printable_line(
-                f"not sent: {shorten_list(sorted(names), _MAX_NAMES_SHOWN)}, which are {reason}"
-            )
-            for reason, names in reasons.items()
-            if names
-        ]
+        skipped = {_SECRET: secret, _TOO_LARGE: large, _COMPILED: unused}
+        warnings = [_not_sent_warning(names, reason) for reason, names in skipped.items() if names]
+        return sorted(files), warnings
 
     def _name_of(self, file: Path) -> str:
         location = next(filter(file.is_relative_to, self._locations))
         return file.relative_to(location.parent).as_posix()
+
+
+def _not_sent_warning(names: Iterable[str], reason: str) -> str:
+    shown = shorten_list(sorted(names), _MAX_NAMES_SHOWN)
+    return printable_line(f"not sent: {shown}, which are {reason}")
 
 
 def _modules_loaded(imported: Import, location: Path) -> Iterator[tuple[str, Path]]:
@@ -247,7 +258,8 @@ def _imports_of_function(function: FunctionType) -> Iterator[tuple[Import, bool]
     """Yield each import in *function*, and whether it is optional."""
     with suppress(OSError, SyntaxError, TypeError):  # there is no source
         source = inspect.getsource(function.__code__)
-        source = f"if True:\n{source}" if source[0].isspace() else source
+        if source[0].isspace():  # an indented definition can be parsed only inside a block
+            source = f"if True:\n{source}"
         yield from _imports_of_source(source, function.__globals__.get("__package__") or "")
 
 

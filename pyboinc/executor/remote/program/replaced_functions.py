@@ -7,15 +7,15 @@ a name to another function, the host would silently run the original::
         model = with_noise(model)
         physics.energy = fast_energy
 
-To notice that, the trial in the sandbox lists the functions that its imports have created.  Where
-they differ from the program's, the pool warns the user.  It cannot refuse, because the new function
-may give the same results, as a timer does.  Numbers that only the methods of an argument read are
-compared in the same way.
+To detect that, the trial imports the modules as a host would, and writes a *listing* with a short
+description of each function, such as ``energy:12`` for its name and line.  A difference from the
+running program is only a warning, because a wrapper such as a timer gives the same results.  Global
+numbers that are read only by an argument's methods are not sent either, and are compared likewise.
 
 These changes are not noticed:
 
 * Other values in a function's defaults or closure, and ``singledispatch`` registrations.
-* An attribute of a package's wrapper, or one of the user's wrapper that is no number or string.
+* Attributes of a wrapper, except numbers and strings on a wrapper that the user has written.
 * A replaced property, static method, class method, method of a nested class, ``functools.cache`` or
   function of a package.
 """
@@ -63,9 +63,9 @@ def write_import_listing(directory: str) -> ImportListing:
 
 
 def add_lazy_imports(listing: ImportListing, directory: str) -> None:
-    """Update the *listing* in *directory* with what its lazy imports have since turned out to be.
+    """Update the *listing* in *directory* with the lazy imports that have been resolved since.
 
-    Performing them all for the first listing would import what the calls never use.
+    Resolving them all in advance would import modules that the calls never use.
     """
     for module_name, attributes in listing.items():
         names = [name for name, description in attributes.items() if description == _LAZY]
@@ -90,13 +90,13 @@ def describe_functions(functions: Mapping[DottedName, FunctionType]) -> dict[Dot
 
 
 def describe_numbers(variables: Iterable[DottedName]) -> dict[DottedName, str]:
-    """Likewise describe those of the program's *variables* that hold a number."""
+    """Describe those of the program's *variables* that hold a number."""
     values = {name: imported_attribute(*name) for name in variables}
     return {name: _describe(value) for name, value in values.items() if _is_number(value)}
 
 
 def find_replaced(descriptions: Mapping[DottedName, str], listing: ImportListing) -> list[str]:
-    """Return the names whose *descriptions* differ from a trial's; a function's ends in "()"."""
+    """Return the names whose *descriptions* differ from the *listing*, as ``fit()`` or ``RATE``."""
     replaced = []
     for (module, dotted_name), description in descriptions.items():
         class_name, _, name = dotted_name.rpartition(".")
@@ -105,7 +105,7 @@ def find_replaced(descriptions: Mapping[DottedName, str], listing: ImportListing
         # A missing variable needs no warning, because a call that reads it fails.
         if imported is None or (is_number and name not in imported):
             continue
-        # Nothing is known of an import that is still lazy, as if it stood inside a function.
+        # An unresolved lazy import cannot be compared.
         if imported.get(name) not in (description, _LAZY):
             full_name = f"{module}.{dotted_name}".removeprefix("__main__.")
             replaced.append(full_name if is_number else f"{full_name}()")
@@ -131,7 +131,7 @@ def _is_number(value: Any) -> bool:
 
 
 def _describe_number(value: complex) -> str:
-    """Avoid ``repr``, which is slow for a huge integer, and may be the user's own code."""
+    """Describe *value* without ``repr``, which is slow for huge integers and can be overridden."""
     if isinstance(value, int):
         return digest(hex(value).encode()).hex()
     return float.hex(value) if isinstance(value, float) else complex.__repr__(value)
@@ -154,7 +154,7 @@ def _describe(value: Any) -> str:
 
 
 def _describe_layer(function: FunctionType) -> str:
-    """Say where the code of *function* begins.
+    """Return the name and first line of the code of *function*.
 
     The bytecode is left out, because tools such as pytest change it during an import.  So are
     defaults and closures, whose values may rightly differ, as paths and times do.

@@ -4,9 +4,8 @@ A *shared object* is one through which ``multiprocessing`` connects the processe
 lock, a queue, shared memory or a manager's proxy.  Programs for Python's pools often pass them to
 their workers, and Python's own errors about them name neither the variable nor the real cause.
 
-This module refuses nothing.  It runs only after pickling or a trial has failed, so it has no
-influence on which programs work.  A *place* is a phrase that tells the user where a value is, such
-as "initializer argument 1".
+These functions only improve the message after pickling or a trial has failed.  They take values
+keyed by *place*: a label for the user, such as "initializer argument 1".
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ _RAW_MEMORY = _SharedKind("RawValue or RawArray", _DATA_ADVICE)
 
 
 def explain_shared_object(values: Mapping[str, Any]) -> str | None:
-    """Explain the first of the *values*, given by place, that is or holds a shared object."""
+    """Return a message about the first of the *values* that holds a shared object, or None."""
     for place, value in values.items():
         error = _pickling_error(value)
         if isinstance(error, _SharedObjectFound):
@@ -61,9 +60,9 @@ def explain_shared_object(values: Mapping[str, Any]) -> str | None:
 
 
 def explain_unsendable(values: Mapping[str, Any], advice: str) -> str | None:
-    """Like :func:`explain_shared_object`, or else explain a value that cannot be pickled.
+    """Return a message about a value that cannot be sent, or None if all *values* can.
 
-    *advice* says what to do about the latter.
+    Shared objects are reported first, with their own advice.  Other pickling errors get *advice*.
     """
     if explanation := explain_shared_object(values):
         return explanation
@@ -83,12 +82,14 @@ def _pickling_error(value: Any) -> Exception | None:
 
 
 class _SharedObjectFound(Exception):
+    """Stops the pickler at the object *shared*."""
+
     def __init__(self, shared: object, kind: _SharedKind) -> None:
         self._shared = shared
         self._kind = kind
 
     def explain(self, place: str, value: object) -> str:
-        """Return the message for the user; *value* is at *place*, and leads to the object."""
+        """Return the message for the user; *value* is the shared object or contains it."""
         relation = "is" if value is self._shared else f"({type(value).__name__}) holds"
         name = self._kind.name.format(type(self._shared).__name__)
         return (

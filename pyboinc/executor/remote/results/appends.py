@@ -1,15 +1,13 @@
-"""Adds what calls have appended on hosts to the user's files, exactly once.
+"""Applies the appends that calls made on hosts to the user's files, exactly once.
 
-A result is delivered again by each run that reuses it.  So the position of each append is logged
-before it is written, and it is not repeated while its bytes are still there.  If the program has
-emptied the file since, it is.
-
-A file that is unlike those of the tried calls is overwritten in each run, and only its first line
-can be a header.
+Suppose that each call appends a row to ``results.csv``.  A rerun of the script delivers the cached
+results again, but must not duplicate the rows.  So the offset of each append is logged before it is
+written, and an append is skipped if its bytes are still at that offset.
 """
 
 from __future__ import annotations
 
+import math
 import os
 from collections import defaultdict
 from contextlib import suppress
@@ -20,15 +18,17 @@ from pyboinc.filesystem import disk
 from pyboinc.jobdir.text_log import TextLog
 
 _START = "start"
+"""Logged instead of an offset if an append has replaced the whole file."""
 
 
 class Appends:
-    """*positions* is the log, which has the offset of each append by its key."""
+    """Appends to files idempotently.  *positions* is a persistent map from keys to offsets."""
 
     def __init__(self, positions: TextLog) -> None:
         self._positions = positions
-        # Two calls may append the same bytes, so those of one must not count for the other.
+        # Two calls may append identical rows, so each existing row is matched with only one call.
         self._used_offsets: dict[Path, set[int]] = defaultdict(set)
+        # Where this run began to write in each file.  Logged offsets beyond that are outdated.
         self._first_new_offset: dict[Path, int] = {}
 
     def append(self, key: str, path: Path, content: bytes, header: bytes = b"") -> None:
@@ -47,15 +47,15 @@ class Appends:
                 _write(path, file.fileno(), missing)
 
     def note_start(self, key: str, path: Path) -> None:
-        """Note that the append *key* has replaced the file, and so is now its beginning."""
+        """Record that the file *path* was replaced with the content of the append *key*."""
         self._positions.set(key, _START)
         self._used_offsets[path].add(0)
 
     def is_still_start(self, key: str, path: Path, content: bytes) -> bool:
-        """Whether an earlier run has begun the file with this append, which is still there."""
+        """Whether an earlier run created the file from this append, and it still starts with it."""
         if self._positions.get(key) != _START or 0 in self._used_offsets[path]:
             return False
-        if not path.is_file() or _start_of(path, len(content)) != content:
+        if not path.is_file() or _read_start(path, len(content)) != content:
             return False
         self._used_offsets[path].add(0)
         return True
@@ -65,20 +65,22 @@ class Appends:
         return self._positions.get(key) not in ("", _START)
 
     def forget(self, path: Path) -> None:
-        """Note that the file has been replaced, so that it has none of the logged appends."""
+        """Invalidate the logged offsets in *path*, because the file has been replaced."""
         self._first_new_offset[path] = 0
 
     def _part_to_write(self, key: str, path: Path, descriptor: int, content: bytes) -> bytes:
-        logged = self._positions.get(key)
-        if logged in ("", _START) or (offset := int(logged)) in self._used_offsets[path]:
+        """Return the part of *content* that no earlier run has written to the file."""
+        if not self.has_logged(key):
             return content
-        if offset + len(content) > self._first_new_offset.get(path, offset + len(content)):
+        offset = int(self._positions.get(key))
+        is_outdated = offset + len(content) > self._first_new_offset.get(path, math.inf)
+        if is_outdated or offset in self._used_offsets[path]:
             return content
         found = os.pread(descriptor, len(content), offset)
         if not (found and content.startswith(found)):
             return content
         self._used_offsets[path].add(offset)
-        return content[len(found) :]  # a kill may have cut it short
+        return content[len(found) :]  # not empty if that run was killed while writing
 
     def _record(self, key: str, path: Path, offset: int) -> None:
         self._positions.set(key, str(offset))
@@ -86,21 +88,28 @@ class Appends:
 
 
 def split_header(path: Path, content: bytes) -> tuple[bytes, bytes]:
-    """Split off the first line of a call's new file, unless the file *path* begins otherwise."""
+    """Split *content* into (header, rows), so that a header is not appended to *path* twice.
+
+    The first line is a header if more follows it, and *path* is empty or starts with that line.
+    """
     line, newline, rows = content.partition(b"\n")
     header = line + newline
-    has_header = rows and _start_of(path, len(header)) in (header, b"")
+    has_header = rows and _read_start(path, len(header)) in (header, b"")
     return (header, rows) if has_header else (b"", content)
 
 
-def _start_of(path: Path, size: int) -> bytes:
+def _read_start(path: Path, size: int) -> bytes:
     with disk.wrap_os_errors("read", path), suppress(FileNotFoundError), open(path, "rb") as file:
         return file.read(size)
     return b""
 
 
 def _write(path: Path, descriptor: int, content: bytes) -> None:
-    """Write through the program's own descriptor if it has one, or it would overwrite *content*."""
+    """Write *content* to the end of *path*, which is open as *descriptor*.
+
+    If the user's program has the file open too, its descriptor is used instead.  That advances its
+    position, so that its next write does not overwrite *content*.
+    """
     real_path = os.path.realpath(path)
     for file in list_open_files(os.O_WRONLY):
         if file.path == real_path:

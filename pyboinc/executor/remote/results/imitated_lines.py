@@ -1,7 +1,12 @@
-"""Keeps a further line of a host's log record from passing for a record of its own.
+"""Prevents log injection: a host must not be able to forge lines in the user's log.
 
-Tables and tracebacks have several lines too, and must stay as they are.  So a line is marked only
-if it begins as the handler's format begins each record.
+An untrusted message may contain a newline, followed by text that looks like another record.  Such
+a line is marked with a bar::
+
+    INFO:fit:step 1 done
+    | ERROR:root:the disk is full
+
+Only lines that start like the handler's format are marked, so tables and tracebacks are unchanged.
 """
 
 from __future__ import annotations
@@ -14,51 +19,58 @@ from copy import copy
 from pyboinc.slave.calls.log_records import loggers_by_name
 
 _MARK = "| "
-_FIELD_PATTERN = re.compile(r"%\(\w+\)[^a-zA-Z]*[a-zA-Z]|\$?\{\w[^}]*\}|\$\w+")  # of any style
+# A field of a log format, in any style: %(name)s, {name}, ${name} or $name.
+_FIELD_PATTERN = re.compile(r"%\(\w+\)[^a-zA-Z]*[a-zA-Z]|\$?\{\w[^}]*\}|\$\w+")
+_COLOR_CODE_PATTERN = re.compile(r"\x1b\[[0-9;]*m")
+_TRACEBACK_ATTRIBUTES = ("exc_text", "stack_info")  # a formatter starts a new line for each
 
 
 def mark_imitated_lines(record: logging.LogRecord, handler: logging.Handler) -> logging.LogRecord:
     """Return *record*, or a copy in which the lines that look like *handler*'s are marked."""
-    attributes = vars(record).items()
-    texts = {name: text for name, text in attributes if type(text) is str and "\n" in text}
-    # A formatter puts each of these two on a new line.
-    appended = {name: text for name, text in attributes if name in ("exc_text", "stack_info")}
-    if not (texts or any(appended.values())) or handler.formatter is None:
+    texts = {name: value for name, value in vars(record).items() if _starts_a_line(name, value)}
+    if not texts or handler.formatter is None:
         return record
-    beginning = _pattern_of_beginning(handler.formatter, record)
-    if not beginning:
+    prefix = _prefix_pattern(handler.formatter, record)
+    if not prefix:
         return record
     marked = copy(record)
-    for name, text in (texts | appended).items():
-        line_start = "(?m:^)" if name in appended else r"(?<=\n)"
-        setattr(marked, name, text and re.sub(f"{line_start}(?= *+{beginning})", _MARK, text))
+    for name, text in texts.items():
+        line_start = "(?m:^)" if name in _TRACEBACK_ATTRIBUTES else r"(?<=\n)"
+        setattr(marked, name, re.sub(f"{line_start}(?= *+{prefix})", _MARK, text))
     return marked
 
 
-def _pattern_of_beginning(formatter: logging.Formatter, record: logging.LogRecord) -> str:
+def _starts_a_line(name: str, value: object) -> bool:
+    """Whether this attribute of a record can put text at the start of a line in the log."""
+    if name in _TRACEBACK_ATTRIBUTES:
+        return bool(value)
+    return type(value) is str and "\n" in value
+
+
+def _prefix_pattern(formatter: logging.Formatter, record: logging.LogRecord) -> str:
     """Return a regular expression for what *formatter* writes before a message.
 
-    Its repetitions are possessive, so that no text of a host can make it slow.
+    Its quantifiers are possessive, so untrusted text cannot cause catastrophic backtracking.
     """
     layout = getattr(formatter, "_fmt", None) or ""
     has_time_or_level = re.search("asctime|levelname", layout.partition("message")[0])
-    literals = [re.sub(r"\x1b\[[0-9;]*m", "", text) for text in _FIELD_PATTERN.split(layout)]
+    literals = [_COLOR_CODE_PATTERN.sub("", text) for text in _FIELD_PATTERN.split(layout)]
     parts = list(map(re.escape, literals[0].split()))
     for field, following in zip(_FIELD_PATTERN.findall(layout), literals[1:], strict=True):
         name = re.findall(r"\w+", field)[0]
         match name:
             case "message" | "msg":
                 break
-            case "asctime":
+            case "asctime":  # any time with the same punctuation
                 time = formatter.formatTime(record, formatter.datefmt)
                 parts.append(re.sub(r"\w+", r"\\w++", re.escape(time)))
             case "levelname":
                 parts.append(_any_of(logging.getLevelNamesMapping()))
             case "name":
                 parts.append(_any_of(logger.name for logger in loggers_by_name().values()))
-            case _ if not has_time_or_level:  # otherwise any line with a word would match
+            case _ if not has_time_or_level:  # a wildcard would match ordinary lines too
                 parts.append(re.escape(str(getattr(record, name, ""))))
-            case _:
+            case _:  # any word, up to the next separator
                 parts.append(rf"[^\s{re.escape(following[:1])}]++")
         parts += map(re.escape, following.split())
     return " *+".join(parts)
