@@ -23,7 +23,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from pyboinc.backends import WITHDRAWN, Attempt, Failure
-from pyboinc.backends.attempts import INCONCLUSIVE
+from pyboinc.backends.attempts import IN_PROGRESS, INCONCLUSIVE
 from pyboinc.backends.causes import ErrorKinds, parse_stderr
 from pyboinc.credentials import redact
 from pyboinc.messages.formatting import excerpt, excerpt_line, pluralize, shorten_list
@@ -194,9 +194,14 @@ def describe_cause(cause: Cause, directory_suffix: str = "") -> str:
     return "\n".join(lines)
 
 
+def _ended_attempts(failure: Failure) -> Sequence[Attempt]:
+    """Return a job's attempts, without a retry that was under way when the job was given up."""
+    return [each for each in failure.attempts if each.outcome != IN_PROGRESS] or failure.attempts
+
+
 def _hosts_text(failures: Sequence[Failure]) -> str:
     """Describe the hosts and systems of the jobs' last attempts, and the most attempts at a job."""
-    attempts = [failure.attempts[-1] for failure in failures if failure.attempts]
+    attempts = [_ended_attempts(failure)[-1] for failure in failures if failure.attempts]
     if not attempts:
         return "no host ever ran it"
     hosts = list(dict.fromkeys(excerpt_line(attempt.host) for attempt in attempts if attempt.host))
@@ -205,7 +210,7 @@ def _hosts_text(failures: Sequence[Failure]) -> str:
     systems = list(dict.fromkeys(filter(None, map(_system_text, attempts))))
     attempts_by_job: Counter[str] = Counter()
     for failure in failures:
-        attempts_by_job[failure.name] += len(failure.attempts)
+        attempts_by_job[failure.name] += len(_ended_attempts(failure))
     attempts_text = f"at most {pluralize(max(attempts_by_job.values()), 'attempt')} at a job"
     hosts_text = shorten_list(hosts, _MAX_HOSTS_SHOWN)
     return "; ".join([hosts_text, *systems[:_MAX_SYSTEMS_SHOWN], attempts_text])
@@ -230,7 +235,7 @@ def cause_as_data(cause: Cause, directory_suffix: str = "") -> Mapping[str, Any]
     """Return one cause as ``pyboinc errors --json`` prints it (docs/json_output.md)."""
     first = cause.failures[0]
     stderr = redact(first.stderr)
-    attempts = [attempt for failure in cause.failures for attempt in failure.attempts]
+    attempts = [attempt for failure in cause.failures for attempt in _ended_attempts(failure)]
     return {
         "cause": cause.text,
         "examples": cause.examples[:_MAX_EXAMPLES_IN_DATA],

@@ -279,3 +279,11 @@ def test_run_prints_the_advice_on_a_missing_module_or_file_once(tmp_path, slave,
     run = Workdir(tmp_path, {"app_master.py": ONE_CALL, "app_slave.py": slave}).run()
     assert run.stderr.count(advice) == 1, run.stderr
     assert "for advice: pyboinc errors" in run.stderr
+
+
+def test_retry_that_was_under_way_is_not_counted() -> None:
+    attempts = [Attempt(number, "ada", "no reply") for number in range(3)]
+    failure = Failure(0, "1_0", "given up", attempts=(*attempts, Attempt(3, "bob", "in progress")))
+    (cause,) = group_by_cause([failure])
+    assert "ada; at most 3 attempts at a job" in describe_cause(cause)
+    assert cause_as_data(cause)["attempts"] == 3
