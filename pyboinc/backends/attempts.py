@@ -133,6 +133,8 @@ def mark_uncompared_as_success(attempts: Sequence[Attempt], quorum: int) -> tupl
 def _evidence_of(attempt: Attempt) -> _Evidence:
     if not attempt.stderr.strip():
         return _Evidence.NONE
+    if attempt.outcome == WITHDRAWN:  # perhaps at a limit that was then raised
+        return _Evidence.FAULT_OF_HOST
     facts = parse_stderr(attempt.stderr)
     if facts.reached_limit or (attempt.outcome == VALIDATE_ERROR and facts.validate_failed):
         return _Evidence.OWN_ERROR

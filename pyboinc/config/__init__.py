@@ -42,6 +42,7 @@ from pyboinc.config.command_line import (
 from pyboinc.config.limits import LIMIT_READERS, Limits
 from pyboinc.config.readers import format_value
 from pyboinc.config.settings_file import FILE_NAME, find_settings_file, settings_from_file
+from pyboinc.config.soft_limits import with_given
 from pyboinc.config.table import BY_NAME, SETTINGS, SETTINGS_BY_VARIABLE, GivenValue
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan, check_probabilities
@@ -184,7 +185,7 @@ class Settings:
     @cached_property
     def limits(self) -> Limits:
         """The default limits of a job, which ``pyboinc_call`` can override."""
-        return Limits(**{name: getattr(self, name) for name in LIMIT_READERS})
+        return with_given(self.given(LIMIT_READERS), Limits())
 
     # The choices after an edit, each in its current or its superseded spelling.
 

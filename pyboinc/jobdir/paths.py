@@ -70,6 +70,8 @@ class JobPaths:
         self.old_calls = state / "old_calls"
         #: the log of the outputs that the injected fault ``wrong`` has altered
         self.wrong_outputs = state / "wrong_outputs"
+        #: how far the default limits of memory and disk were raised on a BOINC project
+        self.raised_limits = state / "raised_limits"
         #: files that the master refused, each with its reason
         self.quarantine = state / "quarantine"
         #: batches and outcomes that ``--fresh`` and ``pyboinc rerun`` have set aside

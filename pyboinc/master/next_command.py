@@ -19,6 +19,7 @@ from pyboinc.config import flags_of_run, original_arguments, split_argv
 from pyboinc.config.limits import Limits
 from pyboinc.config.program_flags import scan_program_flags
 from pyboinc.config.readers import format_list_item, format_value
+from pyboinc.config.soft_limits import as_given
 from pyboinc.config.table import BY_FLAG, BY_NAME
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory
@@ -196,7 +197,7 @@ def settings_to_repeat(record: RunRecord) -> dict[str, object]:
     """Return the limits and files in *record* that a new batch has only if it is given them."""
     defaults = Limits().asdict()
     settings: dict[str, object] = {
-        name: format_value(value)
+        name: format_value(as_given(name, value))
         for name, value in record.limits.items()
         if value != defaults.get(name)
     }

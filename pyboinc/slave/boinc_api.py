@@ -23,6 +23,7 @@ import re
 import time
 
 from pyboinc.errors import SlaveError
+from pyboinc.slave import memory_use
 from pyboinc.slave.files import read_bytes, write_bytes
 from pyboinc.slave.seal import MAX_SEALED_BYTES, MAX_STDERR_BYTES, SEALED_OUTPUT, Seal
 from pyboinc.system.task import ProcessGroup, task_system
@@ -226,6 +227,7 @@ class Task:
         # When the task would have started, had it never been stopped or paused.
         self._started_at = time.monotonic() - self.init_data.number("starting_elapsed_time")
         self._may_seal = True
+        self._peak_memory = 0  # stays 0 while the task uses no more than is reserved
         # (function that writes the checkpoint, CPU time when it was requested)
         self._waiting_checkpoint: tuple[Callable[[], None], float] | None = None
         self._reporting_pid = None if is_subprocess else os.getpid()
@@ -354,11 +356,22 @@ class Task:
 
         As in the emulator, the slave's subprocesses count towards the limit.
         """
-        limit = self.init_data.number("rsc_memory_bound")
-        used = task_system.memory_used() if limit > 0 else 0
-        if used <= limit:
+        reserved = self.init_data.number("rsc_memory_bound")
+        used = task_system.memory_used() if reserved > 0 else 0
+        if used <= max(reserved, self._peak_memory):
             return None
-        return f"memory limit {limit / 1e6:.0f} MB reached (it used {used / 1e6:.0f} MB)"
+        limit = max(reserved, memory_use.read_limit(self.slot))
+        if used > limit:
+            return memory_use.limit_line(limit, used)
+        self._peak_memory = used
+        return None
+
+    def _report_peak_memory(self) -> None:
+        if self._peak_memory:
+            try:
+                os.write(2, f"{memory_use.peak_line(self._peak_memory)}\n".encode())
+            except OSError:
+                pass  # the output matters more
 
     def is_orphan(self) -> bool:
         """Return whether the client or this process's parent has died."""
@@ -421,6 +434,7 @@ class Task:
         self.finish()
         if self._is_subprocess():  # a fork of the slave, which itself may yet fail
             return
+        self._report_peak_memory()
         self.receive("process_control_request")
         sealed = self.resolve(SEALED_OUTPUT)
         is_offered = sealed != os.path.join(self.slot, SEALED_OUTPUT)  # the slot has a soft link

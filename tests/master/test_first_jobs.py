@@ -207,3 +207,12 @@ def test_jobs_that_all_crash_stop_the_batch(tmp_path: Path) -> None:
     run = make_workdir(tmp_path, "import os; os.abort()", calls=40).run()
     assert run.code == 1 and stopped_early(run), run
     assert "ended by signal 6" in run.stderr
+
+
+@pytest.mark.slow
+def test_default_memory_limit_stops_no_job(tmp_path: Path) -> None:
+    workdir = make_workdir(tmp_path, "memory = b'x' * 550_000_000", calls=2)
+    run = workdir.run("--workers=1")
+    assert run.code == 0, run
+    assert run.stderr.count("a job needs more memory than the default of 500 MB") == 1
+    assert "reached" not in run.stderr

@@ -1,10 +1,18 @@
 """Tests which settings a batch remembers, and that ``pyboinc config`` shows them."""
 
 import json
+from pathlib import Path
 
 import pytest
 from cli_apps import run_cli
 from masters import Workdir
+
+from pyboinc import config
+from pyboinc.config.limits import Limits
+from pyboinc.config.soft_limits import is_soft
+from pyboinc.jobdir import RunRecord
+from pyboinc.master.next_command import settings_to_repeat
+from pyboinc.master.remembered_settings import merge_settings
 
 REMEMBERED = "remembered from an earlier run"
 MASTER = """
@@ -66,3 +74,11 @@ def test_fresh_start_names_the_settings_that_it_drops(workdir):
 def test_raised_quorum_is_said_not_to_check_finished_jobs(workdir):
     assert "higher quorum has no effect on the jobs" in workdir.run("--quorum=2").stderr
     assert "has no effect" not in workdir.run("--quorum=2").stderr
+
+
+def test_given_limit_that_equals_the_default_stays_hard(tmp_path: Path) -> None:
+    record = RunRecord("token", "local", 1, "m.py", limits=Limits().asdict())
+    for argv in ["--disk=1GB"], []:
+        merge_settings(record, config.load(tmp_path, argv=argv, environ={}))
+        assert [name for name, value in record.limits.items() if is_soft(name, value)] == ["memory"]
+        assert settings_to_repeat(record) == {"disk": "1000000000"}

@@ -25,11 +25,12 @@ from computers import TIMEOUT, Fifo
 from other_processes import cpu_seconds, state_of
 
 from pyboinc import codec
-from pyboinc.slave import boinc_api
+from pyboinc.slave import boinc_api, memory_use
 from pyboinc.slave import client_orders as slave_watcher
 from pyboinc.slave.boinc_api import Task
 from pyboinc.slave.client_orders import Watcher
 from pyboinc.system import posix_task
+from pyboinc.system.task import task_system
 
 SLAVE = """
 import os, subprocess, sys
@@ -462,3 +463,16 @@ def test_task_runs_without_shared_memory(client: Client) -> None:
     task = Task(str(client.slot))
     Watcher(task).poll()
     assert task.receive("process_control_request") == ""
+
+
+def test_task_may_exceed_its_reservation_up_to_the_limit_in_its_slot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "init_data.xml").write_text("<rsc_memory_bound>5e8</rsc_memory_bound>")
+    (tmp_path / f"{memory_use.LIMIT_FILE_PREFIX}2000000000").touch()
+    monkeypatch.setattr(task_system, "memory_used", iter([8e8, 1e8, 3e9]).__next__)
+    task = Task(str(tmp_path))
+    messages = [task.memory_limit_message() for _ in range(3)]
+    assert messages == [None, None, "memory limit 2000 MB reached (it used 3000 MB)"]
+    task.finish_successfully()
+    assert memory_use.read_use(capfd.readouterr().err) == 8e8

@@ -135,10 +135,11 @@ class BoincBackend(Backend):
             archives = Archives(directory, project, batch.id, key, self._archive_replacements)
             held = HeldJobs(directory, project, batch, archives)
             large_files = LargeFiles(directory.large_files, project, batch.id)
-            job_maker = WorkunitMaker(
-                directory, project, batch, archives, large_files, held, self._needs
-            )
             delivery = Delivery(directory, project, batch, self._errors)
+            raised = delivery.limit_stops.raised
+            job_maker = WorkunitMaker(
+                directory, project, batch, archives, large_files, held, self._needs, raised
+            )
             watcher = BatchWatcher(batch, delivery)
             diagnoses = BackgroundDiagnoses(project, batch)
             self._cached_session = _OpenBatch(
@@ -259,6 +260,23 @@ class BoincBackend(Backend):
 
     def _count_and_deliver(self, sequences: Sequence[int]) -> None:
         self._session.watcher.count_and_deliver(sequences, self._submitted_count)
+        if self._is_master:
+            self._apply_raised_limits()
+
+    def _apply_raised_limits(self) -> None:
+        """Update the workunits' limits, and replace those that were stopped at a lower one."""
+        session = self._session
+        stops = session.delivery.limit_stops
+        if stops.has_new_limits:
+            session.job_maker.update_limits()
+            stops.has_new_limits = False
+        stopped = [row for row in stops.to_replace.values() if session.batch.is_latest(row.name)]
+        stops.to_replace.clear()
+        if stopped:
+            sequences = sorted(workunit.sequence for workunit in stopped)
+            session.job_maker.reissue(sequences)
+            self._cancel_workunits([workunit.id for workunit in stopped])
+            self._count_and_deliver(sequences)
 
     def _review_held_jobs(self) -> None:
         """Release the held jobs that can run now, and create trial jobs for others.
@@ -319,6 +337,7 @@ class BoincBackend(Backend):
         while True:
             if session.watcher.poll(self._submitted_count):
                 self._after_scan()
+            self._apply_raised_limits()
             if session.watcher.has_counted_all:
                 session.diagnoses.check(session.watcher.needs_other_hosts)
             if sequences := session.delivery.take_jobs_without_output():

@@ -16,7 +16,7 @@ import os
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 
-from pyboinc.backends import GIVEN_UP, Attempt, Failure, failure_to_bytes
+from pyboinc.backends import GIVEN_UP, WITHDRAWN, Attempt, Failure, failure_to_bytes
 from pyboinc.backends.attempts import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.backends.boinc import results
 from pyboinc.backends.boinc.batch_files import BatchFiles
@@ -27,12 +27,14 @@ from pyboinc.backends.boinc.batch_rows import (
     parse_workunit_name,
     split_into_pages,
 )
+from pyboinc.backends.boinc.limit_stops import LimitStops
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.causes import FirstErrors, cause_of_end
 from pyboinc.errors import RejectedResult
 from pyboinc.filesystem import disk
 from pyboinc.jobdir import ERROR, OUTPUT, JobDirectory
 from pyboinc.jobdir.ownership import OUTCOME_NAME
+from pyboinc.project.states import ErrorMask
 
 _FAILURES_PER_QUERY = 50
 """Kept small, because each failed job may have a dozen instances with 64 KB of stderr each."""
@@ -57,6 +59,7 @@ class Delivery:
         self._project = project
         self._batch = batch
         self._errors = errors
+        self.limit_stops = LimitStops(directory, batch, errors)
         self._files = BatchFiles(project.pyboinc_folder, batch.id)
         self._jobs_without_output: set[int] = set()
 
@@ -182,6 +185,9 @@ class Delivery:
                 yield results.make_failure(workunit, own_rows, self._directory)
 
     def _deliver_failures(self, workunits: Sequence[WorkunitRow]) -> None:
+        stops = self.limit_stops
+        stops.review([row.id for row in workunits if not row.error_mask & ErrorMask.CANCELLED])
+        workunits = [row for row in workunits if row.id not in stops.to_replace]
         reports: dict[int, bytes] = {}
         size = 0
         for failure in self._make_failures(workunits):
@@ -231,6 +237,8 @@ class Delivery:
             self._errors.note(f"{failure.name}{GIVEN_UP}", OUTPUTS_DIFFER)
 
     def _show_error(self, label: str, attempt: Attempt) -> None:
+        if attempt.outcome == WITHDRAWN:
+            return
         if cause := cause_of_end(attempt.stderr, attempt.exit_status, attempt.signal):
             self._errors.note(label, cause)
 

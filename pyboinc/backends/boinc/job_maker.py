@@ -55,9 +55,11 @@ from pyboinc.backends.boinc.job_needs import JobNeeds
 from pyboinc.backends.boinc.large_files import LargeFiles
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.quorum_check import check_batch_quorum
+from pyboinc.backends.boinc.raised_limits import RaisedLimits
 from pyboinc.backends.boinc.staging import is_staged, stage_file, unstage_file
 from pyboinc.backends.large_file_rules import disk_with_large_files
 from pyboinc.config.limits import Limits
+from pyboinc.config.soft_limits import with_given
 from pyboinc.errors import BackendError, CheckpointMismatch
 from pyboinc.filesystem import disk
 from pyboinc.jobdir import OUTPUT, JobDirectory
@@ -118,6 +120,7 @@ class WorkunitMaker:
         large_files: LargeFiles,
         held: HeldJobs,
         needs: JobNeeds,
+        raised: RaisedLimits,
     ) -> None:
         self._directory = directory
         self._project = project
@@ -126,6 +129,7 @@ class WorkunitMaker:
         self._large_files = large_files
         self._held = held
         self._needs = needs
+        self._raised = raised
         self._files = BatchFiles(project.pyboinc_folder, batch.id)
         self._has_checked_quorum = False
 
@@ -137,7 +141,8 @@ class WorkunitMaker:
 
     def _limits_of(self, call: SpooledCall, batch_limits: Limits) -> Limits:
         """Return the limits for the workunit of *call*."""
-        limits = batch_limits.replace(**call.limits) if call.limits else batch_limits
+        limits = with_given(call.limits, batch_limits) if call.limits else batch_limits
+        limits = self._raised.apply(call.sequence, limits)
         if large_bytes := self._archives.listed_files(call).large_bytes:
             return limits.replace(disk=disk_with_large_files(limits.disk, _round_up(large_bytes)))
         return limits
@@ -181,8 +186,8 @@ class WorkunitMaker:
                 outdated.append(workunit)
         if outdated or discarded:
             self._discard_outputs(outdated, discarded)
-        if start == 0:  # the first submission of a run; limits don't change during a run
-            self._update_limits()
+        if start == 0:  # the first submission of a run; settings don't change during a run
+            self.update_limits()
         missing: Sequence[int] = range(max(start, submitted), stop)
         if any(exists):
             missing = [sequence for sequence in missing if not exists[sequence - start]]
@@ -234,7 +239,7 @@ class WorkunitMaker:
         replaced = discarded.intersection(self._batch.superseded_names())
         self._files.write_discard_list([*(str(workunit.name) for workunit in outdated), *replaced])
 
-    def _update_limits(self) -> None:
+    def update_limits(self) -> None:
         """Update the unfinished workunits to the limits of this run.
 
         Instances that were already sent keep their limits, but their deadlines may be extended.
@@ -256,7 +261,7 @@ class WorkunitMaker:
             and (not ({equals_batch_limits}) or instr(xml_doc, '{STORED_NAME_PREFIX}'))
             order by id limit {PAGE_SIZE}"""
         last_id = 0
-        batch_values = _column_values(batch_limits)
+        batch_values = _column_values(self._raised.apply(None, batch_limits))
         while rows := batch.database.execute(
             query, batch.app_ids, batch.id, last_id, *batch_values
         ):

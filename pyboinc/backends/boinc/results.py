@@ -29,9 +29,11 @@ from pyboinc.backends.boinc.batch_rows import (
     split_into_pages,
 )
 from pyboinc.backends.boinc.database import Database, as_text
+from pyboinc.backends.boinc.raised_limits import RaisedLimits
 from pyboinc.backends.client_stderr import LIMITS_BY_EXIT_STATUS, TaskReport, read_task_report
 from pyboinc.backends.measurements import MEASUREMENTS, BatchMeasurements, Total
 from pyboinc.config.limits import Limits, deadline_message, limit_message
+from pyboinc.config.soft_limits import DEFAULTS, exhausted_message, is_soft, with_given
 from pyboinc.jobdir import JobDirectory
 from pyboinc.project.states import (
     OUTCOME_TEXTS,
@@ -42,6 +44,7 @@ from pyboinc.project.states import (
     ValidateState,
     describe_outcome,
 )
+from pyboinc.slave.boinc_api import EXIT_MEMORY_EXCEEDED, EXIT_STATUS_PREFIX
 
 _SELECT_SENT_RESULTS = f"""
     select r.workunitid, r.name, r.server_state, r.outcome, r.validate_state, r.exit_status,
@@ -93,6 +96,20 @@ def find_sent_workunits(database: Database, workunit_ids: Sequence[int]) -> set[
     )
     pages = split_into_pages(workunit_ids)
     return {workunit_id for page in pages for (workunit_id,) in database.execute(query, page)}
+
+
+def find_stopped_workunits(database: Database, workunit_ids: Sequence[int]) -> list[int]:
+    """Return those of *workunit_ids* that may have exceeded their memory or disk limit."""
+    statuses = [status for status, name in LIMITS_BY_EXIT_STATUS.items() if name in DEFAULTS]
+    exit_line = f"{EXIT_STATUS_PREFIX} {EXIT_MEMORY_EXCEEDED}"
+    query = """
+        select distinct workunitid from result force index (res_wuid)
+        where workunitid in %s and (exit_status in %s or instr(stderr_out, %s))"""
+    return [
+        workunit_id
+        for page in split_into_pages(workunit_ids)
+        for (workunit_id,) in database.execute(query, page, statuses, exit_line)
+    ]
 
 
 def read_latest_errors(
@@ -206,28 +223,40 @@ def read_last_trickle(batch: BatchRows) -> tuple[str, float, str] | None:
 # Converting rows into reports.
 
 
-def _read_limits(directory: JobDirectory, sequence: int) -> tuple[Limits, set[str]]:
+def limits_of_job(directory: JobDirectory, sequence: int) -> tuple[Limits, set[str]]:
     """Return a job's limits, and the names of the limits that are set in the program's code."""
     overrides = directory.spool.call(sequence).limits
     record = directory.run_record
-    return Limits(**record.limits).replace(**overrides), {*overrides, *record.limits_in_program}
+    return with_given(overrides, Limits(**record.limits)), {*overrides, *record.limits_in_program}
 
 
 def make_attempts(
     rows: Sequence[ResultRow], directory: JobDirectory, sequence: int
 ) -> tuple[Attempt, ...]:
     """Convert the *rows* of the job with this *sequence* (its number within the batch)."""
-    limits, set_in_program = _read_limits(directory, sequence)
+    limits, set_in_program = limits_of_job(directory, sequence)
     attempts = []
     for attempt in map(make_attempt, rows):
-        name = LIMITS_BY_EXIT_STATUS.get(attempt.exit_status)
-        if name and attempt.outcome == CLIENT_ERROR and not attempt.signal:
-            message = limit_message(name, getattr(limits, name), in_program=name in set_in_program)
+        if name := exceeded_limit(attempt):
+            limit = getattr(limits, name)
+            if not is_soft(name, limit):
+                message = limit_message(name, limit, in_program=name in set_in_program)
+            elif (raised := RaisedLimits(directory).of_job(sequence, name)).is_final:
+                message = exhausted_message(name, raised.size)
+            else:
+                message = f"it needs more {name}; a running master sends it again with more"
+                attempt = replace(attempt, outcome=WITHDRAWN, exit_status=0)
             attempt = replace(attempt, stderr=f"{attempt.stderr.rstrip()}\n{message}\n".lstrip())
         attempts.append(attempt)
     # Outputs are compared only once there are `quorum` of them.  If there were fewer, an attempt
     # marked "inconclusive" has not disagreed with any other, so report it as a success.
     return mark_uncompared_as_success(attempts, limits.quorum)
+
+
+def exceeded_limit(attempt: Attempt) -> str:
+    """Return the name of the limit that has ended *attempt*; empty if none has."""
+    has_failed = attempt.outcome == CLIENT_ERROR and not attempt.signal
+    return LIMITS_BY_EXIT_STATUS.get(attempt.exit_status, "") if has_failed else ""
 
 
 def make_attempt(row: ResultRow) -> Attempt:
@@ -284,7 +313,7 @@ def make_failure(
     attempts = make_attempts(rows, directory, sequence)
     outcomes = {attempt.outcome for attempt in attempts}
     if outcomes == {OUTCOME_TEXTS[Outcome.NO_REPLY]} and not error_mask & ErrorMask.CANCELLED:
-        limits, set_in_program = _read_limits(directory, sequence)
+        limits, set_in_program = limits_of_job(directory, sequence)
         hosts = {attempt.host for attempt in attempts}
         reason = deadline_message(limits.delay_bound, len(hosts), "delay_bound" in set_in_program)
     else:

@@ -125,6 +125,7 @@ class BatchWatcher:
         self.needs_other_hosts |= any(row.has_unsent_instance for row in sent)
         fail_results_without_output(self._batch.database, [row.id for row in sent])
         repeated = [row.id for row in sent if row.instances.retries or row.instances.backups]
+        self._delivery.limit_stops.review(repeated)
         self._delivery.show_recent_errors(repeated)
 
     def count_and_deliver(self, sequences: Sequence[int], submitted: int) -> None:

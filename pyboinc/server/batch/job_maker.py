@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from pyboinc import project as rules
 from pyboinc.config.limits import Limits, max_instances, without_unused_gpu
+from pyboinc.config.soft_limits import with_given
 from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project import ServerState
@@ -95,7 +96,7 @@ class JobMaker:
         stored_details = jobs.store.load_details(job_ids)
         stored_limits = limits_of_unfinished_jobs(jobs.store, job_ids)
         for job_id, call in zip(job_ids, calls, strict=True):
-            limits = batch_limits.replace(**call.limits) if call.limits else batch_limits
+            limits = with_given(call.limits, batch_limits) if call.limits else batch_limits
             if job_id not in stored_details:
                 self._hooks.check_quorum(limits.quorum)
                 jobs.create_job(call, limits)
@@ -154,7 +155,10 @@ def change_limits(jobs: BatchJobs, job_id: int, limits: Limits) -> None:
     # else it would fail at once.
     disregarded = jobs.store.disregarded_counts(job_id)
     current = job.count_errors_and_results()
-    if current.errors - disregarded.errors > limits.max_errors:
+    # Stops at a lower limit say nothing about this one, either.
+    has_more_room = limits.memory > job.details.memory or limits.disk > job.details.disk
+    has_too_many_errors = current.errors - disregarded.errors > limits.max_errors
+    if has_too_many_errors or (has_more_room and any(map(job.was_stopped, job.results))):
         disregarded = current
         jobs.store.stage_disregarded_counts(job_id, current)
     withdrawn = sum(map(rules.is_withdrawn, job.results[disregarded.results :]))

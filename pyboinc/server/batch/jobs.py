@@ -22,11 +22,23 @@ from pyboinc.backends import GIVEN_UP, failure_to_bytes
 from pyboinc.backends.attempts import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.backends.causes import FirstErrors
 from pyboinc.config.limits import Limits
+from pyboinc.config.soft_limits import has_too_many_stops
 from pyboinc.filesystem.disk import crash_point
 from pyboinc.jobdir.spool import SpooledCall
-from pyboinc.project import Outcome, Output, Report, Result, Results, ServerState, Workunit, policy
+from pyboinc.project import (
+    ErrorMask,
+    Outcome,
+    Output,
+    Report,
+    Result,
+    Results,
+    ServerState,
+    Workunit,
+    policy,
+)
 from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
 from pyboinc.server.batch.attempts_from_rows import attempts_of, failure_of
+from pyboinc.server.batch.memory_reservation import MemoryReservation
 from pyboinc.server.batch.output_checker import OutputChecker
 from pyboinc.server.batch.records import (
     BatchLimits,
@@ -75,6 +87,7 @@ class BatchJobs:
         self.archive_replacements = store.archive_replacements()
         self.batch_limits = BatchLimits(Limits().asdict())
         self.first_errors = FirstErrors()
+        self.memory_reservation = MemoryReservation(store, batch, self.first_errors)
         self.undecided: dict[int, Undecided] = {}
         """The jobs, by ID, whose outputs a lab has sent to the master to be compared."""
         self._jobs: dict[int, StoredJob] = {}  # a cache, by ID
@@ -210,7 +223,24 @@ class BatchJobs:
         workunit, results, _ = rules.report(
             job.workunit, job.results, report, self.now(), same_user=same_user
         )
+        if self._is_hopeless(job, results, report.instance):
+            error_mask = workunit.error_mask | ErrorMask.TOO_MANY_ERROR_RESULTS
+            workunit = workunit.copy(error_mask=error_mask)
         self.apply(job, workunit, results)
+
+    def _is_hopeless(self, job: StoredJob, results: Results, instance: int) -> bool:
+        """Whether *instance* has exceeded a memory or disk limit as further ones would."""
+        if job.workunit.finished or not job.was_stopped(results[instance]):
+            return False
+        counted = results[self.store.disregarded_counts(job.workunit.id).results :]
+        # An instance that has outlasted this one may be on a host where the job needs less.
+        may_succeed = any(
+            result.outcome == Outcome.SUCCESS
+            or (result.server_state == ServerState.IN_PROGRESS and result.instance < instance)
+            for result in counted
+        )
+        stops = sum(map(job.was_stopped, counted))
+        return not may_succeed and has_too_many_stops(stops, job.workunit.min_quorum)
 
     def expire(self, job_id: int, instance: int) -> None:
         """Treat an instance as having missed its deadline now."""

@@ -12,7 +12,10 @@ from dataclasses import dataclass
 from hashlib import md5
 from typing import NamedTuple
 
+from pyboinc.backends.causes import parse_stderr
+from pyboinc.backends.client_stderr import LIMITS_BY_EXIT_STATUS
 from pyboinc.config.limits import Limits, limit_message
+from pyboinc.config.soft_limits import DEFAULTS
 from pyboinc.filesystem.disk import AppendLog
 from pyboinc.jobdir.spool import SpooledCall, read_input, read_input_chunks
 from pyboinc.project import Outcome, Result, Results, Workunit
@@ -128,6 +131,11 @@ class StoredJob:
 
     def count_backups(self, first_instance: int = 0) -> int:
         return sum(map(self._is_backup, self.results[first_instance:]))
+
+    def was_stopped(self, result: Result) -> bool:
+        """Whether *result* has failed by exceeding its memory or disk limit."""
+        is_at_limit = LIMITS_BY_EXIT_STATUS.get(result.exit_status) in DEFAULTS
+        return is_at_limit and parse_stderr(self.executions[result.instance].stderr).reached_limit
 
     def _is_backup(self, result: Result) -> bool:
         execution = self.executions.get(result.instance)

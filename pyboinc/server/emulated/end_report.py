@@ -8,6 +8,9 @@ last line that tells the user how to raise it, such as
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
+from pyboinc.config.soft_limits import exhausted_message
 from pyboinc.server.batch.records import BatchLimits
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import read_stderr
@@ -35,9 +38,15 @@ def exit_status(reason: str) -> int:
 
 
 def stderr_to_store(
-    request: RunRequest, ended: EndedInstance, batch_limits: BatchLimits | None = None
+    request: RunRequest,
+    ended: EndedInstance,
+    batch_limits: BatchLimits | None = None,
+    soft: Collection[str] = (),
 ) -> str:
-    """Return an instance's stderr, plus a line naming the limit or signal that ended it, if any."""
+    """Return an instance's stderr, plus a line naming the limit or signal that ended it, if any.
+
+    *soft* names the limits that the user has not set.
+    """
     text = read_stderr(request.slot)
     omitted = len(text) - _HEAD_LENGTH - _TAIL_LENGTH
     if omitted > 0 and not ended.reason and not ended.exit_status:
@@ -46,13 +55,19 @@ def stderr_to_store(
         text = f"{head}\n[... at least {omitted} characters left out ...]\n{tail}"
     if text and not text.endswith("\n"):
         text += "\n"
-    return text + _last_line(request, ended, batch_limits or BatchLimits({}))
+    return text + _last_line(request, ended, batch_limits or BatchLimits({}), soft)
 
 
-def _last_line(request: RunRequest, ended: EndedInstance, limits: BatchLimits) -> str:
+def _last_line(
+    request: RunRequest, ended: EndedInstance, limits: BatchLimits, soft: Collection[str]
+) -> str:
     match ended.reason:
         case None:
             return f"ended by signal {ended.exit_status}\n" if ended.signal else ""
+        case "memory limit" if "memory" in soft:
+            return f"{exhausted_message('memory', request.memory)}\n"
+        case "disk limit" if "disk" in soft:
+            return f"{exhausted_message('disk', request.disk)}\n"
         case "memory limit":
             return limits.exceeded_line("memory", request.memory, ended.used)
         case "disk limit":

@@ -16,6 +16,7 @@ from itertools import count
 from pathlib import Path
 
 from pyboinc.backends import NOTE
+from pyboinc.config.soft_limits import local_disk, local_memory
 from pyboinc.errors import BackendError
 from pyboinc.faults import FaultKind, FaultPlan, parse_faults
 from pyboinc.faults.distributions import Latency
@@ -64,6 +65,7 @@ class InstanceRunner:
         paths = JobPaths(Path(options.directory))
         wrong_outputs = TextLog(paths.wrong_outputs)
         self._reporter = Reporter(jobs, timers, self._faults, in_rounds, wrong_outputs)
+        self._directory = str(paths.state)
         self._slots_directory = str(paths.server.slots)
         self._archives_directory = str(paths.archives)
         self._checked_archives: set[str] = set()
@@ -208,8 +210,8 @@ class InstanceRunner:
             slave=details.slave,
             input=details.read_input(self._spool),
             time_limit=_time_limit(job, plan),
-            memory=details.memory,
-            disk=details.disk,
+            memory=local_memory(details.memory),
+            disk=local_disk(details.disk, self._directory),
             max_output=self._jobs.max_output,
             fault=plan.slave_fault,
             salt=self._faults.salt(details.sequence, instance),  # seeds the details of the fault
@@ -248,7 +250,11 @@ class InstanceRunner:
                 continue
             job = self._jobs.job(job_id)
             request = started.request
-            limits = _time_limit(job, started.plan), job.details.memory, job.details.disk
+            limits = (
+                _time_limit(job, started.plan),
+                local_memory(job.details.memory),
+                local_disk(job.details.disk, self._directory),
+            )
             if limits != (request.time_limit, request.memory, request.disk):
                 request.time_limit, request.memory, request.disk = limits
                 self._jobs.renew_deadline(job, job.results[started.instance])

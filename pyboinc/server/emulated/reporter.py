@@ -25,6 +25,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from pyboinc.backends.causes import cause_of_end, last_line
+from pyboinc.config.soft_limits import DEFAULTS, is_soft
 from pyboinc.errors import RejectedResult
 from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.faults.garbage import make_garbage
@@ -129,7 +130,10 @@ class Reporter:
         execution.elapsed = ended.elapsed
         execution.measurements = json.dumps(ended.measurements)
         execution.signal = int(ended.signal and ended.reason is None)
-        execution.stderr = stderr_to_store(started.request, ended, jobs.batch_limits)
+        soft = [name for name in DEFAULTS if is_soft(name, getattr(job.details, name))]
+        execution.stderr = stderr_to_store(started.request, ended, jobs.batch_limits, soft)
+        if "memory" in soft and ended.reason is None:
+            jobs.memory_reservation.raise_to(ended.peak_memory)
         # Another instance may get this slot now.  If the server is killed before the report
         # arrives, this instance runs again, and must not go back to a slot that is no longer its
         # own.

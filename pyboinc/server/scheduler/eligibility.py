@@ -64,6 +64,8 @@ class Eligibility:
         """Whether *host*, which uses the app *version*, may get a result of *job*."""
         if not self._can_agree_with_quorum(version.platform, job):
             return False
+        if self._waits_for_larger_host(host, job):
+            return False
         if may_send(host.name, job.workunit, job.results, one_result_per_host=True):
             return True
         # BOINC never gives a host the same job twice, but a small project would run out of hosts.
@@ -73,6 +75,14 @@ class Eligibility:
             return False
         tried = self._hosts_that_tried(job)
         return host.name not in tried or not self._expects_other_host(job, tried)
+
+    def _waits_for_larger_host(self, host: Host, job: StoredJob) -> bool:
+        """Whether *host* is no larger than one that *job* has outgrown, and another can take it."""
+        larger = self._project.host_limits.larger_hosts(job)
+        if not larger or host.name in larger:
+            return False
+        others = self._hosts_that_tried(job) | (self._hosts.keys() - larger)
+        return self._expects_other_host(job, others)
 
     def hosts_unsuitable_for_backup(self, job: StoredJob, idle: list[str]) -> set[str]:
         """Return the names of the hosts that must not get a backup of *job*.

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from math import ceil
 from urllib.parse import urljoin
 from xml.sax.saxutils import escape
 
 from pyboinc.config.limits import Limits
 from pyboinc.project import AbortRequest
 from pyboinc.slave.gpus import GPU_TYPE, NO_GPU_FILE
+from pyboinc.slave.memory_use import LIMIT_FILE_PREFIX
 
 FLOPS = 1e9
 """The CPU speed assumed in estimates; also BOINC's default for a CPU without benchmarks."""
@@ -97,6 +99,8 @@ class Assignment:
     """The base URL for downloading and uploading its files, relative to the project's URL."""
     are_gpus_reserved: bool = False
     """Whether the task must see no GPU unless its limits ask for one."""
+    max_memory: float = 0.0
+    """The bytes that the task may use, if that is more than its limits reserve."""
 
 
 @dataclass(slots=True)
@@ -268,15 +272,19 @@ def _app_version(version: OfferedVersion, limits: Limits) -> str:
 def _workunit(assignment: Assignment) -> str:
     columns = assignment.limits.workunit()
     resource_limits = [name for name in columns if name.startswith("rsc_")]  # memory, disk, fpops
-    hides_gpus = assignment.are_gpus_reserved and not assignment.limits.gpus
+    markers = []
+    if assignment.are_gpus_reserved and not assignment.limits.gpus:
+        markers.append(NO_GPU_FILE)
+    if assignment.max_memory > assignment.limits.memory:
+        markers.append(f"{LIMIT_FILE_PREFIX}{ceil(assignment.max_memory)}")
     return block(
         "workunit",
         tag("name", assignment.result_name),
         tag("app_name", assignment.app_version.app),
         *(tag(name, f"{columns[name]:.1f}") for name in resource_limits),
         *(_file_reference(file.name, file.open_name) for file in assignment.inputs),
-        # Only the name matters, so a second link to the input saves a download.
-        _file_reference(assignment.inputs[-1].name, NO_GPU_FILE) if hides_gpus else None,
+        # Only a marker's name matters, so a second link to the input saves a download.
+        *(_file_reference(assignment.inputs[-1].name, marker) for marker in markers),
     )
 
 

@@ -19,9 +19,18 @@ from collections.abc import Collection
 
 from pyboinc.backends.causes import cause_of_end
 from pyboinc.backends.client_stderr import LIMITS_BY_EXIT_STATUS
+from pyboinc.config.soft_limits import exhausted_message, is_soft
 from pyboinc.errors import RejectedResult
 from pyboinc.filesystem import disk
-from pyboinc.project import AbortRequest, ClientState, Outcome, Report, ServerState, abort_request
+from pyboinc.project import (
+    AbortRequest,
+    ClientState,
+    Outcome,
+    Report,
+    Result,
+    ServerState,
+    abort_request,
+)
 from pyboinc.project.policy import request_interval
 from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
 from pyboinc.server.batch import trickles
@@ -101,6 +110,7 @@ class Scheduler:
         self, host: Host, request: SchedulerRequest, reply: SchedulerReply
     ) -> list[JobResult]:
         """Record what *host* reports, and tell it what to abort; return the results it has lost."""
+        self._project.host_limits.observe(host.name, request)
         self._record_reports(host, request, reply)
         self._dispatcher.observe(host, request)
         reply.unneeded_files += self._dispatcher.faults.files_to_delete(host)
@@ -154,11 +164,22 @@ class Scheduler:
         job = self._jobs.job(result.workunit)
         self._store_execution(host, job, result.instance, task)
         self._dispatcher.record_time(result, task.elapsed)
+        if self._project.host_limits.try_to_raise(host.name, job, _limit_of(task), task.stderr):
+            self._jobs.withdraw(result.workunit, result.instance)
+        else:
+            self._explain_error(host, job, result.instance, task)
+            self._report(host, job, result, task)
+        for suffix in (OUTPUT_SUFFIX, SEALED_SUFFIX):
+            self._incoming.remove(result.name + suffix)
+        return job
+
+    def _report(self, host: Host, job: StoredJob, result: Result, task: FinishedTask) -> None:
         if _has_succeeded(task) or _has_failed(task):  # it was not aborted
             has_error = _has_failed(task) or RaisedCalls.read(task.stderr).calls > 0
             self._dispatcher.faults.note_outcome(host, has_error)
         if _has_succeeded(task):
             self._dispatcher.record_success(host, result, task.elapsed)
+            self._project.host_limits.note_success(host.name, job, task.stderr)
             digest = self._take_output(result.name, task)
             report = Report.success(result.instance, digest, host.name)
         else:
@@ -167,9 +188,6 @@ class Scheduler:
             report = Report.error(result.instance, task.exit_status, state, host.name)
         # find_result_of() has checked the account, so accept the report from any of its hosts.
         self._jobs.report(result.workunit, report, same_user=True)
-        for suffix in (OUTPUT_SUFFIX, SEALED_SUFFIX):
-            self._incoming.remove(result.name + suffix)
-        return job
 
     def _store_execution(
         self, host: Host, job: StoredJob, instance: int, task: FinishedTask
@@ -178,14 +196,22 @@ class Scheduler:
         execution.elapsed = task.elapsed
         execution.measurements = json.dumps(task.measurements)
         execution.stderr = task.stderr
-        if not task.signal and (limit_name := LIMITS_BY_EXIT_STATUS.get(task.exit_status)):
-            limit = getattr(
-                job.workunit if limit_name == "delay_bound" else job.details, limit_name
-            )
-            execution.stderr += self._jobs.batch_limits.exceeded_line(limit_name, limit)
         execution.signal = int(task.signal)
         execution.platform = host.description
         self._jobs.store.stage_result(job, instance)
+
+    def _explain_error(self, host: Host, job: StoredJob, instance: int, task: FinishedTask) -> None:
+        """Add advice to the stderr of a *task* that reached a limit, and show a first error."""
+        execution = job.executions[instance]
+        if limit_name := _limit_of(task):
+            limit = getattr(
+                job.workunit if limit_name == "delay_bound" else job.details, limit_name
+            )
+            if is_soft(limit_name, limit):
+                size = self._project.host_limits.size_of(host.name, limit_name)
+                execution.stderr += f"{exhausted_message(limit_name, size)}\n"
+            else:
+                execution.stderr += self._jobs.batch_limits.exceeded_line(limit_name, limit)
         is_needed = not job.workunit.succeeded
         cause = cause_of_end(execution.stderr, task.exit_status, task.signal)
         if cause and _has_failed(task) and is_needed:
@@ -279,6 +305,11 @@ class Scheduler:
             else:
                 lost.append(JobResult(job, result))
         return lost
+
+
+def _limit_of(task: FinishedTask) -> str:
+    """Return the name of the limit that has ended *task*; empty if none has."""
+    return "" if task.signal else LIMITS_BY_EXIT_STATUS.get(task.exit_status, "")
 
 
 def _has_succeeded(task: FinishedTask) -> bool:

@@ -28,6 +28,7 @@ from pyboinc.server.scheduler import keys
 from pyboinc.server.scheduler.accounts_and_hosts import Host, HostRegistry
 from pyboinc.server.scheduler.catalogue import Catalogue
 from pyboinc.server.scheduler.held_results import HeldResults
+from pyboinc.server.scheduler.host_limits import HostLimits
 from pyboinc.server.scheduler.large_downloads import LargeDownloads
 from pyboinc.server.scheduler.scheduler_reply import (
     FLOPS,
@@ -100,6 +101,7 @@ class ServedProject:
             disk.remove_temporaries(folder)  # left behind by killed servers
         self.registry = HostRegistry(jobs.store, jobs.now, lab_hosts)
         self.held_results = HeldResults(jobs)
+        self.host_limits = HostLimits(jobs)
         self.large_files = LargeDownloads(jobs, directory)
         self.refused_uploads: dict[str, float] = {}
         """By result, when its output has last found no room on this computer's disk."""
@@ -189,6 +191,7 @@ class ServedProject:
             name = result.name + SEALED_SUFFIX
             outputs.append(self._output_file(name, SEALED_OUTPUT, MAX_SEALED_BYTES))
         seconds = job.executions[result.instance].estimate or estimated_seconds(job)
+        allowed = self.host_limits.for_task(result.host or "", job)
         return Assignment(
             result_name=result.name,
             deadline=result.report_deadline,
@@ -196,9 +199,9 @@ class ServedProject:
             outputs=tuple(outputs),
             limits=Limits(
                 delay_bound=job.workunit.delay_bound,
-                memory=job.details.memory,
+                memory=allowed.reserved_memory,
                 disk=disk_with_large_files(
-                    job.details.disk, self.large_files.listed_for(job).large_bytes
+                    allowed.disk, self.large_files.listed_for(job).large_bytes
                 ),
                 cores=job.details.cores,
                 gpus=job.details.gpus,
@@ -206,6 +209,7 @@ class ServedProject:
             ),
             app_version=version,
             are_gpus_reserved=self.jobs.has_gpu_jobs,
+            max_memory=allowed.memory,
         )
 
     def _output_file(self, name: str, open_name: str, max_size: int) -> OutputFile:

@@ -28,6 +28,7 @@ from pyboinc.archive.job_kind import JobKind
 from pyboinc.backends import Failure, failure_to_bytes
 from pyboinc.codec.output_files import MAGIC
 from pyboinc.config.limits import Limits
+from pyboinc.config.soft_limits import with_given
 from pyboinc.errors import BackendError, PyboincError
 from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.faults.draws import uniforms
@@ -262,7 +263,7 @@ class SimulatedProject:
             calls = list(read_calls(spool, position, start, stop))
             self._reserves_gpus |= any(call.limits.get("gpus", batch_limits.gpus) for call in calls)
             for call in calls:
-                job_limits = batch_limits.replace(**call.limits) if call.limits else batch_limits
+                job_limits = with_given(call.limits, batch_limits) if call.limits else batch_limits
                 earlier_job = self._batch.jobs.get(call.sequence)
                 if earlier_job is None or (
                     earlier_job.state is ProgramJobState.UNFINISHED

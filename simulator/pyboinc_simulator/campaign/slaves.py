@@ -22,6 +22,7 @@ from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
+from pyboinc.config.soft_limits import local_disk, local_memory
 from pyboinc.errors import BackendError, RejectedResult
 from pyboinc.filesystem import disk, rmtree
 from pyboinc.jobdir import check_archive
@@ -332,6 +333,8 @@ class Slaves:
         slot = next(name for name in map(str, count()) if name not in self._running)
         directory = str(self._directory / "slots" / slot)
         request = RunRequest(slot, directory, max_output=self.max_output, **job._asdict())
+        request.memory = local_memory(job.memory)
+        request.disk = local_disk(job.disk, str(self._directory))
         if all(running.worker is not worker for running in self._running.values()):
             self._last_report_at[worker] = time.monotonic()
         self._running[request.name] = _AssignedJob(job, request, worker)

@@ -12,6 +12,7 @@ from collections.abc import Callable
 import numpy as np
 
 from pyboinc.config.limits import format_duration, format_size
+from pyboinc.config.soft_limits import is_soft
 from pyboinc.messages.formatting import pluralize, span_text
 from pyboinc_simulator.campaign.volunteers import Volunteers
 from pyboinc_simulator.checks.experiments import Experiments
@@ -55,7 +56,8 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     def output(job: int) -> tuple[float, float]:
         return os.path.getsize(jobs.exit_of(job).output_file or ""), max_output
 
-    result.add(_near_limit(jobs, done, "memory", memory))
+    if limited := [job for job in done if not is_soft("memory", jobs.calls[job].limits.memory)]:
+        result.add(_near_limit(jobs, limited, "memory", memory))
     result.add(_near_limit(jobs, done, "max_output", output))
     result.add(_underestimated(experiments, jobs, done))
     if on_cpus := [job for job in done if not jobs.calls[job].limits.gpus]:

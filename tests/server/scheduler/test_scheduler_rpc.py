@@ -29,6 +29,7 @@ from fake_client import FakeClient, Report, element_text, names_in_reply
 from served_bench import INPUT, MAX_OUTPUT, ServedBench, answer_upload, output
 
 from pyboinc.config.limits import Limits
+from pyboinc.config.soft_limits import with_given
 from pyboinc.errors import RejectedRequest
 from pyboinc.jobdir.spool import SpooledCall, checksum
 from pyboinc.project import Report as ProjectReport
@@ -36,7 +37,7 @@ from pyboinc.server.batch import reruns
 from pyboinc.server.batch.attempts_from_rows import attempts_of
 from pyboinc.server.batch.job_maker import change_limits
 from pyboinc.server.batch.jobs import BatchJobs
-from pyboinc.server.batch.records import workunit_id
+from pyboinc.server.batch.records import BatchLimits, workunit_id
 
 
 @pytest.fixture
@@ -523,7 +524,9 @@ def test_lost_task_is_not_resent_if_it_would_miss_deadline(bench: ServedBench) -
 
 
 def test_exceeded_limit_error_suggests_setting(bench: ServedBench) -> None:
-    bench.create(delay_bound=15)
+    limits = with_given({"memory": 500e6}, Limits())
+    bench.jobs.batch_limits = BatchLimits(limits.asdict())
+    bench.create(delay_bound=15, memory=limits.memory)
     client = bench.client(1)
     client.ask()
     bench.jobs._clock_offset += 16

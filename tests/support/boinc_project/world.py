@@ -389,6 +389,12 @@ class World:
             self._put_output(rows, instance, b"no pickle at all")
             report = Report.success(instance, b"garbage")
             stderr = ""
+        elif fate == "memory limit":
+            report = Report.success(instance, None)
+            stderr = _client_report(0, "memory limit 1 MB reached\npyboinc: exit status 198\n")
+        elif fate == "disk limit":
+            report = Report.error(instance, 196)
+            stderr = CLIENT_REPORT.format(message="Disk usage limit exceeded", stderr="")
         elif fate == "crash":
             report = Report.error(instance, 11)
             stderr = CLIENT_REPORT.format(message="process got signal 11", stderr="")

@@ -45,6 +45,7 @@ from contract import BoincHarness
 
 from pyboinc import config
 from pyboinc.backends import Counts, Failure
+from pyboinc.backends.attempts import is_program_at_fault
 from pyboinc.backends.boinc import backend as boinc_backend
 from pyboinc.backends.boinc import batch_rows, database, diagnoses, watch
 from pyboinc.backends.boinc.archives import NotSigned
@@ -995,7 +996,7 @@ def test_a_limit_that_a_client_enforced_is_named(
     create_harness: CreateHarness, status: int, cause: str
 ) -> None:
     """The client reports only an exit status."""
-    harness = create_harness()
+    harness = create_harness(memory="500MB")
     harness.call(2, disk=2e9)
     harness.world.fate = lambda name: "error"
     harness.open()
@@ -1004,6 +1005,68 @@ def test_a_limit_that_a_client_enforced_is_named(
     harness.project.execute("update result set exit_status=%s, stderr_out=''", status)
     harness.wait_for_outcomes(1)
     assert harness.failure("0").cause == cause
+
+
+def stop_jobs_below(harness: BoincHarness, name: str, size: float) -> None:
+    """Make hosts stop each job whose limit *name* is less than *size*."""
+
+    def fate(result: str) -> str:
+        query = f"select rsc_{name}_bound from workunit where name=%s"
+        ((limit,),) = harness.world._select(query, result.rpartition("_")[0])
+        return f"{name} limit" if limit < size else "run"
+
+    harness.world.fate = fate
+
+
+@pytest.mark.parametrize("name", ["memory", "disk"])
+def test_default_limit_is_raised_and_remembered(create_harness: CreateHarness, name: str) -> None:
+    """The project gives the jobs up while no master runs."""
+    harness = create_harness(2, 3)
+    stop_jobs_below(harness, name, 1.5e9)
+    harness.open()
+    harness.submit()
+    harness.kill()
+    harness.world.settle()
+    harness.open()
+    harness.submit()
+    (note,) = harness.backend.first_errors
+    assert note.startswith(f"note: a job needs more {name} than the default")
+    assert harness.backend.counts().failed == 0
+    harness.kill()
+    harness.call(4)
+    harness.open()
+    harness.submit()
+    harness.wait_for_outcomes(3)
+    assert set(harness.outcomes().values()) == {4, 9, 16}
+    assert harness.created_jobs() == [0, 0, 1, 1, 2]
+    assert harness.backend.first_errors == []
+    assert not is_program_at_fault(harness.backend.describe(harness.job_name(0)))
+
+
+@pytest.mark.parametrize(
+    ("limits", "workunits", "cause"),
+    [
+        ({}, 2, "memory limit 1.5 GB reached, which is all that the hosts offer"),
+        ({"memory": 500e6}, 1, "memory limit 500 MB reached; give"),
+    ],
+)
+def test_limit_that_cannot_be_raised_is_tried_twice(
+    create_harness: CreateHarness, limits: dict[str, Any], workunits: int, cause: str
+) -> None:
+    harness = create_harness()
+    harness.call(2, **limits)
+    stop_jobs_below(harness, "memory", 1e12)
+    harness.project.execute("update host set m_nbytes=2e9, rpc_time=unix_timestamp()")
+    backend: Any = harness.open()
+    harness.submit()
+    for _ in range(6):
+        harness.world.volunteers()
+        harness.world.daemons()
+        backend._session.watcher.scan_soon()
+        backend._session.watcher._next_poll = 0.0
+        backend.wait(0)
+    assert harness.failure(0).cause.startswith(cause)
+    assert (len(harness.failure(0).attempts), len(harness.created_jobs())) == (2, workunits)
 
 
 def test_missed_deadline_is_reported(create_harness: CreateHarness) -> None:
