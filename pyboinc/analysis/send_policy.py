@@ -130,6 +130,11 @@ def may_name_a_secret(file_name: str) -> bool:
     return _POSSIBLY_SECRET_PATTERN.fullmatch(file_name) is not None
 
 
+def has_suspicious_name(file_name: str) -> bool:
+    """Whether a file is withheld on a guess for its name alone."""
+    return may_name_a_secret(file_name) or _SECRET_NAME_PATTERN.fullmatch(file_name) is not None
+
+
 def _is_log(path: Path) -> bool:
     return path.name.lower().endswith(".log")
 

@@ -156,6 +156,7 @@ class Settings:
     outputs: tuple[str, ...]
     send_env: tuple[str, ...]
     public_hosts: bool
+    skip_trial: bool
     allow_credentials: tuple[str, ...]
     reuse: str
     fresh: bool

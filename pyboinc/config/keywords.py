@@ -57,6 +57,7 @@ class SettingKeywords(LimitKeywords, total=False):
     outputs: Iterable[PurePath | str] | PurePath | None
     send_env: Iterable[str] | None
     public_hosts: bool | str | None
+    skip_trial: bool | str | None
     allow_credentials: Iterable[PurePath | str] | PurePath | None
     reuse: str | None
     fresh: bool | str | None

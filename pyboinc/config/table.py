@@ -336,6 +336,11 @@ SETTINGS: tuple[Setting, ...] = (
         "treat your own or a lab's computers like volunteers, who get no file on a guess",
         yields_to_program=True,
     ),
+    _switch(
+        "skip_trial",
+        "send a pool's calls to hosts without trying any on this computer",
+        yields_to_program=True,
+    ),
     Setting(
         "allow_credentials",
         readers.file_names,

@@ -71,6 +71,11 @@ class CallTime:
         """Whether a job with more than one call has been measured."""
         return max(self._seconds_by_job_size, default=0) > 1
 
+    def adopt(self, other: CallTime) -> None:
+        """Start from the estimate of another pool with the same function."""
+        self._seconds_by_job_size = other._seconds_by_job_size | self._seconds_by_job_size
+        self.was_tried = True
+
     def record(self, call_count: int, seconds: float) -> None:
         self._seconds_by_job_size[call_count] = seconds
 
@@ -145,6 +150,10 @@ class JobSizes:
     def has_room(self, call_time: CallTime, pending_jobs: int) -> bool:
         """Whether another job may be created while *pending_jobs* jobs are unfinished."""
         return True
+
+    def has_enough_for_now(self, pending_jobs: int) -> bool:
+        """Whether so many jobs keep all hosts busy, while more is learned about their calls."""
+        return pending_jobs >= 2 * self._expected_cores()
 
     def needs_timing(self, waiting: int) -> bool:
         """Whether this many *waiting* calls justify timing some locally before creating jobs."""

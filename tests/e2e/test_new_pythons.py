@@ -23,7 +23,7 @@ from pyboinc import codec
 from pyboinc.app_versions import bytecode
 from pyboinc.config.parsers import _fire_flags
 from pyboinc.executor.local.recording.worker_variables import WorkerVariables
-from pyboinc.executor.remote.program.function_for_volunteers import _positional_parameters
+from pyboinc.executor.remote.program.remote_function import _positional_parameters
 from pyboinc.master.outcome_handling import _check_function, wants_job
 from pyboinc.reuse.object_keys import Dependencies
 from pyboinc.reuse.variable_changes import VariableTracker, changeable_variables

@@ -281,7 +281,7 @@ ANONYMOUS_CALLS = """
 """
 """Extra lines for FUNCTIONS, for local runs only.
 
-``test_function_for_volunteers.py`` tests such calls on other computers.
+``test_remote_function.py`` tests such calls on other computers.
 """
 
 

@@ -18,11 +18,11 @@ from pyboinc.executor.cache.spot_checks import SpotChecks
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot, LiveFunction
 from pyboinc.executor.local.local_runner import LocalRunner
 from pyboinc.executor.pickles import dumps, loads
-from pyboinc.executor.remote.packing import archive_for_volunteers
+from pyboinc.executor.remote.packing import function_archive
 from pyboinc.executor.remote.packing.summary import describe_variables
 from pyboinc.executor.remote.program import imported_files
 from pyboinc.executor.remote.program.call_encoder import CallEncoder
-from pyboinc.executor.remote.program.function_for_volunteers import FunctionForVolunteers
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.variable_pickler import pickle_with_variables
 from pyboinc.reuse.object_keys import Dependencies
 from pyboinc.slave.calls.by_value import VariableReader
@@ -88,7 +88,7 @@ def test_a_time_zone_without_a_name_keeps_its_minutes(
     with monkeypatch.context() as patch:
         patch.setattr(os.path, "realpath", str)
         patch.setattr(time, "timezone", seconds_west)
-        zone = archive_for_volunteers._time_zone()
+        zone = function_archive._time_zone()
     assert zone == f"<{time.tzname[0]}>{offset}"
 
 
@@ -103,7 +103,7 @@ def test_archive_lists_only_pickled_definitions(
     """
     # Don't pack the modules of other tests, which look like the user's.
     monkeypatch.setattr(imported_files, "users_file", lambda module: "")
-    function = FunctionForVolunteers(LiveFunction(abs, None, tmp_path, LocalRunner), 0, Counter())
+    function = RemoteFunction(LiveFunction(abs, None, tmp_path, LocalRunner), 0, Counter())
     revision = function.definitions.revision
     function.encoder.encode(((re.compile("a"),), {}), "abs")
     assert function.definitions.revision == revision

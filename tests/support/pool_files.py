@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 from masters import Workdir
 
 from pyboinc.executor.job_output import unpack_output
-from pyboinc.executor.remote.packing.archive_for_volunteers import Needs
+from pyboinc.executor.remote.packing.function_archive import Requirements
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
+from pyboinc.executor.remote.results.incoming_file import IncomingFile
 from pyboinc.executor.remote.results.returned_files import ReturnedFiles
+from pyboinc.executor.remote.results.sent_jobs import SentJob
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir import JobDirectory
+from pyboinc.slave.calls.call_report import CallReport
+from pyboinc.slave.calls.job_options import JobOptions
 
 SCRIPT = """
 import os
@@ -38,12 +43,14 @@ class Landing:
 
     def __init__(self, path, outputs=("*", "linked/")):
         (path / ".pyboinc").mkdir(exist_ok=True)
+        self.path = path
+        self.outputs = []
         self.warnings = []
         RETURNED_PATHS.clear()  # as in a new run
         directory = JobDirectory(path)
         directory.record = SimpleNamespace(max_output=1000, token="token")
         self.files = ReturnedFiles(directory, self.warnings.append)
-        self.sent_with(Needs(outputs=list(outputs)).with_files({"input.txt": ""}))
+        self.sent_with(Requirements(outputs=list(outputs)).with_files({"input.txt": ""}))
         self.function = SimpleNamespace(
             name="call",
             working_directory=str(path),
@@ -51,12 +58,15 @@ class Landing:
             derived_outputs=DerivedOutputs(),
         )
 
-    def sent_with(self, needs):
-        manifest = {"needs": needs.as_stored(), "script": "fit.py"}
-        self.files._archive_of = lambda sequence: SimpleNamespace(manifest=manifest, version="1")
+    def sent_with(self, requirements, **options):
+        attachments = JobOptions(**options).as_attachments()
+        self.job = SentJob(0, str(self.path), "archive", requirements, "", lambda: attachments)
 
-    def receive(self, name, content=b"from a host", kind=0, sequence=0):
+    def receive(self, name, content=b"from a host", kind=0, sequence=0, is_new=False, **report):
         """Return why any undeclared files are left out."""
         output = unpack_output(None, None, ([None], {}, {0: [(kind, name, content)]}))
-        self.files.check(0, self.function, output)
-        return self.files.put_in_place(sequence, self.function, output.returned_files[0])
+        job = replace(self.job, sequence=sequence)
+        self.files.check(job, self.function, output)
+        [returned] = output.returned_files[0]
+        file = IncomingFile(returned, job, self.function, CallReport(**report), self.outputs)
+        return self.files.put_in_place([file], 0, is_new)

@@ -129,7 +129,7 @@ class ChangeFinder:
         archive = self.stored.archive_of(job)
         old_files = archive.manifest.get("local_files", b"")
         reads = self._command_directories.without_unchanged(job, archive.reads, old_files)
-        reads |= call_reads.with_kind(ReadKind.PATH, self.stored.hash_attached_files(job))
+        reads |= call_reads.with_kind(ReadKind.PATH, self.stored.hash_attached_inputs(job))
         if (change := self._first_change(reads)) or archive.is_local:
             return change
         sent = call_reads.of_kind(reads, ReadKind.PATH)

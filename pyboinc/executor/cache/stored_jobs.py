@@ -8,7 +8,7 @@ has a *call log* instead of an output, with the results of the calls that it had
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence, Set
+from collections.abc import Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import cache, cached_property
 from hashlib import sha256
@@ -32,6 +32,8 @@ from pyboinc.slave.call_format import (
     split_keys,
 )
 from pyboinc.slave.calls import FUNCTION_VERSION_FILE, MANIFEST_FILE, call_runner
+from pyboinc.slave.calls.job_options import JobOptions
+from pyboinc.slave.files_left import is_log_file
 from pyboinc.slave.portable_paths import absolute_path
 
 
@@ -183,16 +185,55 @@ class StoredJobs:
 
     def hash_attached_files(self, job: SpooledCall) -> dict[str, str]:
         """Return the hashes of the user's files that were sent for the calls of *job*."""
+        return digests_of_files(read_attachments(self.directory, job), str(self.directory.path))
+
+    def hash_attached_inputs(self, job: SpooledCall) -> dict[str, str]:
+        """Like :meth:`hash_attached_files`, but without the files that turned out to be outputs."""
         job_directory = str(self.directory.path)
-        _, attachments = calls_and_attachments(_read_input(self.directory, job)[1])
-        digests = {}
-        for name, data in attachments.items():
-            if name.startswith(call_runner.FILE_PREFIX):
-                path = absolute_path(name.removeprefix(call_runner.FILE_PREFIX), job_directory)
-                digests[path.removeprefix(f"{job_directory}/")] = sha256(data).hexdigest()
-            elif name.startswith(call_runner.LARGE_FILE_PREFIX):
-                digests[name.removeprefix(call_runner.LARGE_FILE_PREFIX)] = data.decode()
+        attachments = read_attachments(self.directory, job)
+        digests = digests_of_files(attachments, job_directory)
+        for name in self._outputs_among(JobOptions.of(attachments).possible_outputs, job):
+            digests.pop(_recorded_name(name, job_directory), None)
         return digests
+
+    def _outputs_among(self, names: Sequence[str], job: SpooledCall) -> set[str]:
+        """Return those *names* that are logs, or that *job* writes, and that it has not read."""
+        if not names:
+            return set()
+        outputs = set(filter(is_log_file, names))
+        output = self.read_output(job.sequence)
+        if output is None:  # it is still running, so only the function's other calls can tell
+            function = self.archive_of(job).manifest["name"]
+            paths = {name: absolute_path(name, str(self.directory.path)) for name in names}
+            return outputs | {n for n in names if self.directory.writers.get(paths[n]) == function}
+        outputs.update(name for files in output.returned_files.values() for _, name, _ in files)
+        read = {name for report in output.reports.values() for name in report.read}
+        return outputs.intersection(names) - read
+
+
+def read_attachments(directory: JobDirectory, job: SpooledCall) -> Mapping[str, bytes]:
+    return attachments_in(directory.spool.data(job))
+
+
+def attachments_in(job_input: bytes) -> Mapping[str, bytes]:
+    packed_calls = codec.decode(job_input, codec.Registry({}), CALLS_BUDGET)[1]
+    return calls_and_attachments(packed_calls)[1]
+
+
+def digests_of_files(attachments: Mapping[str, bytes], job_directory: str) -> dict[str, str]:
+    """Return the hashes of the user's files among a job's *attachments*, by recorded name."""
+    digests = {}
+    for key, data in attachments.items():
+        if key.startswith(call_runner.FILE_PREFIX):
+            name = _recorded_name(key.removeprefix(call_runner.FILE_PREFIX), job_directory)
+            digests[name] = sha256(data).hexdigest()
+        elif key.startswith(call_runner.LARGE_FILE_PREFIX):
+            digests[key.removeprefix(call_runner.LARGE_FILE_PREFIX)] = data.decode()
+    return digests
+
+
+def _recorded_name(name: str, job_directory: str) -> str:
+    return absolute_path(name, job_directory).removeprefix(f"{job_directory}/")
 
 
 def keys_of_job(directory: JobDirectory, job: SpooledCall) -> Sequence[bytes]:

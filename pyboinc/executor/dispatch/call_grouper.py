@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from contextlib import suppress
 
 from pyboinc import system
 from pyboinc.backends import Backend
 from pyboinc.config.limits import MAX_PRIORITY, Limits
 from pyboinc.errors import ConfigurationError, EncodeError, PyboincError
-from pyboinc.executor.dispatch.call_queue import CallQueue, VolunteerCallQueue
+from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.dispatch.inbox import Submission
 from pyboinc.executor.dispatch.pool_batch import PoolBatch
+from pyboinc.executor.dispatch.remote_queue import RemoteCallQueue
 from pyboinc.executor.job_sizes import JobSizes, LocalJobSizes
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.local.recording.unwatched_files import FolderListing
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
-from pyboinc.executor.remote.program.function_for_volunteers import FunctionForVolunteers
-from pyboinc.executor.remote.refusals import own_copy
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
+from pyboinc.executor.remote.refusals import copy_error
+from pyboinc.executor.remote.trials.findings import Findings
 from pyboinc.executor.remote.trials.launcher import TrialLauncher
 
 _ACTIVE_HOST_SECONDS = 3_600.0
@@ -46,6 +48,7 @@ class CallGrouper:
         self.sizes = self._choose_sizes()
         self.queues: dict[FunctionSnapshot, CallQueue] = {}
         self.functions_of_phase: set[FunctionSnapshot] = set()
+        self._findings: dict[Hashable, Findings] = {}
         self._listing = None if system.CAN_WATCH_FILES else FolderListing(str(batch.directory.path))
 
     def set_workers(self, workers: int | None) -> None:
@@ -93,19 +96,26 @@ class CallGrouper:
 
     def record_jobs(self) -> None:
         """Look the new calls up in the cache; record as many jobs as the hosts have room for."""
-        sizes = self.sizes
         jobs = self._batch.jobs
         for queue in self.queues.values():
             jobs.match_new_calls(queue)
-            if isinstance(queue, VolunteerCallQueue):
+            if isinstance(queue, RemoteCallQueue):
+                jobs.follow_trials(queue)
+                jobs.match_new_calls(queue)  # those that have waited for a spot check
                 self._time_calls(queue)
-            while (
-                queue.waiting
-                and jobs.may_start(queue)
-                and sizes.has_room(queue.call_time, len(jobs))
-            ):
+            while queue.waiting and self._has_room(queue):
                 if calls := self._take_calls(queue):
                     self._record_job(queue, calls)
+
+    def cancel_trials(self) -> None:
+        for queue in self.queues.values():
+            queue.cancel_trials()
+
+    def _has_room(self, queue: CallQueue) -> bool:
+        jobs = self._batch.jobs
+        if queue.is_learning and self.sizes.has_enough_for_now(jobs.count_of(queue)):
+            return False
+        return jobs.may_start(queue) and self.sizes.has_room(queue.call_time, len(jobs))
 
     def _take_calls(self, queue: CallQueue) -> list[PoolCall]:
         """Remove the calls of the next job from *queue*."""
@@ -116,7 +126,7 @@ class CallGrouper:
             return queue.take_calls(size, taken)
 
         calls = take()
-        if calls and isinstance(queue, VolunteerCallQueue) and queue.call_time.is_unknown:
+        if calls and isinstance(queue, RemoteCallQueue) and queue.call_time.is_unknown:
             with suppress(ConfigurationError, EncodeError):  # reported later, through each future
                 queue.try_calls(calls)
             if queue.call_time.seconds is not None:  # the job may have room for more
@@ -127,18 +137,20 @@ class CallGrouper:
         batch = self._batch
         batch.calls.guard.refresh()
         batch.calls.archives.add_function(function.local_archive)
-        if not isinstance(function, FunctionForVolunteers):
+        if not isinstance(function, RemoteFunction):
             return CallQueue(function, batch.jobs.earlier)
         max_output = batch.directory.run_record.max_output
         launcher = TrialLauncher(
             function, batch.settings, max_output, batch.unpack, batch.stop_if_requested
         )
         builder = ArchiveBuilder(
-            function, batch.settings, batch.hosts(), batch.calls, launcher, batch.directory.writers
+            function, batch.settings, batch.hosts(), batch.calls, batch.directory
         )
-        return VolunteerCallQueue(builder, batch.jobs.earlier, batch.show_note_once)
+        return RemoteCallQueue(builder, launcher, batch.jobs.earlier, self._findings, batch)
 
-    def _time_calls(self, queue: VolunteerCallQueue) -> None:
+    def _time_calls(self, queue: RemoteCallQueue) -> None:
+        if self._batch.settings.skip_trial:
+            return
         if queue.call_time.is_unknown and self.sizes.needs_timing(len(queue.waiting)):
             self._batch.show_notes(
                 f"timing {queue.name}() locally, to choose how many calls make a job"
@@ -155,7 +167,7 @@ class CallGrouper:
             if any(call.is_spot_check for call in calls):
                 calls += [call for call in queue.matcher.end_check() if call.start()]
             for call in calls:
-                call.future.set_exception(own_copy(error))
+                call.future.set_exception(copy_error(error))
             return
         for note in archive.notes:
             self._batch.warn_once(note)

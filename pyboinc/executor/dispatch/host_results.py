@@ -10,23 +10,26 @@ Jobs that ran in forks of the program had all the user's files, and pass every c
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from functools import cache
+from collections.abc import Callable, Sequence
 from typing import cast
 
 from pyboinc.backends import Job
 from pyboinc.backends.attempts import stderr_of_success
-from pyboinc.errors import SlaveError
+from pyboinc.errors import ConfigurationError, EncodeError, RejectedResult, SlaveError
 from pyboinc.executor.cache.earlier_results import EarlierResults
-from pyboinc.executor.dispatch.call_queue import CallQueue, VolunteerCallQueue
+from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.dispatch.job_state import PendingJob
+from pyboinc.executor.dispatch.provisional_jobs import JobStatus, ProvisionalJobs
+from pyboinc.executor.dispatch.remote_queue import RemoteCallQueue
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.program_calls import PoolCall
-from pyboinc.executor.remote.packing.archive_for_volunteers import Needs
+from pyboinc.executor.remote.call_review import ReturnedCall, Verdict
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
-from pyboinc.executor.remote.program.function_for_volunteers import VolunteerCall
+from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.results.host_reports import stored_warnings
+from pyboinc.executor.remote.results.incoming_file import IncomingFile
 from pyboinc.executor.remote.results.returned_files import ReturnedFiles
+from pyboinc.executor.remote.results.sent_jobs import SentJob, SentJobs
 from pyboinc.jobdir.text_log import TextLog
 from pyboinc.master.batch import MasterBatch
 from pyboinc.slave.file_report import FileReport
@@ -46,91 +49,116 @@ class HostResults:
         self._directory = batch.directory
         self._returned_files = ReturnedFiles(batch.directory, batch.warn_once)
         self._reviews = TextLog(batch.directory.paths.reviews)
+        self._sent_jobs = SentJobs(batch.directory)
+        self._provisional = ProvisionalJobs(batch, self._reviews)
         self._reasons: dict[int, str | None] = {}  # by sequence
 
     def check_output(self, job: PendingJob, output: JobOutput) -> None:
         """Raise ``RejectedResult`` if *output* has a file that must not be put in place."""
-        if isinstance(job.queue, VolunteerCallQueue) or output.returned_files:
-            self._returned_files.check(job.sequence, job.queue, output)
-
-    def take_unusable_calls(
-        self, job: PendingJob, output: JobOutput
-    ) -> Iterator[tuple[PoolCall, SlaveError | None]]:
-        """Review the calls of *job*; remove and yield those whose results must not be used.
-
-        A call comes with an error if sending it again would not help.  Each verdict is logged,
-        because a later run finds other files.
-        """
-        if not isinstance(job.queue, VolunteerCallQueue):
-            # A local run must not reuse what a run on hosts has rejected.
-            for position in list(job.calls) if job.is_cached else ():
-                if self._reviews.get(self._key_of_review(job.sequence, position)) == _RESENT:
-                    yield job.calls.pop(position), None
+        if not (isinstance(job.queue, RemoteCallQueue) or output.returned_files):
             return
-        needs = self._returned_files.needs_of(job.sequence)
-        if needs is None:
-            return
-        with_attachments = cache(lambda: needs.with_files(self.sent_with(job.sequence)))
-        for position, call in list(job.calls.items()):
-            error = output.exceptions.get(position)
-            has_news = position in output.reports or position in output.returned_files or error
-            is_plain = not (has_news or (needs.starts_program and not job.is_cached))
-            if is_plain or (call.is_reused and job.is_cached and error):
-                continue
-            key = self._key_of_review(job.sequence, position)
-            verdict = self._reviews.get(key)
-            loss = None
+        if sent := self._sent_jobs.get(job.sequence):
+            self._returned_files.check(sent, job.queue, output)
+        elif output.returned_files:
+            raise RejectedResult("it has files, although its job has run on this computer")
+
+    # Jobs that have started before the end of their trial.
+
+    def status_of(self, job: PendingJob) -> JobStatus:
+        if not isinstance(job.queue, RemoteCallQueue):
+            return JobStatus.CONFIRMED
+        return self._provisional.status(self._sent_jobs.get(job.sequence))
+
+    def decide_on(self, queue: RemoteCallQueue, jobs: Sequence[PendingJob]) -> None:
+        """Confirm or reject the provisional *jobs*, or start the trial that they still need."""
+        all_calls = [call for job in jobs for call in _calls_of(job)]
+        for job in jobs:
+            sent = self._sent_jobs.get(job.sequence)
+            assert sent is not None
             try:
-                if not verdict and job.queue.review.must_resend(
-                    cast(VolunteerCall, call), with_attachments(), output, position
-                ):
-                    verdict = _RESENT
-            except SlaveError as raised:
-                verdict = _RESENT  # by the next run, the hosts may have been fixed
-                loss = raised
-            if verdict or not error:
-                self._reviews.set(key, verdict or _KEPT)
-            if verdict == _RESENT:
-                yield job.calls.pop(position), loss
+                archive = queue.archive_for(_calls_of(job), all_calls)
+                if archive.requirements.awaits_trial:
+                    return
+                self._provisional.compare(sent, queue, _calls_of(job), archive)
+            except (ConfigurationError, EncodeError):  # each call gets it in place of its next job
+                self._provisional.reject(sent)
+
+    def has_returned_any_file(self, job: PendingJob) -> bool:
+        """Whether *job* was to return all its files, although it has a quorum."""
+        sent = self._sent_jobs.get(job.sequence)
+        return sent is not None and sent.requirements.returns_any_file and sent.options.only is None
+
+    # Reviewing calls.
+
+    def review(self, job: PendingJob, output: JobOutput, position: int) -> Verdict:
+        """Return ``ACCEPT``, ``RESEND`` or ``HOLD`` for the call at *position* in *job*.
+
+        Raise ``SlaveError`` if sending it again would not help.  A final verdict is logged, because
+        a later run finds other files.
+        """
+        queue = job.queue
+        key = self._key_of_review(job.sequence, position)
+        logged = self._reviews.get(key)
+        sent = self._sent_jobs.get(job.sequence) if not queue.jobs_need_copy else None
+        if sent is None or not isinstance(queue, RemoteCallQueue):
+            # A local run must not reuse what a run on hosts has rejected.
+            return Verdict.RESEND if logged == _RESENT else Verdict.ACCEPT
+        awaits_trial = self._provisional.status(sent) is JobStatus.PROVISIONAL
+        if logged == _KEPT or not (logged or _needs_review(job, sent, output, position)):
+            return Verdict.HOLD if awaits_trial else Verdict.ACCEPT
+        call = cast(RemoteCall, job.calls[position])
+        returned = ReturnedCall(call, sent.full_requirements, output, position)
+        if logged == _RESENT or (job.is_cached and returned.error):
+            queue.review.grant_missed_files(returned)  # its next job may not have been made
+            call.has_raised_before |= logged != _RESENT
+            return Verdict.RESEND
+        try:
+            verdict = queue.verdict_on(returned, awaits_trial)
+        except SlaveError:
+            self._reviews.set(key, _RESENT)  # by the next run, the hosts may have been fixed
+            raise
+        if verdict is Verdict.RESEND:
+            self._reviews.set(key, _RESENT)
+        elif verdict is Verdict.ACCEPT:
+            queue.review.warn_of_doubts(returned, sent.archive)
+            if returned.error is None:
+                self._reviews.set(key, _KEPT)
+        return verdict
 
     def _key_of_review(self, sequence: int, position: int) -> str:
         return f"{self._directory.run_record.token[:8]} {sequence} {position}"
 
     def warn_of_files(self, job: PendingJob, details: Job, output: JobOutput) -> None:
         """Warn if the job's stderr shows that it has used files otherwise than it would here."""
-        if not isinstance(job.queue, VolunteerCallQueue):
+        if not isinstance(job.queue, RemoteCallQueue):
             return
         sequence = job.sequence
-        needs = self._needs_of(sequence)
-        if needs is None:
+        sent = self._sent_jobs.get(sequence)
+        if sent is None:
             return
-        archive = self._directory.spool.call(sequence).bundle
         stderr = stderr_of_success(details.attempts)
         report = FileReport.read(stderr)
         self._earlier().changes.searches.record(sequence, report)
         if report.extended:
             self._returned_files.keep_files_replaced_by(sequence)
-        if report.searched:
-            needs = needs.with_files(self.sent_with(sequence))
+        requirements = sent.full_requirements if any(report) else sent.requirements
         # The job's searches may be those of a call that has been sent again with its files.
         keys = (self._key_of_review(sequence, position) for position in output.reports)
         calls = [] if _RESENT in map(self._reviews.get, keys) else [*job.calls.values()]
-        kept = cast("list[VolunteerCall]", calls)
+        kept = cast("list[RemoteCall]", calls)
         reports = job.queue.builder.reports
-        self._batch.show_notes(*reports.of_job(archive, needs, kept, output, stderr))
+        self._batch.show_notes(*reports.of_job(sent.archive, requirements, kept, output, stderr))
 
-    def put_files_in_place(
-        self, job: PendingJob, output: JobOutput, position: int, sent: Callable[[], dict[str, str]]
-    ) -> JobOutput:
+    def put_files_in_place(self, job: PendingJob, output: JobOutput, position: int) -> JobOutput:
         """Write a call's files; return *output*, where the call fails if it has lost its result."""
-        lost = self._returned_files.put_in_place(
-            job.sequence,
-            job.queue,
-            output.returned_files[position],
-            sent,
-            is_new=not job.is_cached,
-            position=position,
-        )
+        sent = self._sent_jobs.get(job.sequence)
+        assert sent is not None
+        outputs = declared_outputs(self._batch.settings, sent.job_directory)
+        files = [
+            IncomingFile(file, sent, job.queue, output.report(position), outputs)
+            for file in output.returned_files[position]
+        ]
+        lost = self._returned_files.put_in_place(files, position, is_new=not job.is_cached)
         for name, problem in lost.items():
             if output.result_or_error(position) is None and may_be_result(name):
                 error = SlaveError(describe_loss(job.queue.name, name, problem))
@@ -148,35 +176,52 @@ class HostResults:
         self._reasons.clear()
 
     def _find_reason(self, queue: CallQueue, sequence: int, call: PoolCall) -> str | None:
-        needs = self._needs_of(sequence)
-        if needs is None:
+        sent = self._sent_jobs.get(sequence)
+        if sent is None:
             return None
-        outputs = declared_outputs(self._batch.settings, str(self._directory.path))
+        status = self._provisional.status(sent)
+        if status is JobStatus.REJECTED or (
+            status is JobStatus.PROVISIONAL and queue.jobs_need_copy
+        ):
+            return f"calls of {queue.name}() that no trial has confirmed are recomputed"
+        has_included_files = self._batch.settings.include or sent.requirements.input_patterns
+        requirements = (
+            sent.requirements.with_files(sent.digests) if has_included_files else sent.requirements
+        )
         job = self._directory.spool.call(sequence)
-        is_given_up = bool(needs.outputs) and returns_any_file(self._batch.settings)
-        state = str(self._directory.state)
-        has_left_files = is_given_up and "left" in stored_warnings(state, job.bundle)
-        if has_left_files or not set(outputs) <= set(needs.outputs):
+        if self._may_have_left_wanted_files(sent):
             return (
                 f"the setting outputs has changed: calls of {queue.name}() that have left such "
                 "files on their hosts are recomputed"
             )
-        if queue.has_new_included_files(job, needs, call):
+        if queue.has_new_included_files(job, requirements, call):
             return f"the setting include matches new files: calls of {queue.name}() are recomputed"
         for warning in queue.earlier_warnings(job.bundle):
             self._batch.warn_once(warning)
         return None
 
-    def _needs_of(self, sequence: int) -> Needs | None:
-        """Return what a host's job was sent with, counting included files outside its archive."""
-        needs = self._returned_files.needs_of(sequence)
-        if needs is None or not (self._batch.settings.include or needs.input_patterns):
-            return needs
-        return needs.with_files(self.sent_with(sequence))
-
-    def sent_with(self, sequence: int) -> dict[str, str]:
-        """Return the digests of the files in a job's archive and input, by name."""
-        needs = self._returned_files.needs_of(sequence) or Needs()
-        return needs.paths | self._earlier().stored.hash_attached_files(
-            self._directory.spool.call(sequence)
+    def _may_have_left_wanted_files(self, job: SentJob) -> bool:
+        """Whether the setting ``outputs`` now asks for files that *job* may not have returned."""
+        settings = self._batch.settings
+        outputs = declared_outputs(settings, job.job_directory)
+        has_new_patterns = not set(outputs) <= set(job.requirements.outputs)
+        if has_new_patterns and not job.requirements.returns_any_file:
+            return True
+        wants_more = has_new_patterns or (
+            bool(job.requirements.outputs) and returns_any_file(settings)
         )
+        warnings = stored_warnings(str(self._directory.state), job.archive) if wants_more else {}
+        return "left" in warnings or "disputed" in warnings
+
+
+def _calls_of(job: PendingJob) -> list[RemoteCall]:
+    return cast("list[RemoteCall]", list(job.calls.values()))
+
+
+def _needs_review(job: PendingJob, sent: SentJob, output: JobOutput, position: int) -> bool:
+    """Most calls return just a value, which leaves nothing to review."""
+    if position in output.exceptions:
+        return not job.is_cached or position in output.reports
+    if position in output.reports or position in output.returned_files:
+        return position < len(output.results)
+    return sent.requirements.starts_program and not job.is_cached and position < len(output.results)

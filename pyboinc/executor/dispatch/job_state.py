@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from pyboinc.backends import Failure
+from pyboinc.backends import Failure, Job
 from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.job_output import JobOutput, output_from_records
 from pyboinc.executor.local.finished_calls import CallLogReader, CallLogs
@@ -36,6 +36,10 @@ class PendingJob:
     """Whether its delivery has been postponed, because its files may conflict with others."""
     is_cached: bool = False
     """Whether the job had already ended in an earlier run."""
+    details: Job | None = None
+    """What the backend knows about it, from the arrival of its output until that is examined."""
+    held_failure: Failure | None = None
+    """Set if it has failed before its function's trial has ended."""
     _logs: dict[Path, CallLogReader] = field(default_factory=dict)  # one for each instance
     _began_at: float | None = None  # when its first call log was noticed
     _is_stopping: bool = False

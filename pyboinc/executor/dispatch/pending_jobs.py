@@ -14,21 +14,24 @@ from __future__ import annotations
 import math
 import time
 from dataclasses import replace
-from functools import cache, partial
 from typing import Any
 
 from pyboinc.backends import Failure, Job, failure_to_bytes
 from pyboinc.backends.attempts import INCONCLUSIVE, NO_REPLY
+from pyboinc.errors import SlaveError
 from pyboinc.executor.cache.earlier_results import CacheEntry, EarlierResults
 from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.dispatch.host_results import HostResults
 from pyboinc.executor.dispatch.job_state import PendingJob
 from pyboinc.executor.dispatch.private_changes import PrivateChanges
+from pyboinc.executor.dispatch.provisional_jobs import JobStatus
+from pyboinc.executor.dispatch.remote_queue import RemoteCallQueue
 from pyboinc.executor.dispatch.result_delivery import ResultDelivery
 from pyboinc.executor.exceptions import JobsFailed
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.local.finished_calls import CallLogs
 from pyboinc.executor.program_calls import PoolCall
+from pyboinc.executor.remote.call_review import Verdict
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.failures_text import group_by_cause
@@ -58,6 +61,8 @@ class PendingJobs:
         self._delivery = ResultDelivery(batch, lambda: self.earlier)
         self._hosts = HostResults(batch, lambda: self.earlier)
         self._private = PrivateChanges(batch, self._jobs, self._retry)
+        self._provisional: dict[int, PendingJob] = {}  # those among the jobs that await a trial
+        self._held: list[PendingJob] = []  # finished jobs, each with its calls that await a trial
         self._failed_jobs: set[int] = set()
         self._outputs: dict[int, JobOutput] = {}
         """The outputs of finished jobs, for calls that the program may still submit.  An output is
@@ -65,6 +70,13 @@ class PendingJobs:
 
     def __len__(self) -> int:
         return len(self._jobs)
+
+    def count_of(self, queue: CallQueue) -> int:
+        return sum(job.queue is queue for job in self._jobs.values())
+
+    @property
+    def are_waiting_for_trial(self) -> bool:
+        return bool(self._held)
 
     def jobs_of_run(self) -> set[int]:
         """Return the jobs that this run has created, or asked for results."""
@@ -76,6 +88,8 @@ class PendingJobs:
 
     def add(self, sequence: int, queue: CallQueue, calls: list[PoolCall]) -> None:
         self._jobs[sequence] = PendingJob(sequence, queue, dict(enumerate(calls)))
+        if queue.is_learning:
+            self._provisional[sequence] = self._jobs[sequence]
         self._used_jobs.add(sequence)
         if calls[0].is_spot_check:
             self._delivery.spot_check_jobs[queue] = sequence
@@ -90,6 +104,8 @@ class PendingJobs:
 
     def abandon(self, queue: CallQueue) -> None:
         """Cancel the jobs of *queue*; their outcomes are not delivered."""
+        queue.cancel_trials()
+        self._held = [job for job in self._held if job.queue is not queue]
         sequences = [sequence for sequence, job in self._jobs.items() if job.queue is queue]
         for sequence in sequences:
             self._jobs[sequence].calls.clear()
@@ -129,9 +145,10 @@ class PendingJobs:
         call.is_reused = True
         job = self._jobs.setdefault(sequence, PendingJob(sequence, queue, is_cached=is_finished))
         job.calls[position] = call
+        if self._hosts.status_of(job) is JobStatus.PROVISIONAL:
+            self._provisional[sequence] = job
         if sequence in self._outputs:
-            self._resend_calls_that_lacked_files(job, self._outputs[sequence])
-            self._deliver_output(sequence, self._outputs[sequence])
+            self._review_and_deliver(job, self._outputs[sequence])
         return True
 
     def _claim(self, queue: CallQueue, call: PoolCall) -> CacheEntry | None:
@@ -199,7 +216,7 @@ class PendingJobs:
         assert index is not None
         job = self._jobs[sequence]
         if arrival.kind != OUTPUT:
-            self._split_or_fail(sequence, replace(outcome, index=index))
+            self._handle_failure(job, replace(outcome, index=index))
             self._resolve_held_back_jobs(job)
             return
         self.computed_jobs += not job.is_cached
@@ -212,21 +229,40 @@ class PendingJobs:
         self._outputs[sequence] = JobOutput() if are_all_awaited else outcome
         name, _, _extension = arrival.file.rpartition(".")
         details = Job(index, name, self._batch.backend.describe, self._batch.calls.input_of)
-        # The program may change its files as soon as it has a result.
-        self._resend_calls_that_lacked_files(job, outcome)
-        self._hosts.warn_of_files(job, details, outcome)
-        self._deliver_output(sequence, outcome)
+        job.details = details
+        is_typical = self._review_and_deliver(job, outcome) or job.queue.jobs_need_copy
         self._resolve_held_back_jobs(job)
         self._call_logs.remove(self._call_logs.by_sequence().get(sequence, []))
         self._private.warn_of_collision()
-        job.queue.call_time.record_job(details, call_count)
+        if is_typical:  # a call that stops at a missing file seems quick
+            job.queue.call_time.record_job(details, call_count)
 
-    def _resend_calls_that_lacked_files(self, job: PendingJob, output: JobOutput) -> None:
-        for call, loss in self._hosts.take_unusable_calls(job, output):
-            if loss is None or job.is_cached:
-                self._retry(job.queue, call)
-            else:
-                self._delivery.deliver(job.queue, call, JobOutput([None], {0: loss}), 0)
+    def _review_and_deliver(self, job: PendingJob, output: JobOutput) -> bool:
+        """Deliver, resend or hold each call of *job*; return whether all are delivered."""
+        verdicts = {position: self._review(job, output, position) for position in job.calls}
+        held = {n: job.calls.pop(n) for n in verdicts if verdicts[n] is Verdict.HOLD}
+        resent = [job.calls.pop(n) for n in verdicts if verdicts[n] is Verdict.RESEND]
+        for position, error in verdicts.items():
+            if isinstance(error, SlaveError):
+                call = job.calls.pop(position)
+                self._delivery.deliver(job.queue, call, JobOutput([None], {0: error}), 0)
+        if held:
+            self._held.append(replace(job, calls=held))
+        elif job.details and verdicts:  # the program may change its files once it has a result
+            self._hosts.warn_of_files(job, job.details, output)
+        is_whole = bool(verdicts) and len(job.calls) == len(verdicts)
+        self._deliver_output(job.sequence, output)
+        for call in resent:
+            self._retry(job.queue, call)
+        return is_whole
+
+    def _review(self, job: PendingJob, output: JobOutput, position: int) -> Verdict | SlaveError:
+        if job.queue.jobs_need_copy and not job.is_cached:
+            return Verdict.ACCEPT
+        try:
+            return self._hosts.review(job, output, position)
+        except SlaveError as error:
+            return Verdict.RESEND if job.is_cached else error
 
     def _deliver_output(self, sequence: int, output: JobOutput) -> None:
         """Put the job's files in place, and then deliver or retry each of its calls."""
@@ -241,12 +277,11 @@ class PendingJobs:
         has_files = output.file_changes and not is_made_again
         if has_files and not self._private.apply(job, output):
             return
-        sent = cache(partial(self._hosts.sent_with, sequence))
         for position, call in job.calls.items():
             if position < len(output.results):
                 is_made_again = job.is_cached and position in output.exceptions
                 if position in output.returned_files and not (call.is_spot_check or is_made_again):
-                    output = self._hosts.put_files_in_place(job, output, position, sent)
+                    output = self._hosts.put_files_in_place(job, output, position)
                 if is_made_again:  # exceptions are not reused
                     call.has_raised_before = True
                     self._retry(job.queue, call)
@@ -262,7 +297,68 @@ class PendingJobs:
             self._jobs[job.sequence] = job
             self._deliver_output(job.sequence, output)
 
+    # Jobs that wait for a trial.
+
+    def follow_trials(self, queue: RemoteCallQueue) -> None:
+        """Continue the trials of *queue*, and release the jobs that need not wait any longer."""
+        has_news = queue.advance_trials()
+        if not queue.trials.is_running and (jobs := self._provisional_jobs_of(queue)):
+            self._hosts.decide_on(queue, jobs)
+            self._replace_rejected(jobs)
+            has_news = True
+        if has_news:
+            released = [job for job in self._held if job.queue is queue]
+            self._held = [job for job in self._held if job.queue is not queue]
+            for job in released:
+                self._release(job)
+
+    def _provisional_jobs_of(self, queue: CallQueue) -> list[PendingJob]:
+        """Return its running and held jobs that have calls, and no verdict yet."""
+        sequences = [sequence for sequence, job in self._provisional.items() if job.queue is queue]
+        if not sequences:
+            return []
+        candidates = *(self._jobs[each] for each in sequences if each in self._jobs), *self._held
+        jobs = [
+            job
+            for job in candidates
+            if job.queue is queue
+            and job.calls
+            and self._hosts.status_of(job) is JobStatus.PROVISIONAL
+        ]
+        for sequence in set(sequences).difference(job.sequence for job in jobs):
+            del self._provisional[sequence]
+        return jobs
+
+    def _replace_rejected(self, jobs: list[PendingJob]) -> None:
+        rejected = [job for job in jobs if self._hosts.status_of(job) is JobStatus.REJECTED]
+        self._failed_jobs.update(job.sequence for job in rejected)
+        if running := [job.sequence for job in rejected if job.sequence in self._jobs]:
+            self._batch.backend.withdraw(running)
+        for job in rejected:
+            calls = list(job.calls.values())
+            job.calls.clear()
+            for call in calls:
+                self._retry(job.queue, call)
+
+    def _release(self, job: PendingJob) -> None:
+        if not job.calls:
+            return
+        self._jobs[job.sequence] = job
+        if job.held_failure:
+            self._handle_failure(job, job.held_failure)
+        else:  # outputs are read again, since thousands may have waited
+            output = self.earlier.stored.read_output(job.sequence)
+            self._review_and_deliver(job, output or JobOutput())
+
     # Failures.
+
+    def _handle_failure(self, job: PendingJob, failure: Failure) -> None:
+        if job.calls and self._hosts.status_of(job) is JobStatus.PROVISIONAL:
+            job.held_failure = failure  # the trial may yet find what it has lacked
+            self._held.append(self._jobs.pop(job.sequence))
+            self._failed_jobs.add(job.sequence)
+        else:
+            self._split_or_fail(job.sequence, failure)
 
     def _split_or_fail(self, sequence: int, failure: Failure) -> None:
         """Handle a failed job: retry its calls in smaller jobs, or fail a call that was alone."""
@@ -273,7 +369,9 @@ class PendingJobs:
             self._batch.directory.deliver(sequence, failure_to_bytes(failure))
         has_disagreed = any(attempt.outcome == INCONCLUSIVE for attempt in failure.attempts)
         # Hosts may differ in a file that was the same in each trial, as by their names.
-        may_be_due_to_files = has_disagreed and job.queue.derived_outputs.give_up()
+        may_be_due_to_files = has_disagreed and (
+            job.queue.derived_outputs.give_up() or self._hosts.has_returned_any_file(job)
+        )
         for call in job.calls.values():
             if may_be_due_to_files and not call.has_disagreed:
                 call.has_disagreed = True

@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import CancelledError, Future, InvalidStateError
 from concurrent.futures.process import BrokenProcessPool
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -38,6 +38,8 @@ _SUBMIT_PAUSE_SECONDS = 0.02
 
 _FOLLOW_SECONDS = 0.1
 """The least time between two looks at the call logs of running jobs."""
+
+_TRIAL_POLL_SECONDS = 0.05
 
 _LONG_CHECK_SECONDS = 3.0
 """If a spot check takes longer than this, the user is told what the pool is waiting for."""
@@ -123,7 +125,8 @@ class PoolMaster:
             self.progress = CallProgress()
         self._has_abandoned_calls = False
         self._grouper.functions_of_phase.clear()
-        with self.busy_lock, batch.next_phase(self._may_pause):
+        with self.busy_lock, batch.next_phase(self._may_pause), ExitStack() as stack:
+            stack.callback(self._grouper.cancel_trials)
             batch.lock_directory()
             self._begin_phase()
             batch.make_jobs()  # submits the recorded jobs to the backend
@@ -175,6 +178,9 @@ class PoolMaster:
                 batch.cancel_uncalled_once()
             if batch.count_outstanding():
                 return True
+            if batch.jobs.are_waiting_for_trial:
+                self._wait_for_trial()
+                continue
             with self._allowing_forks():
                 has_new_calls = self._inbox.wait_for_calls(_LINGER_SECONDS)
             if not has_new_calls:
@@ -251,6 +257,11 @@ class PoolMaster:
         self._followed_jobs_at = now
         self.batch.jobs.deliver_finished_calls()
         self.batch.jobs.take_back_calls(sizes.seconds_until_split(len(self.batch.jobs)))
+
+    def _wait_for_trial(self) -> None:
+        with self._allowing_forks():
+            time.sleep(_TRIAL_POLL_SECONDS)
+        self.batch.wait(0)
 
     def _wait_for_jobs(self) -> None:
         backend = self.batch.backend

@@ -17,7 +17,7 @@ from pyboinc.executor.local.function_snapshot import FunctionSnapshot, LiveFunct
 from pyboinc.executor.local.local_runner import LocalRunner, TrialRunner
 from pyboinc.executor.local.workers import WorkerOptions
 from pyboinc.executor.program_calls import split_callable
-from pyboinc.executor.remote.program.function_for_volunteers import FunctionForVolunteers
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.messages.log import say
 from pyboinc.reuse.function_keys import function_name
 from pyboinc.worker.local_gpus import device_for
@@ -81,7 +81,7 @@ class PoolSnapshots:
 
     def _has_unreachable_copy(self) -> bool:
         """Whether a snapshot is for local jobs, although jobs are no longer local."""
-        are_portable = all(isinstance(snapshot, FunctionForVolunteers) for snapshot in self.taken())
+        are_portable = all(isinstance(snapshot, RemoteFunction) for snapshot in self.taken())
         return not are_portable and not self._session.is_local
 
     def _take_snapshot(self, function: Callable[..., Any]) -> FunctionSnapshot:
@@ -110,7 +110,7 @@ class PoolSnapshots:
             live.depend_on_files(batch.settings.include)
             snapshot = FunctionSnapshot(live, number, session.call_counts)
         else:
-            snapshot = FunctionForVolunteers(live, number, session.call_counts)
+            snapshot = RemoteFunction(live, number, session.call_counts)
             snapshot.searches_arguments = batch.sends_jobs()
         snapshot.has_one_worker = self._worker_count() == 1
         if session.replay:

@@ -27,7 +27,7 @@ from pyboinc.executor.dispatch.inbox import AbandonedPool, Announcement, CallInb
 from pyboinc.executor.dispatch.pool_master import PoolMaster
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.local.program_copy import MASTER_THREAD_NAME
-from pyboinc.executor.remote.refusals import Refusals, own_copy, report_at_exit
+from pyboinc.executor.remote.refusals import Refusals, copy_error, report_at_exit
 from pyboinc.master.background_work import run_before_master
 from pyboinc.master.caller import Caller
 from pyboinc.master.next_command import LOCATION_SETTINGS
@@ -206,7 +206,7 @@ class Session:
         if isinstance(error, KeyboardInterrupt):
             return error
         # Any other error needs its traceback, and may not survive being copied.
-        refusal = own_copy(error) if isinstance(error, PyboincError) else error
+        refusal = copy_error(error) if isinstance(error, PyboincError) else error
         self._refused_by_master.add(refusal)
         return refusal
 

@@ -70,6 +70,11 @@ def write_dependency_hashes(function: Any, initializer: Any, directory: str) -> 
     Path(directory, _FILE_NAME).write_text("".join(lines), "utf-8")
 
 
+def has_dependency_hashes(directory: str) -> bool:
+    """Whether the job in *directory* has written them, which it does just before its calls."""
+    return Path(directory, _FILE_NAME).exists()
+
+
 def read_dependency_hashes(directory: str) -> dict[str, str]:
     """Return the hexadecimal hashes that a job wrote to *directory*, by name."""
     try:

@@ -13,7 +13,9 @@ from __future__ import annotations
 import os
 import signal
 import sys
+import time
 import traceback
+from _thread import start_new_thread
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
@@ -50,10 +52,13 @@ from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.call_format import calls_and_attachments, split_keys
 from pyboinc.slave.random_generators import GeneratorAdapter, adapt, generators_in
 from pyboinc.slave.random_streams import Streams, seed_for_call, state_digest
+from pyboinc.system.process_table import descendants
 from pyboinc.worker.run_request import RunRequest
 
 MAX_TRIAL_SECONDS = 30
 """A trial is interrupted after this time, and only its finished calls are compared."""
+
+_KILL_DELAY_SECONDS = 0.1  # so that the alarm comes first
 
 _MAX_SHOWN_BYTES = 1 << 14
 """When an output is too large and is saved to a file, a preview of the results takes its place,
@@ -434,7 +439,10 @@ class TrialRunner(LocalRunner):
 
     def run_job(self, job: slave.Instance, view: PrivateView | None, instance: str) -> int:
         signal.signal(signal.SIGALRM, self._interrupt)
-        signal.alarm(TrialOptions.load(self.state_directory).seconds)
+        seconds = TrialOptions.load(self.state_directory).seconds
+        signal.alarm(seconds)
+        if seconds:
+            start_new_thread(_kill_subprocesses_after, (seconds + _KILL_DELAY_SECONDS,))
         if view:
             view.keep_private_if_smaller_than(MAX_COPIED_BYTES)
         plain_function, _, _ = split_callable(self.function)
@@ -459,6 +467,15 @@ class TrialRunner(LocalRunner):
     def _interrupt(self, *_: object) -> None:
         self.was_interrupted = True
         raise _TrialTimeout
+
+
+def _kill_subprocesses_after(seconds: float) -> None:
+    """``os.system`` ignores the alarm until its command has ended."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    time.sleep(seconds)
+    for pid in descendants(os.getpid()):
+        with suppress(OSError):  # it has ended by itself
+            os.kill(pid, signal.SIGKILL)
 
 
 class _TrialTimeout(BaseException):

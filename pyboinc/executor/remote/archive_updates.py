@@ -17,13 +17,13 @@ from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.cache.earlier_results import EarlierResults
 from pyboinc.executor.call_reads import Dependency, first_change, state_of, without_kind
-from pyboinc.executor.remote.packing.archive_for_volunteers import Needs, VolunteerArchive
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive, Requirements
 from pyboinc.executor.remote.packing.include_matches import IncludeMatches
 from pyboinc.executor.remote.patterns.output_directories import next_moment
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs
-from pyboinc.executor.remote.program.function_for_volunteers import (
-    FunctionForVolunteers,
-    VolunteerCall,
+from pyboinc.executor.remote.program.remote_function import (
+    RemoteCall,
+    RemoteFunction,
 )
 from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.executor.returned_paths import RETURNED_PATHS
@@ -40,15 +40,13 @@ _MAX_ADDED_BYTES = 1 << 20
 class ArchiveUpdates:
     """Follows the files of *function*, except for the real ones that were *written_by_trials*."""
 
-    function: FunctionForVolunteers
+    function: RemoteFunction
     settings: Settings
     included: IncludeMatches
     reports: HostReports
     written_by_trials: Set[str]  # the builder keeps adding to it
 
-    def lacks_returned_files(
-        self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]
-    ) -> bool:
+    def lacks_returned_files(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> bool:
         """Whether *calls* may need files that were returned after *archive* was made."""
         returned_count = max(call.returned_before for call in calls)
         if returned_count <= archive.returned_count:
@@ -63,13 +61,15 @@ class ArchiveUpdates:
         # use another pattern than the first one, which only a new trial can show.  That is not
         # worth it for undeclared files, as a call that lacks those is reviewed and sent again.
         has_new_listing = any(
-            (read.kind is ReadKind.MATCHES and archive.needs.outputs)
+            (read.kind is ReadKind.MATCHES and archive.requirements.outputs)
             or (state_of(read, directory) != state and not is_file(read))
-            for read, state in archive.needs.reads.items()
+            for read, state in archive.requirements.reads.items()
         )
-        return has_new_listing or not {*self.included.search()} <= {*archive.needs.included_files}
+        return has_new_listing or not {*self.included.search()} <= {
+            *archive.requirements.included_files
+        }
 
-    def follow_files(self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> bool:
+    def follow_files(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> bool:
         """Let the jobs of *archive* have the included files that the program has added since.
 
         Return False if *calls* need a new archive instead.
@@ -95,9 +95,12 @@ class ArchiveUpdates:
         archive.checked_at = moment
         return True
 
-    def _has_removed_file(self, archive: VolunteerArchive) -> bool:
+    def _has_removed_file(self, archive: FunctionArchive) -> bool:
         # An argument of earlier calls is no concern of later ones, unless they get it anyway.
-        common = {*archive.needs.included_files, *(archive.inherited or Needs()).paths}
+        common = {
+            *archive.requirements.included_files,
+            *(archive.inherited or Requirements()).paths,
+        }
         arguments = self.function.encoder.use_counts
         paths = {name: self.function.program.path_for(name) for name in archive.files}
         return any(
@@ -106,13 +109,15 @@ class ArchiveUpdates:
             if not os.path.isfile(path) and path not in self.written_by_trials
         )
 
-    def _can_add(self, archive: VolunteerArchive, names: set[str]) -> bool:
+    def _can_add(self, archive: FunctionArchive, names: set[str]) -> bool:
         paths = [Path(self.function.program.path_for(name)) for name in names]
         # Only an archive records which files are executable, and what the first call's searches
         # have found.  A later run could not reuse results whose archive has outdated searches.
         searches = {
             read: state
-            for read, state in without_kind(archive.needs.reads, ReadKind.COMMAND_DIRECTORY).items()
+            for read, state in without_kind(
+                archive.requirements.reads, ReadKind.COMMAND_DIRECTORY
+            ).items()
             if read.kind is not ReadKind.PATH or read.name not in archive.files
         }
         return (
@@ -122,7 +127,11 @@ class ArchiveUpdates:
         )
 
     def has_new_included_files(
-        self, job: SpooledCall, needs: Needs, call: VolunteerCall, earlier: EarlierResults
+        self,
+        job: SpooledCall,
+        requirements: Requirements,
+        call: RemoteCall,
+        earlier: EarlierResults,
     ) -> bool:
         """Whether *call* would now get included files that its earlier *job* did not."""
         try:
@@ -131,22 +140,22 @@ class ArchiveUpdates:
             return False  # building an archive reports that
         roots = self.function.program.output_roots
         outputs = declared_outputs(self.settings, self.function.program.job_directory)
-        has_lacked = self.reports.may_have_lacked_files(job.bundle)
+        has_missed = self.reports.may_have_missed_files(job.bundle)
         # A resumed run continues as the last one would have.  A new run starts with the files that
         # the last one has left, and nothing shows whether a subprocess would now find them.
-        may_find_later_files = needs.starts_program and earlier.has_last_run_finished
+        may_find_later_files = requirements.starts_program and earlier.has_last_run_finished
 
         def is_new_input(name: str) -> bool:
             path = self.function.program.path_for(name)
             if not matches_outputs(path, roots, outputs):
                 # A first `include` is usually for calls that have failed, and affects no others.
-                if has_lacked or not needs.included_files:
-                    return has_lacked
+                if has_missed or not requirements.included_files:
+                    return has_missed
                 is_later = earlier.stored.was_for_other_calls(name, job, self.function.version)
                 return may_find_later_files or not is_later
             # Cached results arrive early, so an older job may have run beside this one.
             return RETURNED_PATHS.is_among_first(call.returned_before, path) and (
-                has_lacked or RETURNED_PATHS.first_job_of(path) > job.sequence
+                has_missed or RETURNED_PATHS.first_job_of(path) > job.sequence
             )
 
-        return any(map(is_new_input, included - needs.paths.keys()))
+        return any(map(is_new_input, included - requirements.paths.keys()))

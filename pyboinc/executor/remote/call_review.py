@@ -1,156 +1,242 @@
-"""Looks at each call that comes back from a host, for files that the trials did not foresee.
+"""Decides what becomes of a call that has come back from a host.
 
-A call that has missed a file which the derived patterns cover is sent again with it.  Anything else
-that a host says is only a reason to try that call on this computer, to its end.  The patterns then
-grow by what it is seen to do here.  So no host can obtain a file, or write one, by asking for it.
+Nothing here runs a call.  The first row that applies gives the :class:`Verdict`:
 
-After three such trials that show nothing new, no more are made for that function.
+=====================================================================  =========
+The call                                                               Verdict
+=====================================================================  =========
+has missed a file that its host may get                                resend
+has run before its function's trial has ended                          hold
+has evidently lacked a program on its host                             an error
+needs a file or a pattern that only a run on this computer can show    follow up
+any other                                                              accept
+=====================================================================  =========
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
-from dataclasses import dataclass, field
+import glob
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from functools import cached_property
 
-from pyboinc.errors import ConfigurationError, EncodeError, SlaveError
+from pyboinc.errors import SlaveError
 from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.remote import notes
+from pyboinc.executor.remote.file_requests import FileRequests
 from pyboinc.executor.remote.missing_programs import describe_missing_programs, not_found_by_shell
-from pyboinc.executor.remote.packing.archive_for_volunteers import Needs, VolunteerArchive
-from pyboinc.executor.remote.patterns.derived_outputs import extend
-from pyboinc.executor.remote.program.function_for_volunteers import VolunteerCall
-from pyboinc.executor.remote.refusals import own_copy
-from pyboinc.executor.remote.trials import trial_files
-from pyboinc.executor.remote.trials.comparison import CallComparer
-from pyboinc.executor.remote.trials.output_trials import OutputTrials, SandboxedCall
+from pyboinc.executor.remote.packing.function_archive import Requirements
+from pyboinc.executor.remote.program.remote_function import (
+    RemoteCall,
+    RemoteFunction,
+)
+from pyboinc.executor.remote.results.host_reports import HostReports
+from pyboinc.executor.remote.results.placement_policy import reason_to_need_pattern
+from pyboinc.executor.remote.work_directories import name_below
+from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.reuse.os_hooks import variable_names
+from pyboinc.slave.calls.call_report import CallReport
+from pyboinc.slave.calls.output_patterns import matches_outputs
 from pyboinc.slave.files_left import may_be_result
 
-_MAX_FRUITLESS_TRIALS = 3
-"""No more calls of a function are tried once this many have shown nothing new."""
+_MAX_NAMES = 200  # of one call; each costs a search
 
-_MAX_PATTERNS = 200  # of one call; each costs a search
+
+class Verdict(Enum):
+    ACCEPT = auto()
+    RESEND = auto()
+    HOLD = auto()
+    FOLLOW_UP = auto()
+
+
+@dataclass
+class ReturnedCall:
+    """The *call* at *position* in the *output* of a job that was sent with *requirements*."""
+
+    call: RemoteCall
+    requirements: Requirements
+    output: JobOutput
+    position: int
+
+    @property
+    def report(self) -> CallReport:
+        return self.output.report(self.position)
+
+    @property
+    def error(self) -> BaseException | None:
+        return self.output.exceptions.get(self.position)
+
+    @cached_property
+    def files(self) -> dict[str, bytes]:
+        returned = self.output.returned_files.get(self.position, ())
+        return {name: content for _, name, content in returned}
+
+    @property
+    def has_file_error(self) -> bool:
+        """C code does not tell which file it has missed, but its library raises an OSError."""
+        return type(self.error) in (FileNotFoundError, OSError)
+
+    @property
+    def has_written_nothing(self) -> bool:
+        return not (self.files or self.report.optional or self.error)
 
 
 @dataclass
 class CallReview:
-    """*archive_for* returns an archive that can run a call, and *show_note* tells the user."""
+    """Reviews the calls of *function*.  *outputs* is that setting, and *warn* shows a message."""
 
-    comparer: CallComparer
-    outputs: OutputTrials
-    archive_for: Callable[[VolunteerCall], VolunteerArchive]
-    show_note: Callable[[str], None]
-    _fruitless_trials: int = field(default=0, init=False)
-    _loss: SlaveError | None = field(default=None, init=False)
+    function: RemoteFunction
+    requests: FileRequests
+    reports: HostReports
+    outputs: Sequence[str]
+    warn: Callable[[str], None]
 
-    def must_resend(
-        self, call: VolunteerCall, needs: Needs, output: JobOutput, position: int
-    ) -> bool:
-        """Review the *call* at *position* in the *output* of a job that was sent with *needs*.
-
-        Raise ``SlaveError`` if its host lacks a program, or writes no files where calls here do.
-        """
-        function = self.comparer.function
-        error = output.exceptions.get(position)
-        if needs.starts_program and error is None:
-            self._require_programs(needs, output, position)
-        written = [name for _, name, _ in output.returned_files.get(position, ())]
-        lacked = self.comparer.reports.files_lacked(
-            needs,
-            [call],
-            output.report(position).looked_for[:_MAX_PATTERNS],
-            returned=set(map(function.program.path_for, written)),
-            has_failed=error is not None,
+    def decide(self, returned: ReturnedCall, awaits_trial: bool) -> Verdict:
+        """Return the verdict; raise ``SlaveError`` if the call's host lacks a program."""
+        if self.grant_missed_files(returned):
+            return Verdict.RESEND
+        if awaits_trial:
+            return Verdict.HOLD
+        if returned.error is None:
+            self._check_programs(returned)
+        needs_follow_up = (
+            self.may_lack_file(returned)
+            or self.needs_pattern(returned)
+            or self.lacks_expected_files(returned)
         )
-        if granted := list(filter(function.derived_inputs.may_be_asked_for, lacked)):
-            call.add_paths(map(function.program.path_for, granted))
-            return True
-        # A subprocess that lacks its program or its input often just writes nothing.
-        has_written = written or output.report(position).optional
-        is_empty = not (has_written or error) and self._expects_files(needs)
-        if is_empty and self._loss:
-            raise own_copy(self._loss)
-        if call.was_tried_here or self._fruitless_trials >= _MAX_FRUITLESS_TRIALS:
-            return False
-        # C code does not tell which file it has missed, but its library raises an OSError.
-        is_about_a_file = type(error) in (FileNotFoundError, OSError)
-        may_get_file = self.comparer.hosts.are_private or function.outgoing.select(lacked).sent
-        may_lack_file = bool(lacked and may_get_file) or is_about_a_file
-        has_unknown_file = needs.returns_any_file and bool(self._uncovered(needs, written))
-        if not (may_lack_file or has_unknown_file or is_empty):
-            return False
+        return Verdict.FOLLOW_UP if needs_follow_up else Verdict.ACCEPT
 
-        # A call with unusual outputs may have unusual inputs too, which a subprocess misses unseen.
-        may_lack_file |= needs.starts_program
-        call.was_tried_here = True
-        self.show_note(f"running a call of {function.name}() here too, to see which files it uses")
-        try:
-            with self.comparer.launcher.without_time_limit():
-                must_resend = self._try_here(call, may_lack_file, error is not None, is_empty)
-        except (ConfigurationError, EncodeError):  # the host's own result stands
-            must_resend = False
-        is_covered_now = has_unknown_file and not self._uncovered(needs, written)
-        self._fruitless_trials += not (must_resend or is_covered_now)
-        return must_resend
+    def warn_of_doubts(self, returned: ReturnedCall, archive: str) -> None:
+        """Say what is uncertain about an accepted call, whose job has used *archive*."""
+        report = returned.report
+        doubts = {}
+        if names := self._named_by_host(returned):
+            doubts["lacked"] = notes.refused_request(self.function, names)
+        if report.programs and not returned.requirements.starts_program:
+            doubts["unobserved"] = notes.unobserved_program(report.programs[0])
+        if report.programs and _has_left_nothing(returned):
+            doubts["missing"] = notes.no_result(report.programs[0])
+        if report.unset and (variables := set(variable_names()).intersection(report.unset)):
+            doubts["unset"] = notes.unset_variables(sorted(variables))
+        for warning in self.reports.store(archive, doubts):
+            self.warn(warning)
 
-    def _require_programs(self, needs: Needs, output: JobOutput, position: int) -> None:
-        stderr = output.report(position).stderr.encode(errors="replace")
-        files = (content for _, _, content in output.returned_files.get(position, ()))
-        names = not_found_by_shell([stderr, *files])
-        if problems := list(describe_missing_programs(self.comparer.function.name, needs, names)):
-            raise SlaveError("\n".join(problems))
+    # Inputs.
 
-    def _expects_files(self, needs: Needs) -> bool:
-        derived = self.comparer.function.derived_outputs
-        has_patterns = needs.returns_any_file and bool(derived.patterns)
-        return has_patterns and needs.starts_program and not derived.varying
+    def grant_missed_files(self, returned: ReturnedCall) -> bool:
+        """Give the call the missed files that its host may get; return whether there are any."""
+        patterns = returned.report.looked_for[:_MAX_NAMES]
+        exact = [pattern for pattern in patterns if not glob.has_magic(pattern)]
+        names = [*self._named_by_host(returned), *self._unsent_matches(returned, exact)]
+        listed = self._unsent_matches(returned, list(filter(glob.has_magic, patterns)))
+        # A search matches files that the call may never open.  If a trial can show whether they
+        # matter, they are not sent on a guess.
+        if not returned.requirements.is_trial_incomplete or self.requests.are_too_many(listed):
+            listed = list(filter(self.function.derived_inputs.allows_request, listed))
+        return self.requests.grant(returned.call, [*names, *listed], returned.has_file_error)
 
-    def _uncovered(self, needs: Needs, names: Collection[str]) -> list[str]:
-        current = self.comparer.function.derived_outputs
-        known = needs.derived, current
-        return [
-            name
-            for name in names
-            if not (any(each.covers(name) for each in known) or name in current.skipped)
-        ]
+    def _named_by_host(self, returned: ReturnedCall) -> list[str]:
+        """Return the user's files that the call has stopped for, or has named in a command."""
+        program = self.function.program
+        call = returned.call
 
-    def _try_here(
-        self, call: VolunteerCall, may_lack_file: bool, has_failed: bool, is_empty: bool
-    ) -> bool:
-        """Learn from a trial of *call*; return whether a host would do better with another job."""
-        comparer = self.comparer
-        archive = self.archive_for(call)
-        if not may_lack_file:
-            trial = comparer.run_in_sandbox(archive, [call])
-            self.outputs.learn(archive, list(SandboxedCall.all_of(trial, [call])))
-            return False
-
-        function = comparer.function
-        paths_before = call.extra_paths
-        local = comparer.run_locally([call])
-        trials, problem, supplied = comparer.compare(archive, local, [call])
-        if (
-            problem
-            or trials.remote.output.exceptions
-            or (not comparer.hosts.are_private and supplied.listed)
-        ):
-            call.extra_paths = paths_before
-            if not trials.remote.output.exceptions:
-                self.outputs.learn(archive, list(SandboxedCall.all_of(trials.remote, [call])))
-            return False
-        inputs = function.derived_inputs
-        inputs.observe(supplied.names | trial_files.data_files_read(function, local, 0))
-        extend(inputs.patterns, inputs.patterns_for(supplied.names))
-        self.outputs.learn_directories(local)
-        self.outputs.learn(archive, list(SandboxedCall.all_of(trials.remote, [call])))
-        files = trials.remote.output.returned_files.get(0, ())
-        derived = function.derived_outputs
-        names = [
-            name for _, name, _ in files if derived.covers(name) and name not in derived.skipped
-        ]
-        if is_empty and not supplied.names and (name := next(filter(may_be_result, names), None)):
-            self._loss = SlaveError(
-                f"{function.name}() writes {function.program.display_name(name)} here, but has "
-                "written nothing on a host, which may lack a program that it starts; install that "
-                "on the hosts, or put it into your project and start it by a relative path"
+        def is_unsent_input(path: str) -> bool:
+            if (
+                path in call.extra_paths
+                or program.recorded_name(path) in returned.requirements.paths
+            ):
+                return False
+            if path in RETURNED_PATHS:
+                return RETURNED_PATHS.is_among_first(call.returned_before, path)
+            return bool(returned.error) or not self.requests.is_old_output(
+                path, returned.requirements
             )
-            raise own_copy(self._loss)
-        return bool(supplied.names) or (has_failed and call.extra_paths != paths_before)
+
+        paths = filter(os.path.isfile, map(program.path_for, returned.report.missed[:_MAX_NAMES]))
+        return [program.name_of(path) for path in paths if is_unsent_input(path)]
+
+    def _unsent_matches(self, returned: ReturnedCall, patterns: list[str]) -> list[str]:
+        return self.reports.find_missed_files(
+            returned.requirements,
+            [returned.call],
+            patterns,
+            returned=set(map(self.function.program.path_for, returned.files)),
+            has_failed=returned.error is not None,
+        )
+
+    def may_lack_file(self, returned: ReturnedCall) -> bool:
+        """Whether the call may have lacked a file that a run on this computer would reveal."""
+        if returned.has_file_error or self._named_by_host(returned):
+            return True
+        outgoing = self.function.outgoing
+        missed = self._unsent_matches(returned, [*returned.report.looked_for[:_MAX_NAMES]])
+        return bool(missed if outgoing.are_hosts_private else outgoing.select(missed).sent)
+
+    # Outputs.
+
+    def needs_pattern(self, returned: ReturnedCall) -> bool:
+        """Whether a run on this computer is needed to account for one of the call's files."""
+        requirements = returned.requirements
+        if not requirements.returns_any_file:
+            return False
+        derived = self.function.derived_outputs
+        uncovered = [
+            name
+            for name in returned.files
+            if not (
+                requirements.derived.covers(name) or derived.covers(name) or name in derived.skipped
+            )
+            and not self._is_declared(name)
+        ]
+        if not requirements.are_hosts_private:
+            return bool(uncovered)
+        if (
+            requirements.is_trial_incomplete
+        ):  # the run would be interrupted before it shows anything
+            return False
+        # A program with unusual outputs may have unusual inputs too, which it misses unobserved.
+        return any(
+            requirements.starts_program or not self._is_placeable(name) for name in uncovered
+        )
+
+    def _is_declared(self, name: str) -> bool:
+        program = self.function.program
+        return matches_outputs(program.path_for(name), program.output_roots, self.outputs)
+
+    def _is_placeable(self, name: str) -> bool:
+        path = self.function.program.path_for(name)
+        return not reason_to_need_pattern(name_below(self.requests.directories.for_outputs(), path))
+
+    def lacks_expected_files(self, returned: ReturnedCall) -> bool:
+        """Whether the call has written nothing, unlike the calls that ran to their end here."""
+        return not returned.requirements.is_trial_incomplete and bool(
+            self._expected_files(returned)
+        )
+
+    def _expected_files(self, returned: ReturnedCall) -> list[str]:
+        """A subprocess that lacks its program or its input often just writes nothing."""
+        requirements = returned.requirements
+        derived = self.function.derived_outputs
+        expects_files = (
+            requirements.returns_any_file and requirements.starts_program and not derived.varying
+        )
+        return derived.patterns if expects_files and returned.has_written_nothing else []
+
+    def _check_programs(self, returned: ReturnedCall) -> None:
+        requirements = returned.requirements
+        if not (requirements.starts_program or returned.report.programs):
+            return
+        stderr = returned.report.stderr.encode(errors="replace")
+        names = not_found_by_shell([stderr, *returned.files.values()])
+        if problems := list(describe_missing_programs(self.function.name, requirements, names)):
+            raise SlaveError("\n".join(problems))
+        expected = list(filter(may_be_result, self._expected_files(returned)))
+        if expected and returned.report.programs and _has_left_nothing(returned):
+            raise SlaveError(notes.nothing_written(self.function, expected[0]))
+
+
+def _has_left_nothing(returned: ReturnedCall) -> bool:
+    result = returned.output.results[returned.position]
+    return result is None and returned.has_written_nothing and not returned.report.stdout

@@ -8,7 +8,7 @@ import shutil
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from pyboinc.executor.remote.packing.archive_for_volunteers import Needs, environment_of
+from pyboinc.executor.remote.packing.function_archive import Requirements, environment_of
 from pyboinc.slave.job_environment import COMMANDS
 from pyboinc.worker.processes import slave_environment
 
@@ -25,10 +25,12 @@ def not_found_by_shell(texts: Iterable[bytes]) -> set[str]:
     return {match[1].decode() for match in islice(matches, _MAX_MATCHES)}
 
 
-def describe_missing_programs(function: str, needs: Needs, names: set[str]) -> Iterator[str]:
+def describe_missing_programs(
+    function: str, requirements: Requirements, names: set[str]
+) -> Iterator[str]:
     """Describe those *names* that are programs here, outside the directories that jobs search."""
     for name in sorted(names.difference(COMMANDS)):
-        search_path = (slave_environment() | environment_of(needs))["PATH"]
+        search_path = (slave_environment() | environment_of(requirements))["PATH"]
         path = None if os.sep in name else shutil.which(name)
         if path and not shutil.which(name, path=search_path):
             yield (

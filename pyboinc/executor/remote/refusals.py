@@ -135,7 +135,7 @@ class Refusals:
         return None
 
 
-def own_copy(error: _Error) -> _Error:
+def copy_error(error: _Error) -> _Error:
     """Copy a refusal that affects several calls, so that each call has its own traceback."""
     duplicate = copy(error)
     duplicate.__cause__ = error.__cause__

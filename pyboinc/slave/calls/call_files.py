@@ -107,7 +107,12 @@ class CallFiles:
         content = self._program.paths.mark_file(content)
         kind = BEGUN if path in self._writes.begun else WRITTEN
         self._writes.begun.discard(path)
-        self.by_call.setdefault(index, []).append((APPENDED if is_append else kind, name, content))
+        self.add(index, (APPENDED if is_append else kind, name, content))
+
+    def add(self, index: int, file: ReturnedFile) -> None:
+        """Add a *file* to those that the call *index* returns."""
+        _, _, content = file
+        self.by_call.setdefault(index, []).append(file)
         self._count += 1
         self.size += len(content)
 

@@ -9,6 +9,8 @@ from pyboinc.errors import RejectedResult
 
 MAX_REPORT_BYTES = 8_000_000
 
+_NAME_LISTS = "looked_for", "overwritten", "optional", "missed", "read", "programs", "unset"
+
 
 class CallReport(NamedTuple):
     """One call's report, which is stored as JSON.  Names are relative to the job directory."""
@@ -19,12 +21,20 @@ class CallReport(NamedTuple):
     records: Sequence[dict[str, Any]] = ()
     #: glob patterns for the files that it has searched for, and may have missed
     looked_for: Sequence[str] = ()
-    #: in a trial, the files that its Python code has overwritten without having looked for them
+    #: the files that its Python code has overwritten without having looked for them
     overwritten: Sequence[str] = ()
     #: in a trial, why each of its files cannot be returned
     left: Mapping[str, str] = {}
     #: under a quorum, its files that need not agree; see ``validation/optional_files.py``
     optional: Sequence[str] = ()
+    #: the files that it was stopped for, or that it has named in a command and did not have
+    missed: Sequence[str] = ()
+    #: those of the job's possible outputs that its Python code has read
+    read: Sequence[str] = ()
+    #: the programs that it has started
+    programs: Sequence[str] = ()
+    #: the user's environment variables that its libraries have found unset
+    unset: Sequence[str] = ()
 
     def encode(self, max_bytes: float = MAX_REPORT_BYTES) -> bytes:
         """Return the report, shortened to *max_bytes*; empty if nothing is left of it."""
@@ -40,18 +50,24 @@ class CallReport(NamedTuple):
         return b""
 
     def _shortened(self, keep: int) -> CallReport:
-        notes = stdout_left_out(len(self.stdout) - keep) + records_left_out(
-            len(self.records) - keep
-        )
-        last_records = self.records[max(keep - keep // 2, len(self.records) - keep // 2) :]
+        notes = stdout_left_out(len(self.stdout) - keep)
+        notes += records_left_out(len(self.records) - keep)
+        head = keep - keep // 2
+        tail = max(head, len(self.records) - keep // 2)
         return CallReport(
-            shorten_text(self.stdout, keep),
-            shorten_text(self.stderr, keep) + notes,
-            [*self.records[: keep - keep // 2], *last_records],
-            self.looked_for[:keep],
-            self.overwritten[:keep],
-            dict(list(self.left.items())[:keep]),
-            self.optional[:keep],
+            stdout=shorten_text(self.stdout, keep),
+            stderr=shorten_text(self.stderr, keep) + notes,
+            records=[*self.records[:head], *self.records[tail:]],
+            left=dict(list(self.left.items())[:keep]),
+            **{field: getattr(self, field)[:keep] for field in _NAME_LISTS},
+        )
+
+    def _is_well_formed(self) -> bool:
+        return (
+            _is_list_of(str, [self.stdout, self.stderr])
+            and _is_list_of(dict, self.records)
+            and type(self.left) is dict
+            and all(_is_list_of(str, getattr(self, field)) for field in _NAME_LISTS)
         )
 
     @classmethod
@@ -61,16 +77,15 @@ class CallReport(NamedTuple):
             raise RejectedResult(f"a call's messages have more than {MAX_REPORT_BYTES:,} bytes")
         try:
             report = cls(**json.loads(data))
-            _, _, *lists, left, optional = report
-            lists.append(optional)
-            texts = report.stdout, report.stderr, *report.looked_for, *report.overwritten, *optional
-            are_containers = {*map(type, lists)} <= {list, tuple} and type(left) is dict
-            are_records = all(type(record) is dict for record in report.records)
-            if are_containers and are_records and all(type(text) is str for text in texts):
+            if report._is_well_formed():
                 return report
         except (ValueError, TypeError, RecursionError):
             pass
         raise RejectedResult("a call's messages are malformed")
+
+
+def _is_list_of(item_type: type, items: Any) -> bool:
+    return type(items) in (list, tuple) and all(type(item) is item_type for item in items)
 
 
 def shorten_text(text: str, keep: int) -> str:

@@ -43,7 +43,7 @@ from .by_value import VariableReader
 from .call_files import DeclaredFiles, attached_directories
 from .call_instance import CallInstance
 from .call_messages import CallMessages
-from .call_report import CallReport
+from .call_observer import CallObserver
 from .call_results import CallResults
 from .calls_output import CallsOutput
 from .file_writes import FileWrites
@@ -51,8 +51,7 @@ from .job_options import JobOptions
 from .overrun_watch import OverrunWatch
 from .recovery import Recovery, prepare_slot
 from .script import ImportedProgram
-from .shared_directories import SharedDirectories
-from .unsent_files import UNSENT_FILES_ATTACHMENT, UnsentFiles
+from .unsent_files import UnsentFiles
 from .written_files import AllWrittenFiles
 
 FILE_PREFIX = "file "  # begins the name of an attachment that is a file
@@ -80,11 +79,8 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     options = JobOptions.of(attachments)
     resumed = prepare_slot(job, len(calls), program.root)
     program.is_resumed = resumed is not None
-    returned = attachments.get(UNSENT_FILES_ATTACHMENT, b"")
-    unsent = UnsentFiles(program.manifest["local_files"], program.directory, program.root, returned)
-    unsent.install()
-    writes = FileWrites(program.root, unsent.was_looked_for, leftovers=(), has_checkpoint=False)
-    writes.install()
+    observer = CallObserver(program, attachments)
+    observer.install()
     with closing(CallMessages(job.slot, options, program.paths, program.is_resumed)) as messages:
         program.import_modules()  # first, because the pickles refer to these modules
         reader = VariableReader(program.directory)
@@ -98,37 +94,34 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
 
         _write_files(attachments, options.executable, program)
         _make_directories(attached_directories(attachments), program)
-        _write_headers(options.headers, program, writes, unsent)
+        _write_headers(options.headers, program, observer.writes, observer.unsent)
         decoder = _CallDecoder(program, installed, definitions, attachments)
         collector = AllWrittenFiles if options.returns_any_file else DeclaredFiles
-        files = collector(program, writes, attachments)
+        files = collector(program, observer.writes, attachments)
         results = CallResults(program, installed, job.max_output)
         output = CallsOutput(results, files)
 
         sys.audit("pyboinc.imported")  # a trial now lists what exists; see replaced_functions.py
-        writes.begin_initializer()
-        if initializer is not None:
-            with unsent.checking():
+        with observer.watching_initializer():
+            if initializer is not None:
                 streams.run_initializer(initializer, program.module_names)
-        writes.end_initializer()
         # Nothing listens to this event on a host.  In a trial (a test run on the user's computer),
         # an audit hook records the variables that the function and the initializer see here, so
         # that they can be compared with those in the submitting program.
         sys.audit("pyboinc.function", function, initializer)
         files.begin_calls()
-        shared = SharedDirectories(options.shared_directories)
         watch = OverrunWatch(attachments)
-        recovery = Recovery(job.slot, program.root, output, writes, unsent)
+        recovery = Recovery(job.slot, program.root, output, observer.writes, observer.unsent)
         first = recovery.restore(resumed, len(calls))
         for index, key in enumerate(split_keys(keys)[first:], first):
             slave.set_current(CallInstance(job, index, len(calls), decoder, recovery.on_checkpoint))
             streams.begin(key)
-            writes.begin_call()
+            observer.writes.begin_call()
             messages.begin_call()
             try:
                 own_function, args, kwargs = decoder.decode_call(calls[index], key)
                 # The function comes with the call, or with the archive, or as the first argument.
-                with recovery.running(index), unsent.checking(), shared.checking():
+                with recovery.running(index), observer.watching_call():
                     result = (own_function or function or _call_first_argument)(*args, **kwargs)
                 is_added = output.add_result(index, result)
             except _HOST_ERRORS:
@@ -140,11 +133,11 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
                 is_added = True
             finally:
                 report = messages.end_call()
-            writes.require_valid_names()
+            observer.writes.require_valid_names()
             if not is_added:
                 break  # the submitting program puts this call into a new job
             report = report._replace(left=files.left_by_call if options.is_trial else {})
-            output.add_report(index, _with_files(report, options, program, writes, unsent))
+            output.add_report(index, observer.add_to(report))
             if len(calls) > 1:
                 job.fraction_done((index + 1) / len(calls))
                 if watch.end_call() or output.must_end_job(job.max_output):
@@ -152,7 +145,7 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     files.end_calls(index)
     value = output.finish()
     report_raised_calls(results.describe_exceptions())
-    unsent.report()._replace(with_host_paths=files.names_with_host_paths()).write()
+    observer.unsent.report()._replace(with_host_paths=files.names_with_host_paths()).write()
     report_files_left(files.names_left(), is_slave=False)
     return value
 
@@ -169,25 +162,6 @@ def _fail_if_disk_is_full(error: BaseException, slot: str) -> None:
     usage = disk_usage(slot)
     if usage.total and usage.free < _FULL_DISK_BYTES:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)) from error
-
-
-def _with_files(
-    report: CallReport,
-    options: JobOptions,
-    program: ImportedProgram,
-    writes: FileWrites,
-    unsent: UnsentFiles,
-) -> CallReport:
-    """Add to the *report* of the last call what it may have missed, and has overwritten."""
-    if not options.reports:
-        return report._replace(looked_for=unsent.missed_by_call())
-    report = report._replace(looked_for=unsent.searches_of_call(counts_created=options.is_trial))
-    if not options.is_trial:
-        return report
-    paths = sorted(path for path in writes.overwritten if not unsent.was_looked_for(path))
-    files = filter(os.path.isfile, paths)
-    names = [portable_paths.relative_name(path, program.directory) for path in files]
-    return report._replace(overwritten=names)
 
 
 def _write_files(

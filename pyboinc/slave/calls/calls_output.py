@@ -59,9 +59,8 @@ class CallsOutput:
         """Add the calls that :meth:`save` has encoded, and return their number."""
         results, files_by_call, reports = codec.decode(data, codec.Registry({}), ANY_SIZE)
         for index, files in files_by_call.items():
-            self._files.by_call[index] = files
-            self._files._count += len(files)
-            self._files.size += sum(len(content) for _, _, content in files)
+            for file in files:
+                self._files.add(index, file)
         for index, report in reports.items():
             self._store_report(index, report)
         return self._results.restore(results)

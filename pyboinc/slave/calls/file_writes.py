@@ -9,13 +9,20 @@ a header first.  So has an initializer that creates a file for its calls.
 
 from __future__ import annotations
 
+import builtins
+import io
 import os
 import stat
-from typing import Callable, Collection, Mapping, NamedTuple
+import weakref
+from functools import partial, wraps
+from typing import Any, Callable, Mapping, NamedTuple
 
 from pyboinc import file_events
+from pyboinc.slave.file_report import observer_modules
 from pyboinc.slave.files import problem_on_windows, read_bytes
 from pyboinc.slave.portable_paths import relative_name
+
+observer_modules.add(__name__)
 
 
 class UnsuitableHost(Exception):
@@ -37,19 +44,9 @@ class Stamp(NamedTuple):
 
 
 class FileWrites:
-    """The writes below *root*.  *was_looked_for* tells whether the call has missed a file.
+    """The writes below *root*.  *was_looked_for* tells whether the call has missed a file."""
 
-    *leftovers* are the files of an attempt that was killed.  Its appends are kept if the call
-    continues its work: if it *has_checkpoint*, or once it has read one of those files.
-    """
-
-    def __init__(
-        self,
-        root: str,
-        was_looked_for: Callable[[str], bool],
-        leftovers: Collection[str],
-        has_checkpoint: bool,
-    ) -> None:
+    def __init__(self, root: str, was_looked_for: Callable[[str], bool]) -> None:
         self._root = os.path.join(root, "")
         self._was_looked_for = was_looked_for
         self.offsets: dict[str, int] = {}
@@ -64,23 +61,56 @@ class FileWrites:
         """The files that this job has begun, and has not returned yet."""
         self.found: Mapping[str, Stamp | None] | None = None
         """The files as the current call has found them; None before the first call."""
-        self._leftovers = leftovers
-        self._is_resuming = has_checkpoint
-        self._continued: set[str] = set()  # the leftovers that it has appended to
+        self.watched: Mapping[str, Stamp | None] = {}
+        self.read: set[str] = set()
+        """Those of the watched files that the current call has read before they changed."""
+        self.has_started_program = False
         self._problem_with_name = ""
 
     def install(self) -> None:
         operations = file_events.OPEN, file_events.RENAME, file_events.REMOVE
         file_events.add_hook(self._on_file_event, *operations)
 
+    def observe_size_checks(self) -> None:
+        """Also count a file as begun if a call finds it empty, as with ``file.tell() == 0``."""
+        real_open = builtins.open
+
+        @wraps(real_open)
+        def observed_open(file: Any, mode: str = "r", *args: Any, **kwargs: Any) -> Any:
+            stream = real_open(file, mode, *args, **kwargs)
+            path = file_events.path_of(file) if "a" in mode else None
+            if path and self.offsets.get(path) == 0:
+                # A strong reference would keep a stream open that the call has merely dropped.
+                vars(stream)["tell"] = partial(self._tell, path, weakref.ref(stream))
+            return stream
+
+        builtins.open = io.open = observed_open
+        file_events.add_hook(lambda event: self._on_size_check(event.path), file_events.STAT)
+
+    def _tell(self, path: str, stream: Callable[[], Any]) -> int:
+        position: int = type(stream()).tell(stream())
+        if not position:
+            self._on_size_check(path)
+        return position
+
+    def _on_size_check(self, path: str) -> None:
+        if self.offsets.get(path) == 0 and not _size(path):
+            del self.offsets[path]
+            self.begun.add(path)
+
+    def on_append_by_shell(self, path: str) -> None:
+        if path.startswith(self._root):
+            self._on_append(path)
+
     def begin_call(self) -> None:
         self.opened.clear()
         self.overwritten.clear()
+        self.read.clear()
 
     def begin_initializer(self) -> None:
         """Leave out what the import has appended, because the program has appended that too."""
         self.begin_call()
-        for path in self.offsets.keys() - self._leftovers:
+        for path in self.offsets:
             self.offsets[path] = _size(path)
 
     def end_initializer(self) -> None:
@@ -103,16 +133,20 @@ class FileWrites:
         if event.operation != file_events.OPEN:
             self.offsets.pop(event.path, None)
             self._on_overwrite(path)
-        elif not event.writes:
-            self._is_resuming |= path in self._leftovers
         elif event.flags & os.O_APPEND:
             self._on_append(path)
         elif event.flags & (os.O_TRUNC | os.O_EXCL):
             self._on_overwrite(path)
         else:
-            self.offsets.pop(path, None)
+            self._on_read_or_update(event)
         if event.writes or event.target:
             self._on_write(path, event.flags)
+
+    def _on_read_or_update(self, event: file_events.FileEvent) -> None:
+        if event.writes:
+            self.offsets.pop(event.path, None)
+        if event.path in self.watched and self.watched[event.path] == Stamp.of(event.path):
+            self.read.add(event.path)
 
     def _on_write(self, path: str, flags: int) -> None:
         self.opened.add(path)
@@ -123,11 +157,6 @@ class FileWrites:
             self._problem_with_name = f"a call writes {os.path.basename(name)!r}, but {problem}"
 
     def _on_append(self, path: str) -> None:
-        if path in self._leftovers and path not in self._continued | self.overwritten:
-            self._continued.add(path)
-            start = self.offsets.setdefault(path, 0)
-            if not self._is_resuming and os.path.isfile(path):  # its rows would appear twice
-                os.truncate(path, start)
         if path in self.offsets or path in self.begun:
             return
         if self._was_looked_for(path):

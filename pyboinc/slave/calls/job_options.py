@@ -34,6 +34,15 @@ class JobOptions(NamedTuple):
     loggers: Mapping[str, Sequence[int]] = {}
     #: absolute paths that commands get untranslated, and that a host must therefore have
     shared_directories: Sequence[str] = ()
+    #: for a private host, the directories in which its files need no pattern
+    work_directories: Sequence[str] = ()
+    #: the files in the job's input that may be an earlier run's outputs, rather than inputs
+    possible_outputs: Sequence[str] = ()
+    #: whether a call stops as soon as it misses a file that it can get
+    stops_at_miss: bool = False
+    #: whether no trial has seen such calls to their end, so that the host must observe more
+    is_trial_incomplete: bool = False
+    has_quorum: bool = False
     is_trial: bool = False
 
     def as_attachments(self) -> dict[str, bytes]:

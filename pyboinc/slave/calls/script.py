@@ -55,8 +55,6 @@ class ImportedProgram:
         self.outputs: list[str] = self.manifest.get("needs", {}).get("outputs", [])
         #: the paths of the files that came with the job, each with its original's path or content
         self.given_files: dict[str, str | bytes] = {}
-        #: the paths of the files that a killed attempt at the job has written
-        self.leftovers: set[str] = set()
         #: whether a call continues after a restart, with its files in place; see ``recovery.py``
         self.is_resumed = False
         self.paths = HostPaths(root, self.directory)

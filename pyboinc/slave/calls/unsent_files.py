@@ -17,7 +17,7 @@ from functools import wraps
 from hashlib import sha256
 from pathlib import Path
 from types import FrameType, TracebackType
-from typing import Any, Callable, Iterator
+from typing import Any, Callable, Iterator, Sequence
 
 from pyboinc import file_events
 from pyboinc.errors import SlaveError
@@ -57,6 +57,13 @@ def split_hashes(hashes: bytes) -> set[bytes]:
     return {hashes[start : start + _HASH_BYTES] for start in range(0, len(hashes), _HASH_BYTES)}
 
 
+def describe_unsent_file(name: str) -> str:
+    return (
+        f"the call looked for {name}, which exists on your computer but was not sent: "
+        f"give the pool include=[{os.path.dirname(name) or name!r}]"
+    )
+
+
 class UnsentFiles:
     """Detects lookups of files that the user has, but that were not sent with the job.
 
@@ -85,6 +92,13 @@ class UnsentFiles:
         self._absent_in_call: set[str] = set()
         self.partial_files: set[str] = set()
         """The user's files of which this host has only what its calls have appended."""
+        self.on_absent: Callable[[str], None] = lambda path: None
+        """Called with each path that a call looks for in vain."""
+        self.is_begun: Callable[[str], bool] = lambda path: False
+        """Whether a call has looked for a file only to know whether it needs a header."""
+        self.known_directories: Sequence[str] = ()
+        """If given, any directory outside these is assumed to exist on the user's computer."""
+        self._failed_reads: set[str] = set()
 
     def install(self) -> None:
         """Observe lookups from now on.
@@ -109,6 +123,7 @@ class UnsentFiles:
         """
         self._missed.clear()
         self._absent_in_call.clear()
+        self._failed_reads.clear()
         self._searches.latest.clear()
         self._removed_by_call.clear()
         self._is_in_call = True
@@ -116,7 +131,7 @@ class UnsentFiles:
             yield
         finally:
             self._is_in_call = False
-        self._removed.update(path for path in self._removed_by_call if not _exists(path))
+        self._removed.update(path for path in self._removed_by_call if not path_exists(path))
         for path in self._needed_paths():
             name = relative_name(path, self._directory)
             raise SlaveError(self._describe_miss(path, name)).with_traceback(self._missed[path])
@@ -125,7 +140,9 @@ class UnsentFiles:
         """Return the missed files that the call has not simply created again."""
 
         def is_needed(path: str) -> bool:
-            is_created = path in self._created or _exists(path)
+            if self.is_begun(path) and path not in self._failed_reads:
+                return False
+            is_created = path in self._created or path_exists(path)
             is_continued = path in self.partial_files or self._is_among(self._returned, path)
             return is_continued or not is_created
 
@@ -135,6 +152,13 @@ class UnsentFiles:
         """Whether the current call has found *path* missing."""
         return path in self._missed or path in self._absent_in_call
 
+    def was_created(self, path: str) -> bool:
+        return path in self._created
+
+    def was_returned(self, path: str) -> bool:
+        """Whether an earlier call of this run has returned *path*."""
+        return self._is_among(self._returned, path)
+
     def missed_by_call(self) -> list[str]:
         """Return patterns for the user's files whose absence has failed the last call."""
         return sorted(map(self._pattern_of, self._needed_paths()))
@@ -143,7 +167,9 @@ class UnsentFiles:
         """Return patterns for all that the last call may have missed."""
         paths = {*self._missed, *self._absent_in_call}
         if not counts_created:
-            absent = (path for path in self._absent_in_call - self._created if not _exists(path))
+            absent = (
+                path for path in self._absent_in_call - self._created if not path_exists(path)
+            )
             paths = {*self._needed_paths(), *absent}
         return sorted({*map(self._pattern_of, paths), *self._searches.latest})
 
@@ -156,10 +182,7 @@ class UnsentFiles:
                 f"the call has removed {name}, but it would stay on your computer: remove old "
                 "files in the main program"
             )
-        return (
-            f"the call looked for {name}, which exists on your computer but was not sent: "
-            f"give the pool include=[{os.path.dirname(name) or name!r}]"
-        )
+        return describe_unsent_file(name)
 
     def report(self) -> FileReport:
         removed = [relative_name(path, self._directory) for path in self._removed]
@@ -168,7 +191,7 @@ class UnsentFiles:
         absent = [
             self._pattern_of(path)
             for path in self._absent - self._created
-            if not (_exists(path) or path.endswith((".py", ".pyc")))
+            if not (path_exists(path) or path.endswith((".py", ".pyc")))
         ]
         return FileReport(self._searches.report().searched, removed, data_files, absent)
 
@@ -199,6 +222,8 @@ class UnsentFiles:
         if not self._is_in_call:
             return
         self._searches.on_file_event(event)
+        if event.operation == file_events.OPEN and not event.flags & os.O_WRONLY:
+            self._failed_reads |= {event.path} & self._missed.keys()
         if self._extends_unsent_file(event):
             self._extended.add(event.path)
         if event.operation in _REMOVALS and self._is_among(self._hashes, event.path):
@@ -207,11 +232,15 @@ class UnsentFiles:
             (self._removed if is_tree else self._removed_by_call).add(event.path)
 
     def _make_users_directory(self, path: str) -> None:
-        if path.startswith(self._root) and not _exists(path):
+        if path.startswith(self._root) and not path_exists(path):
             name = relative_name(path, self._directory)
             with suppress(OSError):  # the call's own operation reports it
-                if hash_of_directory(name) in self._hashes:
+                if hash_of_directory(name) in self._hashes or self._is_unknown_directory(path):
                     os.mkdir(path)  # this event makes its parents first
+
+    def _is_unknown_directory(self, path: str) -> bool:
+        known = tuple(os.path.join(directory, "") for directory in self.known_directories)
+        return bool(known) and not os.path.join(path, "").startswith(known)
 
     def _follow_partial_file(self, event: file_events.FileEvent) -> None:
         """Count it as a miss if a call reads a file of which it has only the end."""
@@ -234,7 +263,7 @@ class UnsentFiles:
 
     def _is_unsent(self, path: str) -> bool:
         is_users = self._is_among(self._hashes, path) and path not in self._removed_by_call
-        return is_users and not _exists(path)
+        return is_users and not path_exists(path)
 
     def _is_among(self, hashes: set[bytes], path: str) -> bool:
         with suppress(ValueError):  # no usable path, or one on another drive
@@ -246,20 +275,23 @@ class UnsentFiles:
             return
         if creates:
             self._created.add(path)
-        elif not self._is_in_call:
-            return
-        elif not self._is_among(self._hashes, path):
-            if not _exists(path):
-                self._absent.add(path)
-                self._absent_in_call.add(path)
-        elif path not in self._missed and not _exists(path):
-            caller = calling_frame()
-            # Ignore the import system, which looks for files while it searches sys.path.
-            if not caller.f_code.co_filename.startswith("<frozen importlib"):
-                self._missed[path] = _traceback_to(caller)
+        elif self._is_in_call and not path_exists(path):
+            self._on_failed_lookup(path)
+
+    def _on_failed_lookup(self, path: str) -> None:
+        caller = calling_frame()
+        # The import system looks for files while it searches sys.path.
+        is_import = caller.f_code.co_filename.startswith("<frozen importlib")
+        if not self._is_among(self._hashes, path):
+            self._absent.add(path)
+            self._absent_in_call.add(path)
+        elif path not in self._missed and not is_import:
+            self._missed[path] = _traceback_to(caller)
+        if not is_import:
+            self.on_absent(path)
 
 
-def _exists(path: str) -> bool:
+def path_exists(path: str) -> bool:
     """Like ``os.path.lexists``, but sure not to call a wrapped function, which would recurse."""
     with suppress(OSError, ValueError):
         os.lstat(path)

@@ -49,8 +49,6 @@ class AllWrittenFiles(CallFiles):
 
     def begin_calls(self) -> None:
         self._writes.found = self._stamps = dict(_stamps_below(self._program.root))
-        for path in self._program.leftovers:  # a restarted call may not write them again
-            self._stamps.pop(path, None)
 
     def collect(self, index: int, result: object) -> bool:
         self._has_only_files = result is None
@@ -111,10 +109,12 @@ class AllWrittenFiles(CallFiles):
         """Whether to examine the whole tree, which would take too long after each short call."""
         if self._early_streams is None or self._has_unseen_writes or self._options.is_trial:
             return True
+        if self._writes.has_started_program:
+            return True
         if any(map(os.path.isdir, self._writes.opened)):  # the call has renamed it
             return True
         # Hosts that must agree cannot decide this by the clock.
-        return self._options.only is None and monotonic() >= self._next_search_at
+        return not self._options.has_quorum and monotonic() >= self._next_search_at
 
     def _find_changes(self, searches: bool) -> dict[str, int]:
         """Return the changed files, each with the number of bytes that would be returned."""
@@ -167,7 +167,7 @@ class AllWrittenFiles(CallFiles):
         return relative_name(path, self._working_directory)
 
     def optional_names(self, index: int) -> list[str]:
-        if self._options.only is None:
+        if not self._options.has_quorum:
             return []
         names = sorted(name for _, name, _ in self.by_call.get(index, ()))
         return [name for name in names if not (self._has_only_files and may_be_result(name))]

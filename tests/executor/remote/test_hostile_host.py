@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import logging
+import os
+from pathlib import Path
 from types import SimpleNamespace
 from zipfile import ZipFile
 
@@ -13,11 +15,13 @@ from served_pools import run
 
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.job_output import unpack_output
+from pyboinc.executor.remote.file_requests import FileRequests
 from pyboinc.executor.remote.outgoing_files import OutgoingFiles
-from pyboinc.executor.remote.packing.archive_for_volunteers import Needs
+from pyboinc.executor.remote.packing.function_archive import Requirements
 from pyboinc.executor.remote.patterns.derived_inputs import DerivedInputs
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.results.messages import show_messages
+from pyboinc.executor.remote.work_directories import WorkDirectories
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.slave.call_format import APPENDED, BEGUN, WRITTEN
 from pyboinc.slave.calls.call_report import MAX_REPORT_BYTES, CallReport
@@ -33,7 +37,7 @@ def landing(tmp_path):
     (job / "run.txt").write_text("#!/bin/sh\n")
     (job / "link.txt").symlink_to("input.txt")
     landing = Landing(job)
-    landing.sent_with(Needs(returns_any_file=True).with_files({"input.txt": ""}))
+    landing.sent_with(Requirements(returns_any_file=True).with_files({"input.txt": ""}))
     landing.function.derived_outputs = DerivedOutputs(
         ["*.txt", "*/a.dat", "../results/*.csv", "[0-9]*"], appended=["*.txt"]
     )
@@ -68,6 +72,114 @@ def test_file_that_no_trial_has_allowed_is_left_out(tmp_path, landing, name, rea
     assert not any(b"from a host" in path.read_bytes() for path in files)
 
 
+EXECUTED = "has a name that tools execute"
+OUTSIDE = "is outside the directories"
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    """A script in ``~/study``, whose variables name ``~`` and ``disk``."""
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    for name in ("home/study/data", "home/study/.cache", "home/mail", "disk", "scratch"):
+        (tmp_path / name).mkdir(parents=True)
+    job = tmp_path / "home/study"
+    (job / "input.txt").write_text("input")
+    (job / "run.txt").write_text("#!/bin/sh\n")
+    (job / "link.txt").symlink_to("input.txt")
+    (job / "out").symlink_to(tmp_path / "scratch")
+    (job / "up").symlink_to("..")
+    (job / "data/mail").symlink_to(tmp_path / "home/mail")
+    program = SimpleNamespace(
+        job_directory=str(job),
+        include_root=str(job),
+        working_directory=str(job),
+        path_for=lambda name: os.path.normpath(job / name),
+    )
+    named = SimpleNamespace(paths={str(tmp_path / "home"), str(tmp_path / "disk")})
+    yield SimpleNamespace(program=program, named_directories=named, string_constants=list)
+    RETURNED_PATHS.clear()
+
+
+@pytest.mark.parametrize("kind", [WRITTEN, APPENDED], ids=["written", "appended"])
+@pytest.mark.parametrize("is_private", [True, False], ids=["private", "public"])
+@pytest.mark.parametrize(
+    ("name", "reason_if_private"),
+    [
+        ("notes.md", None),
+        ("runs/7/.state/done.json", None),
+        ("out/a.csv", None),
+        ("../../disk/new/a.csv", None),
+        ("../a.csv", OUTSIDE),
+        ("../mail/a.csv", OUTSIDE),
+        ("../../disk2/a.csv", OUTSIDE),
+        ("up/a.csv", "is behind the link up"),
+        ("data/mail/a.csv", "is behind the link mail"),
+        ("Makefile", EXECUTED),
+        ("data/GNUmakefile", EXECUTED),
+        ("1.sh", EXECUTED),
+        ("pyproject.toml", EXECUTED),
+        ("data/.envrc", EXECUTED),
+        ("data/.git/hooks/pre-commit", EXECUTED),
+        ("venv/bin/activate", EXECUTED),
+        (".anything", "is hidden"),
+        ("pyboinc.toml", "PyBOINC's own"),
+        ("input.txt", "would replace an input"),
+        ("run.txt", "would replace a program"),
+        ("link.txt", "would replace a link"),
+    ],
+)
+def test_file_without_a_pattern_arrives_only_from_a_private_host(
+    project, name, reason_if_private, is_private, kind
+):
+    job = Path(project.program.job_directory)
+    landing = Landing(job)
+    requirements = Requirements(
+        returns_any_file=True, are_hosts_private=is_private, is_trial_incomplete=True
+    )
+    directories = WorkDirectories(project).for_outputs()
+    landing.sent_with(requirements.with_files({"input.txt": ""}), work_directories=directories)
+    problems = landing.receive(name, kind=kind)
+
+    reason = reason_if_private if is_private else UNLIKE
+    assert [reason in problem for problem in problems.values()] == ([True] if reason else [])
+    has_arrived = (job / name).exists() and b"from a host" in (job / name).read_bytes()
+    assert has_arrived == (reason is None)
+
+
+@pytest.mark.parametrize("is_private", [True, False], ids=["private", "public"])
+@pytest.mark.parametrize(
+    ("name", "is_sent_if_private"),
+    [
+        ("data/a.csv", True),
+        ("out/a.csv", True),
+        ("../../disk/a.csv", True),
+        ("../diary.txt", False),
+        ("../mail/a.txt", False),
+        ("up/diary.txt", False),
+        ("data/mail/a.txt", False),
+        (".cache/a.txt", False),
+        ("data/.a.txt", False),
+        ("token.json", False),
+        ("passwords.txt", False),
+        ("pyboinc.toml", False),
+    ],
+)
+def test_file_without_a_pattern_is_sent_on_request_only_to_a_private_host(
+    project, name, is_sent_if_private, is_private
+):
+    job = project.program.job_directory
+    Path(job, name).write_text("1")
+    project.outgoing = OutgoingFiles(job, are_hosts_private=is_private)
+    project.derived_inputs = DerivedInputs(project.outgoing, DerivedOutputs())
+    requests = FileRequests(project, WorkDirectories(project), writers=None)
+    assert requests.is_allowed(name) is (is_private and is_sent_if_private)
+
+
+def test_host_can_request_nothing_beside_a_script_in_the_home_directory(tmp_path, project):
+    project.program.include_root = project.program.working_directory = str(tmp_path / "home")
+    assert WorkDirectories(project).for_inputs() == [str(tmp_path / "disk")]
+
+
 @pytest.mark.parametrize("name", ["../results/../../a.csv", "/a.txt", "a.py", "\x1b[2J.txt"])
 def test_output_with_a_forbidden_name_is_refused(landing, name):
     with pytest.raises(RejectedResult):
@@ -76,7 +188,7 @@ def test_output_with_a_forbidden_name_is_refused(landing, name):
 
 def test_users_file_is_kept_before_an_append_that_no_trial_has_made(tmp_path, landing):
     (tmp_path / "job/7").write_text("mine")
-    landing.files.put_in_place(0, landing.function, [(APPENDED, "7", b"!")], is_new=True)
+    landing.receive("7", b"!", APPENDED, is_new=True)
     [copy] = (tmp_path / "job/.pyboinc/replaced").iterdir()
     assert copy.read_text() == "mine"
     assert landing.warnings[0].startswith("call() has appended to your file 7")
@@ -103,7 +215,7 @@ def test_host_gets_a_file_on_request_only_if_a_pattern_covers_it(tmp_path, name,
         (tmp_path / existing).write_text("1")
     outgoing = OutgoingFiles(str(tmp_path), are_hosts_private=True)
     inputs = DerivedInputs(outgoing, DerivedOutputs(), ["data/[0-9]*.csv"])
-    assert inputs.may_be_asked_for(name) is is_sent
+    assert inputs.allows_request(name) is is_sent
 
 
 ASKS_ONLY_ON_A_HOST = """is_host = not os.path.exists(".pyboinc") and "-try-" not in os.getcwd()
@@ -111,8 +223,8 @@ ASKS_ONLY_ON_A_HOST = """is_host = not os.path.exists(".pyboinc") and "-try-" no
 
 
 @pytest.mark.slow
-def test_host_does_not_get_a_file_that_the_same_call_does_not_need_here(tmp_path):
-    workdir = script(tmp_path, ASKS_ONLY_ON_A_HOST, arguments="[0]")
+def test_public_host_does_not_get_a_file_that_the_same_call_does_not_need_here(tmp_path):
+    workdir = script(tmp_path, ASKS_ONLY_ON_A_HOST, "public_hosts=True", arguments="[0]")
     (workdir / "diary.txt").write_text("dear diary")
     ran = run(workdir, "fit.py", code=1)
     assert "running a call of call() here too" in ran.stderr

@@ -1,58 +1,234 @@
-"""Tests that a call with checkpoints runs in every pool, and can be examined afterwards."""
+"""Tests calls that outlast their trial.
+
+Here, ``compute()`` stands for hours of work: it never returns on the user's computer, and takes no
+time on a host.  So each test also shows that no call runs to its end locally.
+"""
 
 from __future__ import annotations
 
-import os
-import sys
-from pathlib import Path
+import re
+import signal
+from textwrap import dedent, indent
 
 import pytest
-import starter
 from masters import Workdir
 from served_pools import run
 
-SCRIPT = """
-import os
-from pyboinc import Executor, pyboinc_fraction_done
-from pyboinc import pyboinc_load_checkpoint, pyboinc_save_checkpoint
-from model import State
+pytestmark = [pytest.mark.slow, pytest.mark.linux]
 
-def solve(steps):
-    state = pyboinc_load_checkpoint() or State()
-    while state.step < steps:
-        state.step += 1
-        pyboinc_save_checkpoint(state)
-        pyboinc_fraction_done(state.step / steps)
-    if steps == 7:
-        print("before")
-        os.system("echo solver")
-        print("after")
-        raise ValueError("diverged")
-    return state.step
+SCRIPT = """
+import glob, os, subprocess, sys, time
+from pathlib import Path
+from pyboinc import ProcessPoolExecutor
+
+def place():
+    if os.path.isdir(".pyboinc"):
+        return "fork"
+    return "sandbox" if "-try-" in os.getcwd() else "host"
+
+def compute():
+    if place() != "host":
+        os.system("sleep 600")
+
+def wait_for_host():
+    os.system("cd / && until grep -qs . {state}/arrived; do sleep 0.1; done")
+
+def call(argument):
+{body}
 
 if __name__ == "__main__":
-    with Executor(1) as pool:
-        print(pool.submit(solve, 9).result())
-        print(pool.submit(solve, 7).exception())
+    from pyboinc.executor.remote.trials import function_trial, launcher
+    function_trial.PROBE_SECONDS = 1
+    launcher.MAX_TRIAL_SECONDS = {cut_off}
+    from pyboinc.executor.dispatch.pool_master import PoolMaster
+
+    def on_all_jobs_finished(master, wait=PoolMaster._wait_for_trial):
+        Path(".pyboinc/arrived").write_text("yes")
+        if os.getenv("BOINC_KILL"):
+            os.kill(os.getpid(), 9)
+        wait(master)
+
+    PoolMaster._wait_for_trial = on_all_jobs_finished
+    for arguments in {rounds}:
+        with ProcessPoolExecutor() as pool:
+            print(list(pool.map(call, arguments)))
 """
-FILES = {"fit.py": SCRIPT, "model.py": "class State:\n    step = 0\n"}
-PRINTED = "before\nsolver\nafter\n"
+NO_TRIAL = {"PYBOINC_SKIP_TRIAL": "1"}
 
 
-@pytest.mark.slow
-def test_local_call_with_checkpoints_is_cached(tmp_path: Path) -> None:
-    workdir = Workdir(tmp_path, FILES)
-    first, second = (workdir.run(command=[sys.executable, "fit.py"]) for _ in range(2))
-    assert first.stdout == second.stdout == f"9\n{PRINTED}diverged\n", first
-    assert "earlier run" in second.stderr
+def project(path, body, files=(), rounds=([0, 1],), cut_off=1):
+    source = SCRIPT.format(
+        body=indent(dedent(body), "    "),
+        rounds=rounds,
+        cut_off=cut_off,
+        state=str(path / ".pyboinc").lstrip("/"),
+    )
+    for name in files:
+        (path / name).parent.mkdir(parents=True, exist_ok=True)
+    return Workdir(path, {"fit.py": source, **dict(files)})
 
 
-@pytest.mark.slow
-def test_call_on_a_host_can_be_examined(tmp_path: Path) -> None:
-    def pyboinc(*words: str, stdin: str = "") -> str:
-        command = [sys.executable, "-m", "pyboinc", *words]
-        return starter.run(command, tmp_path, dict(os.environ), stdin).stdout
+def job_count(workdir):
+    return len(list((workdir / "old").iterdir()))
 
-    assert run(Workdir(tmp_path, FILES), "fit.py").stdout == f"9\n{PRINTED}diverged\n"
-    assert PRINTED in pyboinc("output", "1")
-    assert "(Pdb) 7000" in pyboinc("replay", "1", "--pdb", stdin="p state.step * 1000\nq\n")
+
+def test_files_written_at_the_end_arrive_and_the_next_run_reuses_them(tmp_path):
+    body = """
+        source, target = argument
+        text = Path(source).read_text()
+        compute()
+        os.system(f"cp {source} {target}; echo {text} > logs/{text}; echo {text} >> all.txt")
+        Path("scratch.tmp").write_text(text)
+        with open("table.csv", "a") as file:
+            file.write("# metals\\nname,x\\n" * (file.tell() == 0) + f"{text},1\\n")
+    """
+    files = {"1.in": "iron", "2.in": "tin", "out/2.dat": "of a plain run", "logs/earlier": ""}
+    calls = [("1.in", "out/1.dat"), ("2.in", "out/2.dat")]
+    workdir = project(tmp_path, body, files, [calls])
+    for _ in ("computed", "cached"):
+        assert "two calls have returned" not in run(workdir, "fit.py").stderr
+        assert [(workdir / target).read_text() for _, target in calls] == ["iron", "tin"]
+        assert (workdir / "logs/tin").exists()
+        assert (workdir / "all.txt").read_text() == "iron\ntin\n"
+        assert (workdir / "table.csv").read_text() == "# metals\nname,x\niron,1\ntin,1\n"
+        assert job_count(workdir) == 2
+
+
+def test_solver_replaces_the_old_output_that_its_command_names(tmp_path):
+    body = """
+        seconds = 0 if place() == "host" else 600
+        subprocess.run(["sh", "solve.sh", str(seconds), f"out/{argument}.dat"])
+    """
+    files = {"solve.sh": "sleep $1 && echo new > $2", "out/0.dat": "old", "out/1.dat": "old"}
+    run(project(tmp_path, body, files), "fit.py")
+    assert [path.read_text() for path in tmp_path.glob("out/*")] == ["new\n"] * 2
+
+
+def test_refused_file_is_placed_by_the_advised_setting_without_a_new_job(tmp_path):
+    body = "Path('../elsewhere/a.txt').write_text('a'); Path('Makefile').touch()"
+    (tmp_path / "elsewhere").mkdir()
+    workdir = project(tmp_path / "job", body, rounds=[[0]])
+    stderr = run(workdir, "fit.py", code=1, **NO_TRIAL).stderr
+    assert not (workdir / "Makefile").exists()
+
+    run(workdir, "fit.py", PYBOINC_OUTPUTS=re.search(r"PYBOINC_OUTPUTS=(\S+),", stderr)[1])
+    assert (tmp_path / "elsewhere/a.txt").read_text() == "a"
+    assert (workdir / "Makefile").exists()
+    assert job_count(workdir) == 1
+
+
+def test_call_stops_at_each_missed_file_and_is_sent_again_with_it(tmp_path):
+    body = """
+        if not os.path.exists("optional.cfg"):
+            time.sleep(600)
+        solved = subprocess.check_output("python solver.py || sleep 600", shell=True, text=True)
+        return solved.strip(), __import__("late").VALUE, glob.glob("parts/*.txt")
+    """
+    files = {
+        "optional.cfg": "",
+        "solver.py": "import physics",
+        "physics.py": "print('solved')",
+        "lib/unrelated.txt": "",
+        "late/__init__.py": "VALUE = 3",
+        "parts/a.txt": "",
+    }
+    ran = run(project(tmp_path, body, files, [[0]]), "fit.py", **NO_TRIAL)
+    assert ran.stdout == "[('solved', 3, ['parts/a.txt'])]\n"
+    assert "has missed optional.cfg on a host" in ran.stderr
+    assert "include=['parts/*.txt']" in ran.stderr
+    assert "unrelated" not in ran.stderr
+
+
+def test_call_stops_at_a_variable_that_was_not_sent(tmp_path):
+    workdir = project(tmp_path, "return os.getenv('COLOUR') or time.sleep(600)", rounds=[[0]])
+    assert "send_env=['COLOUR']" in run(workdir, "fit.py", code=1, COLOUR="red", **NO_TRIAL).stderr
+    ran = run(workdir, "fit.py", COLOUR="red", PYBOINC_SEND_ENV="COLOUR", **NO_TRIAL)
+    assert ran.stdout == "['red']\n"
+
+
+def test_function_is_tried_once_in_a_run(tmp_path):
+    body = """
+        if argument and place() != "host":
+            os.abort()
+        colour = os.environ["COLOUR"]
+        compute()
+        return colour
+    """
+    ran = run(project(tmp_path, body, rounds=[[0], [1]]), "fit.py", COLOUR="red")
+    assert ran.stdout == "['red']\n" * 2
+
+
+def test_difference_that_the_trial_finds_after_hosts_have_finished_stops_the_run(tmp_path):
+    body = """
+        if place() != "host":
+            wait_for_host()
+        Path("out.txt").touch()
+        return place() == "fork"
+    """
+    workdir = project(tmp_path, body, rounds=[[0]], cut_off=60)
+    for advice in ("the first jobs sent to your computers are cancelled", "gives True here"):
+        ran = run(workdir, "fit.py", code=2)
+        assert advice in ran.stderr
+        assert not ran.stdout
+        assert not (workdir / "out.txt").exists()
+
+
+def test_first_jobs_are_replaced_if_the_trial_finds_another_input(tmp_path):
+    body = """
+        if place() != "host":
+            wait_for_host()
+        return subprocess.getoutput("cat table.*")
+    """
+    ran = run(project(tmp_path, body, {"table.txt": "7"}, [[0]], cut_off=60), "fit.py")
+    assert ran.stdout == "['7']\n"
+    assert "also needs table.txt" in ran.stderr
+
+
+def test_run_that_is_killed_during_the_trial_repeats_only_the_trial(tmp_path):
+    body = """
+        if place() != "host":
+            wait_for_host()
+        return argument
+    """
+    workdir = project(tmp_path, body, rounds=[[5]], cut_off=60)
+    run(workdir, "fit.py", code=-signal.SIGKILL, BOINC_KILL="1")
+    ran = run(workdir, "fit.py", BOINC_KILL="")
+    assert "trying call() here" in ran.stderr
+    assert ran.stdout == "[5]\n"
+    assert job_count(workdir) == 1
+
+
+def test_calls_are_sent_if_the_trial_runs_out_of_memory(tmp_path):
+    body = "return argument if place() == 'host' else os.kill(os.getpid(), 9)"
+    ran = run(project(tmp_path, body, cut_off=60), "fit.py")
+    assert ran.stdout == "[0, 1]\n"
+    assert "runs out of memory on this computer" in ran.stderr
+
+
+def test_quorum_delivers_the_files_on_which_its_hosts_agree(tmp_path):
+    body = "Path('a.txt').write_text('stable')"
+    workdir = project(tmp_path, body, rounds=[[0]])
+    run(workdir, "fit.py", PYBOINC_QUORUM="2", PYBOINC_WORKERS="2", **NO_TRIAL)
+    assert (workdir / "a.txt").read_text() == "stable"
+
+
+def test_local_run_for_a_public_host_holds_up_no_other_result(tmp_path):
+    body = """
+        if argument == 0:
+            Path("odd.txt").touch()
+            if place() != "host":
+                os.system("cd / && until test -e MARK; do sleep 0.1; done")
+        return argument
+    """.replace("MARK", str(tmp_path / "delivered").lstrip("/"))
+    workdir = project(tmp_path, body, rounds=[[1]], cut_off=60)
+    with open(workdir / "fit.py", "a") as file:
+        file.write(
+            "            held = pool.submit(call, 0)\n"
+            "            pool.submit(call, 2).result()\n"
+            "            Path('delivered').touch()\n"
+            "            print(held.result())\n"
+        )
+    ran = run(workdir, "fit.py", PYBOINC_PUBLIC_HOSTS="1")
+    assert ran.stdout == "[1]\n0\n"
+    assert "to avoid that, name its files with" in ran.stderr
+    assert (workdir / "odd.txt").exists()

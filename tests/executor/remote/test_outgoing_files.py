@@ -67,7 +67,7 @@ def test_file_without_a_recorded_reason_is_a_guess(tmp_path, are_private, in_adv
     outgoing.request(["1.csv"], RequestedBy.CALL)
     inputs = DerivedInputs(outgoing, DerivedOutputs(), ["[0-9]*.csv"])
     assert inputs.files() == in_advance
-    assert list(filter(inputs.may_be_asked_for, names)) == in_advance + on_request
+    assert list(filter(inputs.allows_request, names)) == in_advance + on_request
 
 
 @pytest.mark.parametrize(("pattern", "sent"), [("tokens_*.txt", ["tokens_a.txt"]), ("*.txt", [])])

@@ -25,7 +25,7 @@ FLAGS = {"rb": os.O_RDONLY, "wb": os.O_WRONLY | os.O_TRUNC, "ab": os.O_WRONLY | 
 class Host:
     """A job's tree below *root*.  It reports its own file events, as audit hooks are permanent."""
 
-    def __init__(self, root, collector, leftovers=(), looks_first=False, **options):
+    def __init__(self, root, collector, looks_first=False, **options):
         self.directory = root / "job"
         self.directory.mkdir(exist_ok=True)
         directory = str(self.directory)
@@ -36,12 +36,11 @@ class Host:
             outputs=["*.txt"],
             given_files={},
             home=Home({}, ""),
-            leftovers={str(self.directory / name) for name in leftovers},
             paths=HostPaths(str(root), directory),
             manifest={"name": "call"},
             path_of=lambda name: os.path.normpath(self.directory / name),
         )
-        self.writes = FileWrites(str(root), lambda path: looks_first, program.leftovers, False)
+        self.writes = FileWrites(str(root), lambda path: looks_first)
         attachments = JobOptions(**options).as_attachments()
         self.files = collector(program, self.writes, attachments | limit_attachments(1000))
         self.files.begin_calls()
@@ -168,17 +167,6 @@ def test_paths_in_a_text_file_lead_to_the_users_directories(tmp_path):
     [(_, name, content)] = host.files.by_call[0]
     assert name == "../index.txt"
     assert restore_in_bytes(content, "/home/ada/job") == b"/home/ada/job/a.png /home/ada/data"
-
-
-@pytest.mark.parametrize(("resumes", "rows"), [(False, b"2"), (True, b"12")])
-def test_rows_of_a_killed_attempt_count_only_if_the_call_reads_them(tmp_path, resumes, rows):
-    (tmp_path / "job").mkdir()
-    (tmp_path / "job/rows.txt").write_bytes(b"1")
-    host = Host(tmp_path, AllWrittenFiles, leftovers=["rows.txt"])
-    if resumes:
-        host.open("rows.txt", "rb").close()
-    host.call(0, {"rows.txt": b"2"}, "ab")
-    assert host.files.by_call == {0: [(APPENDED, "rows.txt", rows)]}
 
 
 @pytest.mark.parametrize(

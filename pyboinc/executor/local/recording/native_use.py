@@ -120,6 +120,10 @@ class NativeFileUse:
             if path in database_files:
                 continue
             if file_signature(path) == signature or self._writes.is_untouched(path):
+                # A trial may be interrupted before its command replaces an old output.
+                is_only_named = path not in opened and path not in self._reads
+                if self._is_trial and is_only_named and self.watcher.covers(path):
+                    self._reads.add(path, ReadKind.UNOPENED)
                 self._add_named_file(path, exists=signature is not None)
             elif path not in self._reads:
                 self._writes.changed[path] = None

@@ -17,7 +17,7 @@ from pyboinc.analysis.send_policy import RequestedBy
 from pyboinc.config import Settings
 from pyboinc.executor.remote.patterns.output_directories import next_moment
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs
-from pyboinc.executor.remote.program.function_for_volunteers import FunctionForVolunteers
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.slave.calls.output_patterns import places_of
 from pyboinc.slave.portable_paths import absolute_path, relative_name
 
@@ -28,7 +28,7 @@ class IncludeMatches:
     The methods raise ``ConfigurationError`` if ``include`` matches nothing, or too much.
     """
 
-    def __init__(self, function: FunctionForVolunteers, settings: Settings) -> None:
+    def __init__(self, function: RemoteFunction, settings: Settings) -> None:
         self._program = program = function.program
         self._derived = function.derived_inputs
         self._outgoing = function.outgoing

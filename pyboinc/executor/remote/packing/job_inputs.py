@@ -6,25 +6,39 @@ import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
+from itertools import chain, filterfalse, islice
 
 from pyboinc.archive.credential_guard import CredentialGuard
 from pyboinc.backends import Hosts
 from pyboinc.config import Settings
+from pyboinc.errors import ConfigurationError, EncodeError
 from pyboinc.executor.program_calls import PoolCall
-from pyboinc.executor.remote.packing.archive_for_volunteers import PreparedJob, VolunteerArchive
-from pyboinc.executor.remote.patterns.output_directories import OutputDirectories
-from pyboinc.executor.remote.patterns.output_settings import declared_outputs
-from pyboinc.executor.remote.program.function_for_volunteers import (
-    FunctionForVolunteers,
-    VolunteerCall,
+from pyboinc.executor.remote import notes
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive, PreparedJob
+from pyboinc.executor.remote.patterns.output_directories import (
+    MAX_DIRECTORIES,
+    OutputDirectories,
+    next_moment,
 )
+from pyboinc.executor.remote.patterns.output_settings import declared_outputs
+from pyboinc.executor.remote.program.remote_function import (
+    RemoteCall,
+    RemoteFunction,
+)
+from pyboinc.executor.remote.work_directories import WorkDirectories
 from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.jobdir import JobDirectory
+from pyboinc.jobdir.text_log import TextLog
+from pyboinc.reuse.os_hooks import all_variable_names
 from pyboinc.slave.calls.call_files import directory_attachments, limit_attachments
 from pyboinc.slave.calls.call_runner import FILE_PREFIX
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.overrun_watch import overrun_attachments
+from pyboinc.slave.calls.unsent_files import MAX_LOCAL_FILES, hash_of_name
+from pyboinc.slave.calls.unsent_variables import UNSENT_VARIABLES_ATTACHMENT
 
 _MAX_HEADERS = 100
+_MAX_EXISTING = 2_000
 _OVERRUN_FACTOR = 4  # a host that is merely slower than this computer should finish its job
 
 # A shorter job is not worth splitting, because new jobs take time to reach a host.
@@ -34,15 +48,18 @@ _MIN_SECONDS_NEARBY = 10.0
 
 @dataclass
 class JobInputs:
-    """Prepares the jobs of *function*, whose outputs may have *max_output* bytes."""
+    """Prepares the jobs of *function* in the job *directory*."""
 
-    function: FunctionForVolunteers
+    function: RemoteFunction
     settings: Settings
     hosts: Hosts
     guard: CredentialGuard
-    max_output: int
+    directory: JobDirectory
+    work_directories: WorkDirectories
     written_by_trials: set[str] = field(default_factory=set)
     """What trials have left among the real files.  Their calls must not find it on a host."""
+    _existing: list[str] = field(default_factory=list, init=False)
+    _searched_at: int = field(default=0, init=False)
 
     @property
     def has_quorum(self) -> bool:
@@ -55,27 +72,68 @@ class JobInputs:
 
     def for_hosts(
         self,
-        archive: VolunteerArchive,
-        calls: Sequence[VolunteerCall],
+        archive: FunctionArchive,
+        calls: Sequence[RemoteCall],
         seconds_per_call: float | None,
     ) -> PreparedJob:
         """Return a job that stops early if its calls take far more than *seconds_per_call*."""
-        derived = self.function.derived_outputs
+        options = self._options_for_hosts(archive, calls)
+        seconds = overrun_seconds(self.settings, self.hosts, calls, seconds_per_call)
+        attachments = {**overrun_attachments(seconds), **self._variable_names}
+        possible_outputs = archive.possible_outputs(calls) or ()
+        try:
+            with_all_files = options._replace(possible_outputs=possible_outputs)
+            return self._prepare(archive, calls, with_all_files, attachments)
+        except (ConfigurationError, EncodeError) as error:
+            if not possible_outputs:
+                raise
+            # One has a credential or is too large, but the calls may well not need it.
+            job = self._prepare(archive, calls, options, attachments)
+            return job.with_notes([notes.unsendable_argument_files(self.function.name, error)])
+
+    def _options_for_hosts(
+        self, archive: FunctionArchive, calls: Sequence[RemoteCall]
+    ) -> JobOptions:
+        requirements = archive.requirements
         options = self._options(archive)._replace(
-            headers=self._headers_for(calls), shared_directories=derived.shared_directories or ()
+            headers=self._headers_for(calls),
+            shared_directories=self.function.derived_outputs.shared_directories or (),
+            starts_program=requirements.starts_program
+            or (requirements.is_trial_incomplete and self.has_quorum),
+            is_trial_incomplete=requirements.is_trial_incomplete,
+            has_quorum=self.has_quorum,
+            only=self._stable_patterns(archive),
         )
-        if self.has_quorum and options.returns_any_file:
-            stable = [pattern for pattern in derived.patterns if pattern not in derived.varying]
-            options = options._replace(only=stable)
+        if self.hosts.are_private:
+            directories = self.work_directories.for_outputs()
+            options = options._replace(
+                work_directories=[*map(self.function.program.name_of, directories)],
+                stops_at_miss=not self.hosts.are_simulated,  # that depends on real time
+            )
         if self.returns_messages:
             options = options._replace(reports=True, loggers=self.function.loggers)
-        seconds = overrun_seconds(self.settings, self.hosts, calls, seconds_per_call)
-        return self._prepare(archive, calls, options, overrun_attachments(seconds))
+        return options
+
+    def _stable_patterns(self, archive: FunctionArchive) -> list[str] | None:
+        """Return the undeclared files to which a quorum limits a job; None if there is no limit."""
+        requirements = archive.requirements
+        derived = self.function.derived_outputs
+        if not (self.has_quorum and requirements.returns_any_file):
+            return None
+        if requirements.is_trial_incomplete and self.hosts.are_private and not derived.is_disputed:
+            return None  # the server finds out on which files the hosts agree
+        return [pattern for pattern in derived.patterns if pattern not in derived.varying]
+
+    @cached_property
+    def _variable_names(self) -> dict[str, bytes]:
+        """The attachment that lets a host notice an environment variable that it lacks."""
+        names = (name for name in all_variable_names() if not name.startswith("PYBOINC_"))
+        return {UNSENT_VARIABLES_ATTACHMENT: b"".join(sorted(map(hash_of_name, names)))}
 
     def for_trial(
         self,
-        archive: VolunteerArchive,
-        calls: Sequence[VolunteerCall],
+        archive: FunctionArchive,
+        calls: Sequence[RemoteCall],
         files: Mapping[str, bytes] = {},
     ) -> PreparedJob:
         """Return a job that reports all that its calls do, and also begins with these *files*."""
@@ -88,15 +146,15 @@ class JobInputs:
         attachments = {FILE_PREFIX + name: content for name, content in files.items()}
         return self._prepare(archive, calls, options, attachments)
 
-    def _options(self, archive: VolunteerArchive) -> JobOptions:
+    def _options(self, archive: FunctionArchive) -> JobOptions:
         derived = self.function.derived_outputs
         return JobOptions(
-            returns_any_file=archive.needs.returns_any_file,
+            returns_any_file=archive.requirements.returns_any_file,
             skipped=derived.skipped or (),
-            starts_program=archive.needs.starts_program,
+            starts_program=archive.requirements.starts_program,
         )
 
-    def _headers_for(self, calls: Sequence[VolunteerCall]) -> dict[str, str]:
+    def _headers_for(self, calls: Sequence[RemoteCall]) -> dict[str, str]:
         """Add the returned files that are like one with a header, or *calls* would miss them."""
         derived = self.function.derived_outputs
         common = {name: derived.headers[name] for name in derived.common}
@@ -109,25 +167,57 @@ class JobInputs:
 
     def _prepare(
         self,
-        archive: VolunteerArchive,
-        calls: Sequence[VolunteerCall],
+        archive: FunctionArchive,
+        calls: Sequence[RemoteCall],
         options: JobOptions,
         attachments: Mapping[str, bytes],
     ) -> PreparedJob:
-        existing = self._existing_directories.for_call(max(call.submitted_at for call in calls))
-        directories = {*existing, *(path for call in calls for path in call.extra_paths)}
+        submitted_at = max(call.submitted_at for call in calls)
+        directories = {path for call in calls for path in call.extra_paths}
+        directories.update(self._output_directories.for_call(submitted_at))
+        if self.hosts.are_private:
+            # A host searches them all after each call, which would slow quick calls down.
+            count = _MAX_EXISTING if archive.requirements.is_trial_incomplete else MAX_DIRECTORIES
+            directories.update(self._existing_directories(submitted_at)[:count])
         directories = set(filter(os.path.isdir, directories - self.written_by_trials))
         names = sorted(map(self.function.program.name_of, directories))
-        all_attachments = {**directory_attachments(names), **limit_attachments(self.max_output)}
+        all_attachments = {
+            **directory_attachments(names),
+            **limit_attachments(self.directory.run_record.max_output),
+        }
         return archive.prepare_job(calls, self.guard, options, {**all_attachments, **attachments})
 
+    def _existing_directories(self, submitted_at: int) -> list[str]:
+        """Return the directories in the work directories, except those that the calls create."""
+        if submitted_at > self._searched_at:
+            self._searched_at = next_moment()
+            roots = self.work_directories.for_outputs()
+            entries = islice(self.work_directories.walk(roots), MAX_LOCAL_FILES)
+            paths = chain(roots, (entry.path for entry in entries if _is_directory(entry)))
+            self._existing = [*islice(filterfalse(self._is_made_by_calls, paths), _MAX_EXISTING)]
+        return self._existing
+
+    def _is_made_by_calls(self, path: str) -> bool:
+        """A call that makes its own directory, as with ``copytree``, fails if that exists."""
+        if maker := self.directory.writers.get(f"{path}/"):
+            return maker == self.function.name
+        return bool(self._creators.get(path))  # earlier releases did not record the function
+
     @cached_property
-    def _existing_directories(self) -> OutputDirectories:
+    def _creators(self) -> TextLog:
+        return TextLog(self.directory.paths.creators)
+
+    @cached_property
+    def _output_directories(self) -> OutputDirectories:
         function = self.function
         outputs = declared_outputs(self.settings, function.program.job_directory)
         return OutputDirectories(
             function.program.output_roots, outputs, function.derived_outputs, function.directories
         )
+
+
+def _is_directory(entry: os.DirEntry[str]) -> bool:
+    return os.path.isdir(entry) if entry.is_symlink() else entry.is_dir()
 
 
 def overrun_seconds(

@@ -18,7 +18,7 @@ from types import ModuleType
 from typing import Any
 
 from pyboinc.credentials import hide_environment, kind_of_named_value, redact
-from pyboinc.executor.remote.program.function_for_volunteers import shown_name
+from pyboinc.executor.remote.program.remote_function import shown_name
 
 _MAX_CHARACTERS_SHOWN = 30
 _LINE_WIDTH = 110

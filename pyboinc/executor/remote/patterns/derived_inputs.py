@@ -10,12 +10,18 @@ from dataclasses import dataclass, field
 from pyboinc.analysis.send_policy import RequestedBy, may_name_a_secret
 from pyboinc.executor.remote.outgoing_files import OutgoingFiles, Selection
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
-from pyboinc.executor.remote.patterns.file_patterns import derive_patterns, has_plain_numbers
+from pyboinc.executor.remote.patterns.file_patterns import (
+    derive_patterns,
+    has_plain_numbers,
+    with_zeros,
+)
 from pyboinc.slave.calls.output_patterns import covers
 from pyboinc.slave.portable_paths import absolute_path
 
 MAX_BYTES_FOR_EACH_HOST = 1_000_000_000
 """Each host gets all matching files, up to this total.  Beyond it, a call asks for its own."""
+
+_MAX_CALLS_COMPARED = 64
 
 
 @dataclass
@@ -27,18 +33,25 @@ class DerivedInputs:
     patterns: list[str] = field(default_factory=list)
     are_sent_in_advance: bool = True
     _names_by_call: list[Set[str]] = field(default_factory=list)
+    _observed_with_zeros: set[str] = field(default_factory=set)
 
     def observe(self, names: Set[str]) -> None:
         """Note the files that a tried call has read."""
         if names and names not in self._names_by_call:
             self._names_by_call.append(names)
+            del self._names_by_call[:-_MAX_CALLS_COMPARED]
+        self._observed_with_zeros.update(map(with_zeros, names))
 
     def patterns_for(self, names: Iterable[str]) -> list[str]:
         """Return the patterns that cover these observed *names*."""
         patterns = derive_patterns(self._names_by_call)
         return sorted({each for name in names for each in patterns if covers(each, name)})
 
-    def may_be_asked_for(self, name: str) -> bool:
+    def resembles_input(self, name: str) -> bool:
+        """Whether *name* differs only in its numbers from a file that a call was seen to read."""
+        return with_zeros(name) in self._observed_with_zeros
+
+    def allows_request(self, name: str) -> bool:
         """Whether a host gets the file *name* if it says that a call has missed it."""
         is_covered = any(covers(pattern, name) for pattern in self.patterns)
         return is_covered and bool(self.outgoing.select([name]).sent)

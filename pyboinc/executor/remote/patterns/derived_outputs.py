@@ -33,6 +33,8 @@ class DerivedOutputs:
     """The files that calls append to, each with what the first call writes before its rows."""
     common: list[str] = field(default_factory=list)
     """Those of them that several tried calls have shared, and that each host creates in advance."""
+    appended_unobserved: list[str] = field(default_factory=list)
+    """Those of them that C code or a subprocess appends to, which a host cannot tell by itself."""
     overwritten: list[str] = field(default_factory=list)
     """The files that every call overwrites."""
     skipped: list[str] = field(default_factory=list)
@@ -41,6 +43,16 @@ class DerivedOutputs:
     """Patterns for the user's directories to which calls write."""
     shared_directories: list[str] = field(default_factory=list)
     """The absolute paths of the directories that the calls' commands name without translation."""
+    is_disputed: bool = False
+    """Whether the hosts of a quorum have disagreed, perhaps on the calls' files."""
+
+    def update(self, other: DerivedOutputs) -> None:
+        """Add all that *other* knows."""
+        for name, items in vars(other).items():
+            if isinstance(items, list):
+                extend(getattr(self, name), items)
+        self.headers |= other.headers
+        self.is_disputed |= other.is_disputed
 
     def covers(self, name: str) -> bool:
         return any(covers(pattern, name) for pattern in self.patterns)
@@ -60,6 +72,7 @@ class DerivedOutputs:
     def give_up(self) -> bool:
         """Stop asking for undeclared files, on which hosts disagree; return whether any were."""
         extend(self.varying, self.patterns)
+        self.is_disputed = True
         return bool(self.patterns)
 
     def save(self, state_directory: str, version: str) -> None:

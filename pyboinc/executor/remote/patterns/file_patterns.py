@@ -71,8 +71,12 @@ def has_plain_numbers(pattern: str, name: str) -> bool:
     """
     if _ANY_NUMBER not in pattern:
         return True
-    with_zeros = _NUMBER_PATTERN.sub("0", pattern.replace(_ANY_NUMBER, "0"))
-    return fnmatchcase(_NUMBER_PATTERN.sub("0", name), with_zeros)
+    return fnmatchcase(with_zeros(name), with_zeros(pattern.replace(_ANY_NUMBER, "0")))
+
+
+def with_zeros(name: str) -> str:
+    """Return *name* with 0 in place of each number."""
+    return _NUMBER_PATTERN.sub("0", name)
 
 
 def _rotated(items: Sequence[dict[str, str]]) -> list[dict[str, str]]:

@@ -17,7 +17,7 @@ from threading import Lock
 from types import FunctionType
 from typing import Any
 
-from pyboinc.codec.class_checks import is_result_class
+from pyboinc.codec.class_checks import is_result_class, result_package
 from pyboinc.errors import EncodeError
 from pyboinc.executor.local.dependency_hashes import find_dependencies
 from pyboinc.executor.local.function_snapshot import LiveFunction
@@ -84,6 +84,20 @@ class Definitions:
             encoder.encode(((result,), {}), "a result")
             self._result_classes = encoder.classes()
             self._pickle()
+
+    def installed_result_classes(self) -> list[str]:
+        """Return the names of the classes that hosts may return only because a trial has."""
+        names = ((cls.__module__, cls.__qualname__) for cls in self._result_classes)
+        return sorted(
+            f"{module}.{name}"
+            for module, name in names
+            if not (is_users_module(module) or result_package(module))
+        )
+
+    def adopt_findings(self, tried: Definitions) -> None:
+        """Take over what the trial of an earlier pool with the same function has added."""
+        self._result_classes = tried._result_classes
+        self.add_package_settings(tried.package_settings)
 
     def _examine_new_classes(self) -> None:
         """Record the methods of the user's classes in the arguments, and the numbers they read.

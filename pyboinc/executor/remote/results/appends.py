@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import os
+import re
 from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
@@ -19,6 +20,10 @@ from pyboinc.jobdir.text_log import TextLog
 
 _START = "start"
 """Logged instead of an offset if an append has replaced the whole file."""
+
+_COMMENT_MARKS = b"#", b"%", b"@"
+_NUMBER_PATTERN = re.compile(rb"\b[0-9]")
+_MAX_HEADER_LINES = 100
 
 
 class Appends:
@@ -88,14 +93,20 @@ class Appends:
 
 
 def split_header(path: Path, content: bytes) -> tuple[bytes, bytes]:
-    """Split *content* into (header, rows), so that a header is not appended to *path* twice.
+    """Split a file that a call has begun into its header and its rows, if no trial has shown them.
 
-    The first line is a header if more follows it, and *path* is empty or starts with that line.
+    The header is what the user's file *path* begins with too.  Two calls may well write equal rows,
+    so any line after the first must also look like a header: a comment, or a line without numbers.
     """
-    line, newline, rows = content.partition(b"\n")
-    header = line + newline
-    has_header = rows and _read_start(path, len(header)) in (header, b"")
-    return (header, rows) if has_header else (b"", content)
+    header = b""
+    for line in content.splitlines(keepends=True)[:-1][:_MAX_HEADER_LINES]:
+        is_comment = line.startswith(_COMMENT_MARKS)
+        has_names = not _NUMBER_PATTERN.search(line)
+        is_shared = _read_start(path, len(header + line)) in (header + line, b"")
+        if not (is_shared and (not header or is_comment or has_names)):
+            break
+        header += line
+    return header, content.removeprefix(header)
 
 
 def _read_start(path: Path, size: int) -> bytes:

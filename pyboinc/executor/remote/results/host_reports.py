@@ -25,10 +25,10 @@ from pathlib import Path
 from pyboinc.analysis.missed_files import find_missed_files
 from pyboinc.analysis.send_policy import may_name_a_secret
 from pyboinc.executor.job_output import JobOutput
-from pyboinc.executor.remote.packing.archive_for_volunteers import Needs
-from pyboinc.executor.remote.program.function_for_volunteers import (
-    FunctionForVolunteers,
-    VolunteerCall,
+from pyboinc.executor.remote.packing.function_archive import Requirements
+from pyboinc.executor.remote.program.remote_function import (
+    RemoteCall,
+    RemoteFunction,
 )
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.filesystem import disk
@@ -50,6 +50,7 @@ _KINDS = (
     "paths",
     "lacked",
     "unobserved",
+    "unset",
 )
 """The kinds of warnings.  Each is stored in a file that is named after it and the archive."""
 
@@ -57,7 +58,7 @@ _KINDS = (
 class HostReports:
     """The warnings about the jobs of *function*.  Each kind of warning is given once."""
 
-    def __init__(self, function: FunctionForVolunteers, writers: TextLog) -> None:
+    def __init__(self, function: RemoteFunction, writers: TextLog) -> None:
         self._function = function
         self._writers = writers
         self._kinds_given: set[str] = set()
@@ -71,15 +72,15 @@ class HostReports:
         for kind, text in stored_warnings(self._function.state_directory, archive).items():
             disk.publish(self._path_of(kind, replacement), text.encode("utf-8", "replace"))
 
-    def may_have_lacked_files(self, archive: str) -> bool:
+    def may_have_missed_files(self, archive: str) -> bool:
         return any(self._path_of(kind, archive).exists() for kind in ("lacked", "unobserved"))
 
     def of_trial(self, archive: str, stderr: str, removed: Sequence[str]) -> list[str]:
         """Return the new warnings about a trial, whose local call has *removed* these files."""
-        return self._store(archive, self._changes_not_returned(stderr, removed))
+        return self.store(archive, self._changes_not_returned(stderr, removed))
 
     def of_missing_files(self, archive: str, warning: str) -> list[str]:
-        return self._store(archive, {"missing": warning})
+        return self.store(archive, {"missing": warning})
 
     def of_different_files(self, archive: str, names: Sequence[str]) -> list[str]:
         """Return a warning about files that a trial writes otherwise under a host's conditions."""
@@ -89,21 +90,23 @@ class HostReports:
             "include=[...]. Make a library's settings in the function, not in the `if __name__` "
             "block. Paths and dates in a file also differ"
         )
-        return self._store(archive, {"different": warning})
+        return self.store(archive, {"different": warning})
 
-    def of_unobserved_reads(self, archive: str, needs: Needs, names: set[str]) -> list[str]:
+    def of_unobserved_reads(
+        self, archive: str, requirements: Requirements, names: set[str]
+    ) -> list[str]:
         """Return a warning if other calls may need files like the *names*, but would not get them.
 
         C code or a subprocess has read those in a trial.  On a host, nothing shows what it misses.
         """
         program = self._function.program
         roots = self._function.program.output_roots
-        named = list(self._function.encoder.use_counts) if needs.sends_named_files else []
+        named = list(self._function.encoder.use_counts) if requirements.sends_named_files else []
         similar = find_missed_files(
             (program.job_directory, program.working_directory),
             set(map(_pattern_of_similar_files, names)),
-            [*needs.paths, *named],
-            lambda path: not needs.is_output(path, roots),
+            [*requirements.paths, *named],
+            lambda path: not requirements.is_output(path, roots),
         )
         if not similar:
             return []
@@ -112,20 +115,20 @@ class HostReports:
             f"if other calls need {shorten_list(similar)}, their results may be "
             "wrong; name the files of all calls with include=[...], as a directory or a pattern"
         )
-        return self._store(archive, {"unobserved": warning})
+        return self.store(archive, {"unobserved": warning})
 
     def of_job(
         self,
         archive: str,
-        needs: Needs,
-        calls: Sequence[VolunteerCall],
+        requirements: Requirements,
+        calls: Sequence[RemoteCall],
         output: JobOutput,
         stderr: str,
     ) -> list[str]:
         """Return the new warnings about a job that has run *calls*, and written *stderr*."""
         report = FileReport.read(stderr)
         warnings = self._changes_not_returned(stderr, [*report.removed])
-        if extended := self._existing_outputs(needs, report.extended):
+        if extended := self._existing_outputs(requirements, report.extended):
             warnings["extended"] = (
                 f"adds to {shorten_list(extended)}, but began with an empty file "
                 "on its host; if it should continue such files, copy them back from "
@@ -146,9 +149,9 @@ class HostReports:
             roots = self._function.program.output_roots
             files = chain.from_iterable(output.returned_files.values())
             returned = {path_of(file, roots) for file in files}
-            if lacked := self.describe_files_lacked(needs, calls, report, returned):
-                warnings["lacked"] = lacked
-        return self._store(archive, warnings)
+            if missed := self.describe_missed_files(requirements, calls, report, returned):
+                warnings["lacked"] = missed
+        return self.store(archive, warnings)
 
     def _changes_not_returned(self, stderr: str, removed: Sequence[str]) -> dict[str, str]:
         warnings = {}
@@ -161,45 +164,47 @@ class HostReports:
             )
         return warnings
 
-    def _existing_outputs(self, needs: Needs, names: Iterable[str]) -> list[str]:
+    def _existing_outputs(self, requirements: Requirements, names: Iterable[str]) -> list[str]:
         """Return those of a host's *names* whose files here are replaced by the ones it returns."""
         roots = self._function.program.output_roots
         paths = {name: self._function.program.path_for(name) for name in names}
         return [
             name
             for name, path in paths.items()
-            if needs.is_output(path, roots) and os.path.isfile(path)
+            if requirements.is_output(path, roots) and os.path.isfile(path)
         ]
 
-    def describe_files_lacked(
+    def describe_missed_files(
         self,
-        needs: Needs,
-        calls: Sequence[VolunteerCall],
+        requirements: Requirements,
+        calls: Sequence[RemoteCall],
         report: FileReport,
         returned: Collection[str] = (),
     ) -> str | None:
         """Describe what a job's searches match here, except what it has got or has *returned*."""
         patterns = [*report.searched, *report.exact().absent]
-        lacked = self.files_lacked(needs, calls, patterns, returned, "searched" in report.widened)
-        if not lacked:
+        missed = self.find_missed_files(
+            requirements, calls, patterns, returned, "searched" in report.widened
+        )
+        if not missed:
             return None
-        include = repr(os.path.dirname(lacked[0]) or lacked[0])
-        if any(may_name_a_secret(os.path.basename(name)) for name in lacked):
+        include = repr(os.path.dirname(missed[0]) or missed[0])
+        if any(may_name_a_secret(os.path.basename(name)) for name in missed):
             include = "..."  # their directory would send that one too
         text = (
             "has searched for files on a host that lacked "
-            f"{shorten_list(lacked)}, so its results may be wrong; pass "
+            f"{shorten_list(missed)}, so its results may be wrong; pass "
             "each call the paths of its files, or give the pool "
             f"include=[{include}]"
         )
-        if self._existing_outputs(needs, lacked[:1]):
+        if self._existing_outputs(requirements, missed[:1]):
             text += "; if they are only left from an earlier run, delete them before each run"
         return text
 
-    def files_lacked(
+    def find_missed_files(
         self,
-        needs: Needs,
-        calls: Sequence[VolunteerCall],
+        requirements: Requirements,
+        calls: Sequence[RemoteCall],
         patterns: Sequence[str],
         returned: Collection[str] = (),
         are_widened: bool = False,
@@ -214,15 +219,19 @@ class HostReports:
             return []
         roots = self._function.program.output_roots
         named = (path for call in calls for path in call.files)
-        on_host = [path for path in named if needs.sends_named_file(path, roots)]
-        on_host += [*needs.paths, *needs.output_folders, *(() if has_failed else returned)]
+        on_host = [path for path in named if requirements.sends_named_file(path, roots)]
+        on_host += [
+            *requirements.paths,
+            *requirements.output_folders,
+            *(() if has_failed else returned),
+        ]
         on_host += (path for call in calls for path in call.extra_paths)
         returned_before = max(call.returned_before for call in calls)
 
         def is_input(lists_own_files: bool, path: str) -> bool:
             if path in RETURNED_PATHS:  # a call cannot rely on the files of those beside it
                 return RETURNED_PATHS.is_among_first(returned_before, path)
-            if has_failed or not needs.is_output(path, roots):
+            if has_failed or not requirements.is_output(path, roots):
                 return True
             # A call that lists its own files also finds what earlier runs have left beside them.
             writer = self._writers.get(path)
@@ -238,7 +247,8 @@ class HostReports:
         others = find(set(patterns) - for_own_files, on_host, partial(is_input, False))
         return sorted({*beside_own, *others})
 
-    def _store(self, archive: str, warnings: dict[str, str]) -> list[str]:
+    def store(self, archive: str, warnings: dict[str, str]) -> list[str]:
+        """Store the *warnings*, by kind, about the jobs of *archive*; return the new ones."""
         texts = {}
         for kind, warning in warnings.items():
             printable = excerpt_line(warning, _MAX_WARNING_CHARACTERS)

@@ -1,6 +1,7 @@
-"""Tries calls on this computer, to learn what they need before anything is sent.
+"""Tries calls on this computer, to learn what they need on hosts.
 
-The *local* trial runs in a fork of the program.  The *remote* one runs in a sandbox that has only
-what a host would get.  For example, if only the latter fails for lack of ``grid.txt``, a
-``CallComparer`` gives it that file, and compares the two again.
+A trial has a *local* run, in a fork of the program, and a *sandboxed* run, which has only what a
+host would get.  If only the latter fails for lack of ``grid.txt``, it runs again with that file.
+
+``coordinator.py`` decides when a function is tried, and ``function_trial.py`` has the steps.
 """

@@ -5,20 +5,19 @@ from __future__ import annotations
 import io
 import os
 from collections.abc import Iterable, Iterator
-from types import CodeType
 
 from pyboinc import system
 from pyboinc.credentials import redact
 from pyboinc.executor.call_reads import of_kind
 from pyboinc.executor.paths_in_text import paths_in
 from pyboinc.executor.remote.missing_programs import describe_missing_programs
-from pyboinc.executor.remote.packing.archive_for_volunteers import (
-    VolunteerArchive,
+from pyboinc.executor.remote.packing.function_archive import (
+    FunctionArchive,
     describe_withheld,
     files_to_send,
 )
-from pyboinc.executor.remote.program.function_for_volunteers import (
-    FunctionForVolunteers,
+from pyboinc.executor.remote.program.remote_function import (
+    RemoteFunction,
     shown_name,
 )
 from pyboinc.executor.remote.program.unsendable_objects import explain_unsendable
@@ -38,7 +37,7 @@ _MAX_PATHS_SHOWN = 20
 
 
 def explain_problem(
-    archive: VolunteerArchive, tried: TriedCalls, reports: HostReports, others: Iterable[str]
+    archive: FunctionArchive, tried: TriedCalls, reports: HostReports, others: Iterable[str]
 ) -> str:
     """Return the problem of the *tried* calls with its causes, which end with the *others*."""
     trials, problem, _ = tried.comparison
@@ -49,7 +48,7 @@ def explain_problem(
     unsendable = explain_unsendable(function.unsent_values(), _VARIABLE_ADVICE)
     causes = filter(None, [*_causes_in_files(archive, tried, reports), unsendable, *others])
     lines = [*missing, str(problem), *(f"A possible cause: {cause}" for cause in causes)]
-    if archive.needs.starts_program:
+    if archive.requirements.starts_program:
         if printed := trials.remote.output.report(0).stderr.strip():
             lines.append(
                 f"There, its stderr ends with: {excerpt_line(redact(printed.splitlines()[-1]))}"
@@ -66,7 +65,7 @@ def explain_problem(
     return "\n".join(lines)
 
 
-def _absolute_paths(function: FunctionForVolunteers, trials: TrialPair) -> Iterator[str]:
+def _absolute_paths(function: RemoteFunction, trials: TrialPair) -> Iterator[str]:
     """Describe the paths of this computer that a call uses here, if the sandbox has hidden one."""
     used = trial_files.paths_used(function, trials.local)
     hidden = [path for path in trials.remote.hidden_paths if {path, os.path.realpath(path)} & used]
@@ -75,8 +74,7 @@ def _absolute_paths(function: FunctionForVolunteers, trials: TrialPair) -> Itera
     # The call has stopped at the first.  The others are used here, and are written in its code.
     written = {
         path
-        for each in (*function.live.dependencies.functions, *function.definitions.functions)
-        for text in _strings_in(each.__code__)
+        for text in function.string_constants()
         for path in (text, *paths_in(text))
         if os.path.isabs(path) and encode_users_path(path, function.program.job_directory)
     }
@@ -87,17 +85,7 @@ def _absolute_paths(function: FunctionForVolunteers, trials: TrialPair) -> Itera
     yield f"{function.name}() spells out the {noun} {shown}, which hosts do not have; {PATH_ADVICE}"
 
 
-def _strings_in(constant: object) -> Iterator[str]:
-    if isinstance(constant, str):
-        yield constant
-    elif isinstance(constant, CodeType):
-        yield from _strings_in(constant.co_consts)
-    elif isinstance(constant, tuple):
-        for item in constant:
-            yield from _strings_in(item)
-
-
-def _missing_variables(function: FunctionForVolunteers, trials: TrialPair) -> Iterator[str]:
+def _missing_variables(function: RemoteFunction, trials: TrialPair) -> Iterator[str]:
     """Describe the variables that cannot be sent, and that a host's import does not replace."""
     for variable in sorted(function.unsent_variables):
         value = function.live.dependencies.variables[variable]
@@ -114,27 +102,27 @@ def _missing_variables(function: FunctionForVolunteers, trials: TrialPair) -> It
             yield explanation
 
 
-def missing_programs(archive: VolunteerArchive, local: Trial) -> Iterator[str]:
+def missing_programs(archive: FunctionArchive, local: Trial) -> Iterator[str]:
     """Describe the programs that a *local* trial's commands name, and that no job would find."""
     names = {
         name for each in local.output.records for name in of_kind(each.reads, ReadKind.PROGRAM)
     }
-    return describe_missing_programs(archive.function.name, archive.needs, names)
+    return describe_missing_programs(archive.function.name, archive.requirements, names)
 
 
-def _withheld_files(archive: VolunteerArchive) -> Iterator[str]:
-    if withheld := files_to_send(archive.function, archive.needs.paths).withheld:
+def _withheld_files(archive: FunctionArchive) -> Iterator[str]:
+    if withheld := files_to_send(archive.function, archive.requirements.paths).withheld:
         yield describe_withheld(archive.function, withheld)
 
 
 def _causes_in_files(
-    archive: VolunteerArchive, tried: TriedCalls, reports: HostReports
+    archive: FunctionArchive, tried: TriedCalls, reports: HostReports
 ) -> Iterator[str]:
     calls = tried.calls
     trials = tried.comparison.trials
     report = FileReport.read(trials.remote.stderr)
-    if lacked := reports.describe_files_lacked(archive.needs, calls, report):
-        yield f"it {lacked}"
+    if missed := reports.describe_missed_files(archive.requirements, calls, report):
+        yield f"it {missed}"
     if names := sorted(trial_files.replaced_unsent(archive, calls[0], trials)):
         yield (
             f"a host begins without your {shorten_list(names)}; if calls "

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from hashlib import sha256
 from io import BytesIO
@@ -26,20 +26,17 @@ from pyboinc.config.table import count_cores, physical_memory
 from pyboinc.errors import ConfigurationError, EncodeError
 from pyboinc.executor import simulation_hooks
 from pyboinc.executor.call_reads import MISSING
-from pyboinc.executor.job_sizes import CallTime
-from pyboinc.executor.remote.packing.archive_for_volunteers import (
-    Needs,
+from pyboinc.executor.remote.archive_builder import ArchiveBuilder
+from pyboinc.executor.remote.packing.function_archive import (
+    FunctionArchive,
     PreparedJob,
-    VolunteerArchive,
+    Requirements,
     read_bundle,
 )
-from pyboinc.executor.remote.packing.job_inputs import JobInputs
 from pyboinc.executor.remote.patterns.derived_inputs import MAX_BYTES_FOR_EACH_HOST
-from pyboinc.executor.remote.program.function_for_volunteers import (
-    FunctionForVolunteers,
-    VolunteerCall,
+from pyboinc.executor.remote.program.remote_function import (
+    RemoteCall,
 )
-from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.early_sandbox import EarlySandbox
 from pyboinc.executor.remote.trials.launcher import (
@@ -50,9 +47,7 @@ from pyboinc.executor.remote.trials.launcher import (
     TrialPair,
 )
 from pyboinc.executor.remote.trials.leftovers import conflicting_path, find_leftovers, move_aside
-from pyboinc.executor.remote.trials.trial_files import FileDifferences, LackedFiles
-from pyboinc.jobdir.text_log import TextLog
-from pyboinc.master.slave_archives import SlaveArchives
+from pyboinc.executor.remote.trials.trial_files import FileDifferences, MissingFiles
 from pyboinc.messages.formatting import shorten_list
 from pyboinc.slave.calls import FUNCTION_VERSION_FILE, MANIFEST_FILE
 from pyboinc.slave.files_left import may_be_result
@@ -65,63 +60,59 @@ class CallComparison(NamedTuple):
 
     trials: TrialPair
     problem: str | None
-    supplied: LackedFiles
+    supplied: MissingFiles
     """The files that the sandbox was given because the calls lacked them."""
 
 
 class TriedCalls(NamedTuple):
-    calls: Sequence[VolunteerCall]
+    calls: Sequence[RemoteCall]
     comparison: CallComparison
 
 
-@dataclass
 class CallComparer:
-    """Tries the calls of *function*.  The durations of its trials are recorded in *call_time*."""
+    """Tries the calls of *builder*'s function, and records how long they take."""
 
-    function: FunctionForVolunteers
-    settings: Settings
-    launcher: TrialLauncher
-    jobs: JobInputs
-    archives: SlaveArchives
-    reports: HostReports
-    writers: TextLog
-    call_time: CallTime
-
-    @property
-    def hosts(self) -> Hosts:
-        return self.jobs.hosts
+    def __init__(self, builder: ArchiveBuilder, launcher: TrialLauncher) -> None:
+        self.builder = builder
+        self.launcher = launcher
+        self.function = builder.function
+        self.settings = builder.settings
+        self.hosts = builder.hosts
+        self.jobs = builder.jobs
+        self.reports = builder.reports
+        self.writers = builder.requests.writers
 
     def early_sandbox(
-        self, calls: Sequence[VolunteerCall], guess: Callable[[], VolunteerArchive]
+        self, calls: Sequence[RemoteCall], guess: Callable[[], FunctionArchive]
     ) -> EarlySandbox:
         """Return the sandbox that :meth:`run_locally` may start, with the archive from *guess*."""
         return EarlySandbox(calls, guess, self._start_early, self.reports)
 
     def _start_early(
-        self, archive: VolunteerArchive, calls: Sequence[VolunteerCall], stack: ExitStack
+        self, archive: FunctionArchive, calls: Sequence[RemoteCall], stack: ExitStack
     ) -> RunningTrial:
         job = self.jobs.for_trial(archive, calls)
         start = self.launcher.start_beside_local_trial
         return stack.enter_context(start(self._bundle_of(job), job.input))
 
-    def run_locally(
-        self, calls: Sequence[VolunteerCall], beside: EarlySandbox | None = None
-    ) -> Trial:
+    def run_locally(self, calls: Sequence[RemoteCall], beside: EarlySandbox | None = None) -> Trial:
         named = self.function.named_directories.outermost()
         run = partial(self.launcher.run_in_fork, [call.local_call for call in calls], named)
         may_overlap = _may_overlap(self.settings, self.hosts)
         trial = run(beside.start_or_restart) if beside and may_overlap else run()
         if self._clear_way(trial):
             return self.run_locally(calls)
-        trial = trial_files.request_files_read(self.function, trial)
+        trial = trial_files.request_files_read(
+            self.function, trial, self.builder.requests.is_allowed
+        )
         for path in trial_files.lasting_writes(self.function, trial):
             self.jobs.written_by_trials.add(path)
             if self.settings.outputs:
                 self.writers.set(path, self.function.name)
         if self.launcher.lacks_gpu and not trial.has_only_results:
-            self.call_time.was_tried = True  # the time until it misses the GPU says nothing
+            self.builder.call_time.was_tried = True  # the time until it misses the GPU says nothing
         elif not self.hosts.are_simulated:  # a simulation must not depend on real time
-            self.call_time.record_trial(
+            self.builder.call_time.record_trial(
                 len(trial.output.results), trial.seconds, trial.was_cut_short
             )
         # The sandbox may be to blame, if its C code has locked a file that both trials use.
@@ -144,25 +135,30 @@ class CallComparer:
 
     def run_in_sandbox(
         self,
-        archive: VolunteerArchive,
-        calls: Sequence[VolunteerCall],
+        archive: FunctionArchive,
+        calls: Sequence[RemoteCall],
         files: Mapping[str, bytes] = {},
     ) -> Trial:
         return self._run_job(self.jobs.for_trial(archive, calls, files))
+
+    def import_in_sandbox(self, archive: FunctionArchive, call: RemoteCall) -> Trial:
+        """Only import the program, as the job of *call* would."""
+        job = self.jobs.for_trial(archive, [call])
+        return self.launcher.run_in_sandbox(self._bundle_of(job), job.input, runs_calls=False)
 
     def _run_job(self, job: PreparedJob) -> Trial:
         return self.launcher.run_in_sandbox(self._bundle_of(job), job.input)
 
     def _bundle_of(self, job: PreparedJob) -> Bundle:
         """Return the archive of *job* with its data, once its large files are stored."""
-        self.archives.store_large_files(job.bundle)
+        self.builder.store.archives.store_large_files(job.bundle)
         return replace(job.bundle, data=read_bundle(self.function, job.bundle))
 
     def compare(
         self,
-        archive: VolunteerArchive,
+        archive: FunctionArchive,
         local: Trial,
-        calls: Sequence[VolunteerCall],
+        calls: Sequence[RemoteCall],
         early: EarlySandbox | None = None,
     ) -> CallComparison:
         """Run *calls* in the sandbox, and add the files that they need to their ``extra_paths``.
@@ -175,27 +171,29 @@ class CallComparer:
 
         calls[0].add_paths(trial_files.directories_written_to(self.function, local))
         job = self.jobs.for_trial(archive, calls)
-        marker = _passed_trial_marker(archive.needs, job)
-        supplied = LackedFiles.none()
+        marker = _passed_trial_marker(archive.requirements, job)
+        supplied = MissingFiles.none()
         if marker is not None and marker.exists():
             trials = TrialPair(self.function.name, local, local._replace(stderr=""))
             return CallComparison(trials, None, supplied)
         trials = TrialPair(self.function.name, local, run(job))
         for _ in range(_MAX_REPEATS):
-            lacked = trial_files.find_lacked(archive, calls, trials, self.jobs.written_by_trials)
-            if not (lacked.names and self._is_needed(archive, trials, calls, lacked)):
+            missed = trial_files.find_missing_files(
+                archive, calls, trials, self.jobs.written_by_trials
+            )
+            if not (missed.names and self._is_needed(archive, trials, calls, missed)):
                 break
-            if (larger_job := self._job_with(archive, calls, lacked)) is None:
+            if (larger_job := self._job_with(archive, calls, missed)) is None:
                 break
             trials = trials._replace(remote=run(larger_job))
-            supplied = supplied.joined(lacked)
+            supplied = supplied.joined(missed)
         problem = self._find_problem(archive, trials, calls)
         if problem and early and early.was_taken:
             early.was_taken = False
             again = self.compare(archive, local, calls)
             return again._replace(supplied=supplied.joined(again.supplied))
-        has_taught_nothing = not (supplied.names or trials.remote.output.returned_files)
-        if marker is not None and not problem and has_taught_nothing:
+        uses_files = supplied.names or trials.remote.output.returned_files
+        if marker is not None and not problem and not uses_files:
             # The marker is a directory, because the simulator would count a new file as one that
             # the user's program has written.
             marker.mkdir(parents=True, exist_ok=True)
@@ -203,12 +201,12 @@ class CallComparer:
 
     def _is_needed(
         self,
-        archive: VolunteerArchive,
+        archive: FunctionArchive,
         trials: TrialPair,
-        calls: Sequence[VolunteerCall],
-        lacked: LackedFiles,
+        calls: Sequence[RemoteCall],
+        missed: MissingFiles,
     ) -> bool:
-        """Whether it may matter that the sandbox has *lacked* these files."""
+        """Whether it may matter that the sandbox has *missed* these files."""
         if trials.are_alike(self.function.program.job_directory) and not any(
             self._file_differences(archive, trials)
         ):
@@ -217,30 +215,30 @@ class CallComparer:
             return True
         # More files may stop the run, so a search or a cache that was made again is not enough.
         made_again = trial_files.returned_by_host(self.function, trials.remote.output)
-        read = lacked.names - lacked.listed - set(map(self.function.program.name_of, made_again))
+        read = missed.names - missed.listed - set(map(self.function.program.name_of, made_again))
         return bool(read or self._find_problem(archive, trials, calls))
 
     def _job_with(
-        self, archive: VolunteerArchive, calls: Sequence[VolunteerCall], lacked: LackedFiles
+        self, archive: FunctionArchive, calls: Sequence[RemoteCall], missed: MissingFiles
     ) -> PreparedJob | None:
-        """Return a job of *calls* with the *lacked* files; None if those cannot be sent."""
-        only_listed = self.function.derived_inputs.size_of(lacked.listed)
-        if only_listed > MAX_BYTES_FOR_EACH_HOST or len(lacked.listed) > MAX_MEMBERS:
+        """Return a job of *calls* with the *missed* files; None if those cannot be sent."""
+        only_listed = self.function.derived_inputs.size_of(missed.listed)
+        if only_listed > MAX_BYTES_FOR_EACH_HOST or len(missed.listed) > MAX_MEMBERS:
             return None
         before = [call.extra_paths for call in calls]
-        for call, names in zip(calls, lacked.by_call, strict=True):
+        for call, names in zip(calls, missed.by_call, strict=True):
             call.add_paths(map(self.function.program.path_for, names))
         try:
             return self.jobs.for_trial(archive, calls)
         except (ConfigurationError, EncodeError):  # they have a credential, or do not fit
             for call, paths in zip(calls, before, strict=True):
                 call.extra_paths = paths
-            if lacked.names - lacked.listed:
+            if missed.names - missed.listed:
                 raise
             return None
 
     def _find_problem(
-        self, archive: VolunteerArchive, trials: TrialPair, calls: Sequence[VolunteerCall]
+        self, archive: FunctionArchive, trials: TrialPair, calls: Sequence[RemoteCall]
     ) -> str | None:
         problem = trials.describe_difference()
         if problem:
@@ -260,7 +258,7 @@ class CallComparer:
         return problem or self._compare_files(archive, trials, calls)
 
     def _find_differing_repeat(
-        self, trials: TrialPair, calls: Sequence[VolunteerCall]
+        self, trials: TrialPair, calls: Sequence[RemoteCall]
     ) -> Trial | None:
         """Run *calls* locally again; return the first trial that differs from the original, if any.
 
@@ -276,7 +274,7 @@ class CallComparer:
         return None
 
     def _varies_between_interpreters(
-        self, archive: VolunteerArchive, calls: Sequence[VolunteerCall], trials: TrialPair
+        self, archive: FunctionArchive, calls: Sequence[RemoteCall], trials: TrialPair
     ) -> bool:
         """Whether a second sandboxed trial differs from the first, as if it depended on hash()."""
         if trials.remote.output.exceptions:
@@ -285,7 +283,7 @@ class CallComparer:
         return trials._replace(local=again).describe_difference() is not None
 
     def _compare_files(
-        self, archive: VolunteerArchive, trials: TrialPair, calls: Sequence[VolunteerCall]
+        self, archive: FunctionArchive, trials: TrialPair, calls: Sequence[RemoteCall]
     ) -> str | None:
         """Describe the files that only the local trial writes; warn about those that differ."""
         missing, different = self._file_differences(archive, trials)
@@ -298,7 +296,7 @@ class CallComparer:
                 f"writes {shorten_list(missing)} here, but not there; pass it "
                 "the path as an argument, and name any files that it needs with include=[...]"
             )
-            if archive.needs.outputs or trials.local.output.results[0] is None:
+            if archive.requirements.outputs or trials.local.output.results[0] is None:
                 return f"{self.function.name}() {text}"
             notes += self.reports.of_missing_files(archive.bundle.digest, text)
         if hidden := trial_files.hidden_home_files_written(self.function, trials.local):
@@ -308,7 +306,11 @@ class CallComparer:
             )
             there = trials.remote.output
             has_nothing_else = trials.remote.has_only_results and there.results[0] is None
-            if archive.needs.returns_any_file and has_nothing_else and not there.returned_files:
+            if (
+                archive.requirements.returns_any_file
+                and has_nothing_else
+                and not there.returned_files
+            ):
                 return f"{self.function.name}() returns None and {text}"
             notes += self.reports.of_missing_files(archive.bundle.digest, text)
         if different:
@@ -317,7 +319,7 @@ class CallComparer:
         return None
 
     def _file_differences(
-        self, archive: VolunteerArchive, trials: TrialPair, again: Trial | None = None
+        self, archive: FunctionArchive, trials: TrialPair, again: Trial | None = None
     ) -> FileDifferences:
         """Compare the first call's files, as far as the local trial *again* has the same."""
         local = trials.local.output
@@ -325,7 +327,7 @@ class CallComparer:
         are_complete = local.results and remote.results and not trials.local.was_cut_short
         if not are_complete or 0 in local.exceptions or 0 in remote.exceptions:
             return FileDifferences([], [])
-        written = partial(trial_files.written_locally, self.function, archive.needs)
+        written = partial(trial_files.written_locally, self.function, archive.requirements)
         expected = written(trials.local)
         if again is not None:
             repeated = written(again)
@@ -340,7 +342,7 @@ class CallComparer:
         # A local trial sees a file under its real path, and a host under that of a link to it.
         returned |= {os.path.realpath(path): returned[path] for path in list(returned)}
         missing, different = FileDifferences.between(expected, returned, program.working_directory)
-        if archive.needs.outputs:
+        if archive.requirements.outputs:
             return FileDifferences(missing, different)
         return FileDifferences(
             [*filter(may_be_result, missing)], [*filter(may_be_result, different)]
@@ -353,7 +355,7 @@ def _may_overlap(settings: Settings, hosts: Hosts) -> bool:
     return fits and not settings.gpus and not hosts.are_simulated
 
 
-def _passed_trial_marker(needs: Needs, job: PreparedJob) -> Path | None:
+def _passed_trial_marker(requirements: Requirements, job: PreparedJob) -> Path | None:
     """Return the path that is created when this trial passes; None outside a simulation.
 
     A simulation starts the same program many times, and the trial takes most of each start.  The
@@ -367,6 +369,6 @@ def _passed_trial_marker(needs: Needs, job: PreparedJob) -> Path | None:
     with ZipFile(BytesIO(job.bundle.data)) as members:
         checksums = {member.filename: member.CRC for member in members.infolist()}
     del checksums[MANIFEST_FILE], checksums[FUNCTION_VERSION_FILE]
-    reads = {name: "" for name, state in needs.reads.items() if state != MISSING}
-    contents = checksums, replace(needs, reads=reads), job.input
+    reads = {name: "" for name, state in requirements.reads.items() if state != MISSING}
+    contents = checksums, replace(requirements, reads=reads), job.input
     return simulation_hooks.passed_trials / sha256(repr(contents).encode()).hexdigest()

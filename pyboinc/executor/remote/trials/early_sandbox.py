@@ -17,15 +17,15 @@ from typing import Self
 
 from pyboinc.analysis.job_files import MAX_ARCHIVE_BYTES
 from pyboinc.errors import PyboincError
-from pyboinc.executor.remote.packing.archive_for_volunteers import VolunteerArchive, environment_of
-from pyboinc.executor.remote.program.function_for_volunteers import VolunteerCall
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive, environment_of
+from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.executor.remote.trials.launcher import RunningTrial, Trial, TrialPair
 from pyboinc.master.caller import program_arguments
 
 _MAX_STARTS = 8
 
-StartSandbox = Callable[[VolunteerArchive, Sequence[VolunteerCall], ExitStack], RunningTrial]
+StartSandbox = Callable[[FunctionArchive, Sequence[RemoteCall], ExitStack], RunningTrial]
 """Starts a sandbox for some calls, which the stack ends."""
 
 
@@ -33,8 +33,8 @@ StartSandbox = Callable[[VolunteerArchive, Sequence[VolunteerCall], ExitStack], 
 class EarlySandbox:
     """A context in which *calls* may run in a sandbox, with the archive that *guess* returns."""
 
-    calls: Sequence[VolunteerCall]
-    guess: Callable[[], VolunteerArchive]
+    calls: Sequence[RemoteCall]
+    guess: Callable[[], FunctionArchive]
     start: StartSandbox
     reports: HostReports
     starts: int = field(default=0, init=False)
@@ -53,31 +53,33 @@ class EarlySandbox:
         self.discard()
 
     @cached_property
-    def _archive(self) -> VolunteerArchive:
+    def _archive(self) -> FunctionArchive:
         return self.guess()
 
     def start_or_restart(self) -> None:
         """Start the sandbox, or restart it with more files; call this during the local trial."""
         running = self._running
-        if self._is_final or (running and not running.has_ended()):
+        if (running and not running.has_ended()) or self._is_final:
             return
         self._is_final = True
         # The usual sandbox meets any real fault again, and reports it.
         with suppress(PyboincError, OSError):
-            if running is None or self._add_lacked_files(running.wait()):
+            if running is None or self._add_missed_files(running.wait()):
                 self.discard()
                 self._running = self.start(self._archive, self.calls, self._stack)
                 self.starts += 1
                 self._is_final = self.starts >= _MAX_STARTS
 
-    def _add_lacked_files(self, trial: Trial) -> bool:
+    def _add_missed_files(self, trial: Trial) -> bool:
         """Give each failed call the files that it may have lacked; return whether to try those."""
         archive = self._archive
         files_before = _files_of(archive, self.calls)
         for position in trial.output.exceptions:
             call = self.calls[position]
             patterns = trial.output.report(position).looked_for
-            names = self.reports.files_lacked(archive.needs, [call], patterns, has_failed=True)
+            names = self.reports.find_missed_files(
+                archive.requirements, [call], patterns, has_failed=True
+            )
             # C code does not tell which file it has missed.
             call.add_paths([*map(archive.function.program.path_for, names)] or call.files)
         # A call may have listed a whole data set, which is too much to copy on a guess.
@@ -101,7 +103,7 @@ class EarlySandbox:
         return TrialPair("", local, trial).describe_difference(only_at=raised) is None
 
     def take(
-        self, archive: VolunteerArchive, calls: Sequence[VolunteerCall], local: Trial
+        self, archive: FunctionArchive, calls: Sequence[RemoteCall], local: Trial
     ) -> Trial | None:
         """Return this sandbox's trial, if it can stand for one of *calls* with *archive*."""
         running = self._running
@@ -117,18 +119,18 @@ class EarlySandbox:
         self._stack.close()
 
 
-def _inputs_of(archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> tuple[object, ...]:
+def _inputs_of(archive: FunctionArchive, calls: Sequence[RemoteCall]) -> tuple[object, ...]:
     """Return what a job of *calls* is given, besides the program's code and variables."""
-    has_arguments = archive.needs.sends_arguments and bool(program_arguments())
+    has_arguments = archive.requirements.sends_arguments and bool(program_arguments())
     return (
         _files_of(archive, calls),
-        environment_of(archive.needs),
-        archive.needs.home,
+        environment_of(archive.requirements),
+        archive.requirements.home,
         has_arguments,
     )
 
 
-def _files_of(archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> set[str]:
+def _files_of(archive: FunctionArchive, calls: Sequence[RemoteCall]) -> set[str]:
     """Return the paths of the files that a job of *calls* has."""
     paths = map(archive.function.program.path_for, archive.names_sent(calls))
     return set(filter(os.path.isfile, paths))

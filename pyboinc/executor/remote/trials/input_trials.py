@@ -15,11 +15,11 @@ from dataclasses import replace
 from itertools import zip_longest
 
 from pyboinc.executor.call_reads import of_kind
-from pyboinc.executor.remote.packing.archive_for_volunteers import Needs, VolunteerArchive
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive, Requirements
 from pyboinc.executor.remote.patterns.derived_inputs import MAX_BYTES_FOR_EACH_HOST
 from pyboinc.executor.remote.patterns.derived_outputs import extend
 from pyboinc.executor.remote.patterns.file_patterns import with_any_stem, with_any_words
-from pyboinc.executor.remote.program.function_for_volunteers import FunctionForVolunteers
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.comparison import TriedCalls
 from pyboinc.messages.formatting import shorten_list
@@ -28,8 +28,8 @@ from pyboinc.slave.calls.output_patterns import covers
 
 
 def add_derived_inputs(
-    archive: VolunteerArchive, tried: Sequence[TriedCalls]
-) -> tuple[Needs, str | None]:
+    archive: FunctionArchive, tried: Sequence[TriedCalls]
+) -> tuple[Requirements, str | None]:
     """Return the archive's needs with the inputs of all calls, and why it must not be sent, if so.
 
     What the first call has lacked may be needed by all.  If a later call has lacked other files,
@@ -40,32 +40,34 @@ def add_derived_inputs(
     inputs = function.derived_inputs
     _observe_reads(function, tried)
     first, *others = (each.comparison.supplied for each in tried)
-    lacked_by_others = {name for supplied in others for name in supplied.names}
-    patterns = inputs.patterns_for(filter(_is_file_of(function), lacked_by_others))
+    missed_by_others = {name for supplied in others for name in supplied.names}
+    patterns = inputs.patterns_for(filter(_is_file_of(function), missed_by_others))
     patterns = _widened_where_unobserved(archive, tried, patterns)
     common = {name for name in first.names if not function.derived_outputs.covers(name)}
     if not function.outgoing.are_hosts_private:
         listed = {name for supplied in (first, *others) for name in supplied.listed}
         wanted = listed | inputs.select(patterns, is_for_trial=True).sent.keys()
         if unread := wanted - function.outgoing.select(wanted).sent.keys():
-            return archive.needs, _ask_for_include(function, unread, [*patterns, *sorted(listed)])
-        common |= lacked_by_others
+            return archive.requirements, _ask_for_include(
+                function, unread, [*patterns, *sorted(listed)]
+            )
+        common |= missed_by_others
     extend(inputs.patterns, patterns)
 
-    needs = _with_reads_of_outputs(archive, tried[0])
+    requirements = _with_reads_of_outputs(archive, tried[0])
     files = set(filter(_is_file_of(function), common))
     reads = {program.recorded_name(program.path_for(name)): "" for name in sorted(files)}
-    needs = replace(
-        needs.with_files(reads | needs.paths),
-        output_folders=sorted({*needs.output_folders, *(common - files)}),
+    requirements = replace(
+        requirements.with_files(reads | requirements.paths),
+        output_folders=sorted({*requirements.output_folders, *(common - files)}),
         input_patterns=list(inputs.patterns),
     )
     is_too_much = inputs.size_of(inputs.files()) > MAX_BYTES_FOR_EACH_HOST
-    return needs, send_on_demand(archive, tried) if is_too_much else None
+    return requirements, send_on_demand(archive, tried) if is_too_much else None
 
 
 def _widened_where_unobserved(
-    archive: VolunteerArchive, tried: Sequence[TriedCalls], patterns: Sequence[str]
+    archive: FunctionArchive, tried: Sequence[TriedCalls], patterns: Sequence[str]
 ) -> list[str]:
     """Widen the *patterns* where a host could not report a miss.
 
@@ -89,31 +91,31 @@ def _widened_where_unobserved(
     return [*widened, *(f"{glob.escape(stem)}.*" for stem in sorted(stems) if patterns)]
 
 
-def _is_file_of(function: FunctionForVolunteers) -> Callable[[str], bool]:
+def _is_file_of(function: RemoteFunction) -> Callable[[str], bool]:
     return lambda name: os.path.isfile(function.program.path_for(name))
 
 
-def _observe_reads(function: FunctionForVolunteers, tried: Sequence[TriedCalls]) -> None:
+def _observe_reads(function: RemoteFunction, tried: Sequence[TriedCalls]) -> None:
     """Tell the function's derived inputs which files each call has used."""
     for calls, (trials, _, supplied) in tried:
-        for position, (_, lacked) in enumerate(zip_longest(calls, supplied.by_call)):
+        for position, (_, missed) in enumerate(zip_longest(calls, supplied.by_call)):
             read = trial_files.data_files_read(function, trials.local, position)
-            function.derived_inputs.observe(read.union(filter(_is_file_of(function), lacked or ())))
+            function.derived_inputs.observe(read.union(filter(_is_file_of(function), missed or ())))
 
 
-def _with_reads_of_outputs(archive: VolunteerArchive, first: TriedCalls) -> Needs:
+def _with_reads_of_outputs(archive: FunctionArchive, first: TriedCalls) -> Requirements:
     """Keep sending the files in the arguments, even if they look like derived outputs."""
     function = archive.function
-    needs = archive.needs
+    requirements = archive.requirements
     local = first.comparison.trials.local
-    read = of_kind(trial_files.without_own_outputs(function, needs, local), ReadKind.PATH)
+    read = of_kind(trial_files.without_own_outputs(function, requirements, local), ReadKind.PATH)
     named = (path for path in first.calls[0].files if function.program.recorded_name(path) in read)
-    if any(needs.is_output(path, function.program.output_roots) for path in named):
-        return replace(needs, reads_outputs=True)
-    return needs
+    if any(requirements.is_output(path, function.program.output_roots) for path in named):
+        return replace(requirements, reads_outputs=True)
+    return requirements
 
 
-def send_on_demand(archive: VolunteerArchive, tried: Sequence[TriedCalls]) -> str | None:
+def send_on_demand(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> str | None:
     """Send a derived input only to a call that misses it; return why that cannot work, if so."""
     function = archive.function
     function.derived_inputs.are_sent_in_advance = False
@@ -128,7 +130,7 @@ def send_on_demand(archive: VolunteerArchive, tried: Sequence[TriedCalls]) -> st
     return None
 
 
-def _ask_for_include(function: FunctionForVolunteers, unread: set[str], used: Sequence[str]) -> str:
+def _ask_for_include(function: RemoteFunction, unread: set[str], used: Sequence[str]) -> str:
     """Name the *unread* files, and advise patterns for all that the calls have *used*.
 
     They are wider than derived ones, because a call that misses a file is not sent it afterwards.

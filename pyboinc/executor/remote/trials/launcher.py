@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import math
 import os
+import signal
 import sys
 import time
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
 from typing import Any, NamedTuple
@@ -23,22 +24,25 @@ from pyboinc import codec
 from pyboinc.archive.bundle import Bundle
 from pyboinc.config import Settings
 from pyboinc.config.limits import limit_message
+from pyboinc.config.soft_limits import is_soft, local_disk, local_memory
 from pyboinc.credentials import hide_environment, redact
-from pyboinc.errors import ConfigurationError, EncodeError, RejectedResult, SlaveError
+from pyboinc.errors import ConfigurationError, EncodeError, PyboincError, RejectedResult, SlaveError
 from pyboinc.executor import simulation_hooks
 from pyboinc.executor.job_output import JobOutput, Unpack
 from pyboinc.executor.local.dependency_hashes import (
     PACKAGE_SEPARATOR,
     TYPE_OF,
+    has_dependency_hashes,
     read_dependency_hashes,
 )
 from pyboinc.executor.local.job_server import SCRATCH_DIRECTORY
 from pyboinc.executor.local.local_runner import MAX_TRIAL_SECONDS
-from pyboinc.executor.local.trial_options import BESIDE_LOCAL, TrialOptions
+from pyboinc.executor.local.trial_options import BESIDE_LOCAL, IMPORT_ONLY, TrialOptions
 from pyboinc.executor.program_calls import PoolCall, encode_job_input
 from pyboinc.executor.remote.program.call_encoder import LoadedClassRegistry
-from pyboinc.executor.remote.program.function_for_volunteers import FunctionForVolunteers
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.program.replaced_functions import ImportListing, read_import_listing
+from pyboinc.executor.remote.trials.background import suspend
 from pyboinc.executor.remote.trials.imported_variables import read_imported_variables
 from pyboinc.executor.remote.trials.path_records import COMMAND_PATHS, HIDDEN_PATHS
 from pyboinc.filesystem import disk
@@ -86,6 +90,10 @@ class Trial(NamedTuple):
     """The absolute paths outside a sandbox that its calls have put into command lines."""
     imported_variables: Sequence[str] = ()
     """The variables to which the import in a GPU job's sandbox has given the program's value."""
+
+    @classmethod
+    def empty(cls) -> Trial:
+        return cls(JobOutput(), {}, 0.0, "", {})
 
     @property
     def has_only_results(self) -> bool:
@@ -140,6 +148,22 @@ class TrialPair(NamedTuple):
         """Return the module and name of each package variable that differs between the trials."""
         names = (name.partition(PACKAGE_SEPARATOR) for name in self._differing_dependencies())
         return [(module, variable) for module, separator, variable in names if separator]
+
+    def portable_package_settings(self) -> list[tuple[str, str]]:
+        """Return those that are safe to send untested: no paths, nor state of Python's modules."""
+        return [
+            (module, variable)
+            for module, variable in self.differing_package_settings()
+            if module.partition(".")[0] not in sys.stdlib_module_names
+            and os.sep not in str(getattr(sys.modules.get(module), variable, os.sep))
+        ]
+
+    def differing_process_settings(self) -> list[str]:
+        """Return the differing settings that cannot be sent, such as a numerical precision."""
+        names = self._differing_dependencies()
+        return [
+            name for name in names if not (name.startswith(TYPE_OF) or PACKAGE_SEPARATOR in name)
+        ]
 
     def has_same_type(self, variable: str) -> bool:
         """Whether a *variable*, such as ``__main__.RATE``, has one type in both trials."""
@@ -197,7 +221,7 @@ def _are_equal(first: Any, second: Any) -> bool:
             codec.encode(item, "a result", classes, _UNLIMITED_BUDGET) for item in (first, second)
         ]
         return codec.same_value(data[0], data[1], classes, _UNLIMITED_BUDGET)
-    except (EncodeError, RejectedResult):
+    except (EncodeError, PyboincError, RejectedResult):
         return False
 
 
@@ -213,18 +237,55 @@ def _result_text(output: JobOutput, position: int) -> str:
         return f"another {type(value).__name__}"
 
 
+class OutOfMemory(PyboincError):
+    """This computer is too small for a trial, which says nothing against the hosts."""
+
+
+_time_limit: ContextVar[int | None] = ContextVar("time limit", default=sys.maxsize)
+
+
+@contextmanager
+def time_limit(seconds: int | None) -> Iterator[None]:
+    """Shorten the time limit of the current task's runs to *seconds*, or lift it with None."""
+    token = _time_limit.set(seconds)
+    try:
+        yield
+    finally:
+        _time_limit.reset(token)
+
+
+def _seconds_allowed() -> float:
+    seconds = _time_limit.get()
+    return math.inf if seconds is None else min(seconds, MAX_TRIAL_SECONDS)
+
+
 @dataclass
 class RunningTrial:
-    """A trial job that *worker* has started; *read* makes a :class:`Trial` of its end."""
+    """A trial job that *launcher* has started on *worker*."""
 
+    launcher: TrialLauncher
     worker: Worker
-    read: Callable[[EndedInstance], Trial]
-    stop_if_requested: Callable[[], object]
+    request: RunRequest
+    is_sandboxed: bool
+    _calls_began_at: float = field(default=math.inf, init=False)
     _ended: list[EndedInstance] = field(default_factory=list, init=False)
 
     def has_ended(self) -> bool:
         self._ended = self._ended or self.worker.reports()
+        if not self._ended:
+            self._check_time()
         return bool(self._ended)
+
+    def _check_time(self) -> None:
+        now = time.monotonic()
+        if self._calls_began_at > now and has_dependency_hashes(self.request.slot):
+            self._calls_began_at = now
+        seconds = now - self._calls_began_at
+        if not self.is_sandboxed:
+            self.launcher.has_slow_calls |= seconds >= SAMPLE_SECONDS
+        elif self.launcher.stops_sandbox and seconds >= MAX_TRIAL_SECONDS:
+            self.worker.close()
+            self._ended = [EndedInstance("try", signal.SIGKILL, True, "time limit", seconds)]
 
     def wait(self, meanwhile: Callable[[], object] = lambda: None) -> Trial:
         """Return the trial; raise ``ConfigurationError`` if its job has failed.
@@ -233,11 +294,14 @@ class RunningTrial:
         """
         quiet_until = time.monotonic() + _BRIEF_SECONDS
         while not self.has_ended():
-            self.stop_if_requested()
+            self.launcher.stop_if_requested()
             if time.monotonic() >= quiet_until:
                 meanwhile()
-            self.worker.wait(_POLL_SECONDS)
-        return self.read(self._ended[0])
+            # Another task could overwrite a local run's TrialOptions before it has read them.
+            may_suspend = self.is_sandboxed or self._calls_began_at < math.inf
+            if not (may_suspend and suspend()):
+                self.worker.wait(_POLL_SECONDS)
+        return self.launcher.read_trial(self, self._ended[0])
 
 
 @dataclass
@@ -247,24 +311,23 @@ class TrialLauncher:
     *unpack* turns a job's raw output into a :class:`JobOutput`.
     """
 
-    function: FunctionForVolunteers
+    function: RemoteFunction
     settings: Settings
     max_output: int
     unpack: Unpack
     stop_if_requested: Callable[[], object]
-    _has_time_limit: bool = field(default=True, init=False)
+    has_slow_calls: bool = field(default=False, init=False)
+    """Whether any local run has taken longer than a sample may."""
+    stops_sandbox: bool = field(default=False, init=False)
+    """Whether a sandbox gets no more time than the local run, which has no result to compare."""
 
     @property
     def lacks_gpu(self) -> bool:
         return device_for(self.settings.limits) == NO_DEVICE
 
-    @contextmanager
-    def without_time_limit(self) -> Iterator[None]:
-        self._has_time_limit = False
-        try:
-            yield
-        finally:
-            self._has_time_limit = True
+    def is_complete(self, local: Trial) -> bool:
+        """Whether a *local* run has shown all that its calls do."""
+        return not local.was_cut_short and (local.has_only_results or not self.lacks_gpu)
 
     def run_in_fork(
         self,
@@ -278,16 +341,22 @@ class TrialLauncher:
         """
         overlaid = self.function.live.runner.writable_directories
         overlaid = list(dict.fromkeys([*overlaid, *map(os.path.realpath, named_directories)]))
-        seconds = MAX_TRIAL_SECONDS if self._has_time_limit else 0
-        TrialOptions(overlaid, seconds).save(self.function.state_directory)
+        seconds = _seconds_allowed()
+        options = TrialOptions(overlaid, 0 if seconds == math.inf else int(seconds))
+        options.save(self.function.state_directory)
         job_input = encode_job_input(self.function.name, calls, {})
         with self._start(self.function.local_archive, job_input, is_sandboxed=False) as running:
             trial = running.wait(meanwhile)
-        was_cut_short = self._has_time_limit and trial.seconds >= MAX_TRIAL_SECONDS
+        if any(isinstance(error, MemoryError) for error in trial.output.exceptions.values()):
+            raise OutOfMemory(self.function.name)
+        was_cut_short = trial.seconds >= seconds
+        self.has_slow_calls |= was_cut_short or trial.seconds >= SAMPLE_SECONDS
+        self.stops_sandbox = was_cut_short and self.function.outgoing.are_hosts_private
         return trial._replace(was_cut_short=was_cut_short, roots=[*overlaid, os.sep])
 
-    def run_in_sandbox(self, archive: Bundle, job_input: bytes) -> Trial:
-        with self._start(archive, job_input, is_sandboxed=True) as running:
+    def run_in_sandbox(self, archive: Bundle, job_input: bytes, runs_calls: bool = True) -> Trial:
+        variables = {} if runs_calls else {IMPORT_ONLY: "1"}
+        with self._start(archive, job_input, is_sandboxed=True, variables=variables) as running:
             return running.wait()
 
     def start_beside_local_trial(
@@ -317,7 +386,6 @@ class TrialLauncher:
         preload = sandbox if is_sandboxed else []
         isolation = choose_isolation(self.settings.isolation)
         variables = {**simulation_hooks.trial_variables, **variables}
-        time_limit = 2.0 * MAX_TRIAL_SECONDS if self._has_time_limit else self.settings.delay_bound
         with (
             self._directory_for(archive) as temporary,
             closing(Worker(isolation, preload, variables=variables)) as worker,
@@ -338,16 +406,22 @@ class TrialLauncher:
                 archive=str(path),
                 slave=archive.slave,
                 input=job_input,
-                time_limit=time_limit,
-                memory=self.settings.memory if is_sandboxed else math.inf,
-                disk=self.settings.disk,
+                time_limit=self._seconds_until_kill(is_sandboxed),
+                memory=local_memory(self.settings.limits.memory) if is_sandboxed else math.inf,
+                disk=local_disk(self.settings.limits.disk, os.path.dirname(directory)),
                 max_output=self.max_output,
                 cores=self.settings.cores,
                 gpu=device_for(self.settings.limits),
             )
             worker.start(request)
-            read = partial(self._read_trial, request.slot)
-            yield RunningTrial(worker, read, self.stop_if_requested)
+            yield RunningTrial(self, worker, request, is_sandboxed)
+
+    def _seconds_until_kill(self, is_sandboxed: bool) -> float:
+        """A sandbox needs time for its imports, and C code ignores a local run's interruption."""
+        seconds = _seconds_allowed()
+        if seconds == math.inf:
+            return self.settings.delay_bound
+        return 2.0 * (MAX_TRIAL_SECONDS if is_sandboxed else seconds)
 
     def _limit_reached(self, ended: EndedInstance) -> str | None:
         name = {"memory limit": "memory", "disk limit": "disk"}.get(ended.reason or "")
@@ -356,27 +430,39 @@ class TrialLauncher:
         is_in_program = self.settings.origin(name) == "argument"
         return limit_message(name, getattr(self.settings, name), ended.used, is_in_program)
 
-    def _read_trial(self, slot: str, ended: EndedInstance) -> Trial:
-        stderr = redact(read_stderr(slot).rstrip())
-        imported = read_imported_variables(slot)
-        commands = COMMAND_PATHS.read(slot)
-        # The pool's initializer may fail only because it finds no GPU.
-        may_need_gpu = self.lacks_gpu and ended.exit_status and not ended.reason
-        if ended.reason == "time limit" or may_need_gpu:
-            stderr = stderr if may_need_gpu else ""
-            trial = Trial(JobOutput(), {}, ended.elapsed, stderr, read_import_listing(slot))
-            return trial._replace(command_paths=commands, imported_variables=imported)
-        if ended.exit_status:
-            cause = ended.slot_error or self._limit_reached(ended) or stderr
-            raise ConfigurationError(f"{self.function.name}() fails as a volunteer's job: {cause}")
-        raw_output = codec.decode(
-            Path(slot, OUTPUT).read_bytes(), codec.Registry({}), _UNLIMITED_BUDGET
-        )
-        output = self.unpack(raw_output)
-        hashes = read_dependency_hashes(slot)
-        trial = Trial(output, hashes, ended.elapsed, stderr, read_import_listing(slot))
-        return trial._replace(
+    def read_trial(self, running: RunningTrial, ended: EndedInstance) -> Trial:
+        slot = running.request.slot
+        trial = Trial(
+            output=JobOutput(),
+            dependency_hashes=read_dependency_hashes(slot),
+            seconds=ended.elapsed,
+            stderr=redact(read_stderr(slot).rstrip()),
+            imports=read_import_listing(slot),
             hidden_paths=HIDDEN_PATHS.read(slot),
-            command_paths=commands,
-            imported_variables=imported,
+            command_paths=COMMAND_PATHS.read(slot),
+            imported_variables=read_imported_variables(slot),
         )
+        # The interruption fails the whole job if it comes during the pool's initializer.
+        was_interrupted = not running.is_sandboxed and ended.elapsed >= _seconds_allowed()
+        if ended.reason == "time limit" or (ended.exit_status and was_interrupted):
+            return trial._replace(stderr="")
+        if self._is_out_of_memory(ended):
+            raise OutOfMemory(self.function.name)
+        # The pool's initializer may fail only because it finds no GPU.
+        if ended.exit_status and (ended.reason or not self.lacks_gpu):
+            cause = ended.slot_error or self._limit_reached(ended) or trial.stderr or _ending(ended)
+            raise ConfigurationError(f"{self.function.name}() fails as a volunteer's job: {cause}")
+        output = Path(slot, OUTPUT)
+        if ended.exit_status or not output.exists():
+            return trial
+        raw_output = codec.decode(output.read_bytes(), codec.Registry({}), _UNLIMITED_BUDGET)
+        return trial._replace(output=self.unpack(raw_output))
+
+    def _is_out_of_memory(self, ended: EndedInstance) -> bool:
+        if ended.reason is None:  # the kernel ends a process in this way when memory runs out
+            return ended.signal and ended.exit_status == signal.SIGKILL
+        return ended.reason == "memory limit" and is_soft("memory", self.settings.limits.memory)
+
+
+def _ending(ended: EndedInstance) -> str:
+    return f"it ends with {'signal' if ended.signal else 'exit code'} {ended.exit_status}"

@@ -11,7 +11,7 @@ import shutil
 from pathlib import Path
 from tempfile import mkdtemp
 
-from pyboinc.executor.remote.program.function_for_volunteers import FunctionForVolunteers
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.trials.launcher import Trial
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.filesystem import disk
@@ -20,13 +20,13 @@ from pyboinc.jobdir.text_log import TextLog
 from pyboinc.messages.log import say
 
 
-def find_leftovers(function: FunctionForVolunteers, writers: TextLog) -> set[str]:
+def find_leftovers(function: RemoteFunction, writers: TextLog) -> set[str]:
     """Return the paths of the files that earlier runs of *function* have returned."""
     paths = (path for path, writer in writers.items() if writer == function.name)
     return {path for path in paths if path not in RETURNED_PATHS}
 
 
-def conflicting_path(function: FunctionForVolunteers, trial: Trial) -> Path | None:
+def conflicting_path(function: RemoteFunction, trial: Trial) -> Path | None:
     """Return the path that a call of a local *trial* could not create, because it exists."""
     for error in trial.output.exceptions.values():
         if isinstance(error, FileExistsError) and isinstance(error.filename, str | Path):
@@ -34,7 +34,7 @@ def conflicting_path(function: FunctionForVolunteers, trial: Trial) -> Path | No
     return None
 
 
-def move_aside(function: FunctionForVolunteers, path: Path, leftovers: set[str]) -> bool:
+def move_aside(function: RemoteFunction, path: Path, leftovers: set[str]) -> bool:
     """Move *path* to the replaced files if it holds only *leftovers*; return whether it does."""
     entries = [path, *path.rglob("*")] if path.exists() else []
     files = {str(entry) for entry in entries if entry.is_symlink() or not entry.is_dir()}

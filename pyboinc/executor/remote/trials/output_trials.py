@@ -16,10 +16,10 @@ from typing import NamedTuple
 
 from pyboinc.errors import ConfigurationError, EncodeError
 from pyboinc.executor.named_directories import own_directories_of
-from pyboinc.executor.remote.packing.archive_for_volunteers import VolunteerArchive
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs, extend
 from pyboinc.executor.remote.patterns.file_patterns import derive_patterns
-from pyboinc.executor.remote.program.function_for_volunteers import VolunteerCall
+from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.comparison import CallComparer, TriedCalls
 from pyboinc.executor.remote.trials.launcher import Trial
@@ -53,13 +53,13 @@ class Written(NamedTuple):
 class SandboxedCall(NamedTuple):
     """What a *call* has done in a sandbox."""
 
-    call: VolunteerCall
+    call: RemoteCall
     files: Mapping[str, Written]
     report: CallReport
     returns_none: bool
 
     @classmethod
-    def all_of(cls, trial: Trial, calls: Sequence[VolunteerCall]) -> Iterator[SandboxedCall]:
+    def all_of(cls, trial: Trial, calls: Sequence[RemoteCall]) -> Iterator[SandboxedCall]:
         output = trial.output
         for position, (call, result) in enumerate(zip(calls, output.results, strict=False)):
             returned = output.returned_files.get(position, ())
@@ -81,10 +81,24 @@ class OutputTrials:
     def _derived(self) -> DerivedOutputs:
         return self.comparer.function.derived_outputs
 
-    def learn_from(self, archive: VolunteerArchive, tried: Sequence[TriedCalls]) -> str | None:
+    def learn_from(self, archive: FunctionArchive, tried: Sequence[TriedCalls]) -> str | None:
         """Like :meth:`learn`, for calls that have also been tried locally."""
-        function = self.comparer.function
         sandboxed: list[SandboxedCall] = []
+        for calls, comparison in tried:
+            trials = comparison.trials
+            if archive.requirements.returns_any_file and (
+                problem := self._describe_update(trials.local)
+            ):
+                return problem
+            sandboxed += SandboxedCall.all_of(trials.remote, calls)
+        return self.learn(archive, sandboxed, self.learn_from_local_runs(archive, tried))
+
+    def learn_from_local_runs(
+        self, archive: FunctionArchive, tried: Sequence[TriedCalls]
+    ) -> set[str]:
+        """Learn what only the user's real files show; return those that calls have appended to."""
+        function = self.comparer.function
+        unfinished_by_call = []
         appended_by_call = []
         rewritten_by_call = []
         for calls, comparison in tried:
@@ -92,7 +106,6 @@ class OutputTrials:
             self.learn_directories(local)
             extend(self._derived.shared_directories, own_directories_of(remote.command_paths))
             there = list(SandboxedCall.all_of(remote, calls))
-            sandboxed += there
             existing = trial_files.changed_existing(function, local)
             appended = {name for name, is_append in existing.items() if is_append}
             appended_by_call.append(appended)
@@ -100,12 +113,20 @@ class OutputTrials:
             whole = {
                 name for each in there for name in each.files if not each.files[name].is_append
             }
-            rewritten_by_call.append(existing.keys() - appended - whole)
-            if archive.needs.returns_any_file and (problem := self._describe_update(local)):
-                return problem
+            rewritten = existing.keys() - appended - whole
+            if local.was_cut_short:
+                rewritten.update(trial_files.removed_locally(function, local))
+                written = trial_files.written_locally(function, archive.requirements, local)
+                names = set(map(function.program.name_of, written))
+                unfinished_by_call.append(names - trial_files.updated_locally(function, local))
+            rewritten_by_call.append(rewritten)
+        # A quorum needs files that never vary, which an unfinished call cannot show.
+        if archive.requirements.returns_any_file and not self.comparer.jobs.has_quorum:
+            extend(self._derived.patterns, derive_patterns(unfinished_by_call))
         extend(self._derived.appended, derive_patterns(appended_by_call))
         extend(self._derived.rewritten, derive_patterns(rewritten_by_call))
-        return self.learn(archive, sandboxed, set().union(*appended_by_call))
+        self._derived.save(function.state_directory, function.version)
+        return set().union(*appended_by_call)
 
     def _describe_update(self, local: Trial) -> str | None:
         """Describe an input that a call updates, if that is all that the call leaves."""
@@ -120,7 +141,7 @@ class OutputTrials:
 
     def learn(
         self,
-        archive: VolunteerArchive,
+        archive: FunctionArchive,
         tried: Sequence[SandboxedCall],
         continued: Collection[str] = (),
     ) -> str | None:
@@ -130,7 +151,7 @@ class OutputTrials:
         """
         derived = self._derived
         lost = {name: problem for each in tried for name, problem in each.report.left.items()}
-        derives = archive.needs.returns_any_file
+        derives = archive.requirements.returns_any_file
         for name, problem in self._examine_common_files(archive, tried).items():
             lost[name] = problem
             if derives:
@@ -162,7 +183,7 @@ class OutputTrials:
         return None
 
     def _examine_common_files(
-        self, archive: VolunteerArchive, tried: Sequence[SandboxedCall]
+        self, archive: FunctionArchive, tried: Sequence[SandboxedCall]
     ) -> dict[str, str]:
         """Classify the files that several calls write; return why some must stay on their hosts.
 
@@ -173,7 +194,7 @@ class OutputTrials:
             for name in {*each.files, *each.report.left}:
                 writers[name].append(each)
         skipped: dict[str, str] = {}
-        unclear: dict[VolunteerCall, list[str]] = defaultdict(list)
+        unclear: dict[RemoteCall, list[str]] = defaultdict(list)
         for name, (first, *others) in sorted(writers.items()):
             file = first.files.get(name)
             is_overwritten = name in first.report.overwritten
@@ -225,6 +246,8 @@ class OutputTrials:
         added = _added_to(given, again.files.get(name), is_rewritten)
         if added or (alone.is_append and not is_rewritten):
             self._derived.headers[name] = header_of(alone.content, added).decode("latin-1")
+            if alone.kind == WRITTEN:
+                extend(self._derived.appended_unobserved, [name])
             return True
         content = again.files.get(name, Written(given, WRITTEN)).content
         may_read = escape(name) in first.report.looked_for
@@ -234,7 +257,7 @@ class OutputTrials:
         return False
 
     def _find_varying(
-        self, archive: VolunteerArchive, tried: Sequence[SandboxedCall]
+        self, archive: FunctionArchive, tried: Sequence[SandboxedCall]
     ) -> dict[str, str]:
         """Run the first and the last call with files again; return those files that then differ."""
         with_files = [each for each in tried if each.files]

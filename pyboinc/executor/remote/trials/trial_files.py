@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import glob
 import os
-from collections.abc import Iterable, Iterator, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from itertools import chain, zip_longest
@@ -19,19 +19,19 @@ from typing import NamedTuple
 from pyboinc.analysis.missed_files import find_missed_files, with_directories
 from pyboinc.analysis.send_policy import RequestedBy, is_program
 from pyboinc.codec.output_files import problem_with_name
-from pyboinc.executor.call_reads import EXAMINED, Dependency, Reads, as_record, of_kind
+from pyboinc.executor.call_reads import EXAMINED, MISSING, Dependency, Reads, as_record, of_kind
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.own_files import Change, content_hash, hash_start
 from pyboinc.executor.paths_in_text import home_directory
-from pyboinc.executor.remote.packing.archive_for_volunteers import (
-    Needs,
-    VolunteerArchive,
+from pyboinc.executor.remote.packing.function_archive import (
+    FunctionArchive,
+    Requirements,
     files_to_send,
     own_entries_of_home,
 )
-from pyboinc.executor.remote.program.function_for_volunteers import (
-    FunctionForVolunteers,
-    VolunteerCall,
+from pyboinc.executor.remote.program.remote_function import (
+    RemoteCall,
+    RemoteFunction,
 )
 from pyboinc.executor.remote.trials.launcher import Trial, TrialPair
 from pyboinc.introspection.user_code import is_users_file
@@ -78,7 +78,7 @@ class FileDifferences(NamedTuple):
         return differences
 
 
-class LackedFiles(NamedTuple):
+class MissingFiles(NamedTuple):
     """The names of the user's files and directories that each of some calls has lacked."""
 
     by_call: Sequence[Set[str]]
@@ -86,16 +86,16 @@ class LackedFiles(NamedTuple):
     """Those that are only guesses, such as the matches of a call's searches."""
 
     @classmethod
-    def none(cls) -> LackedFiles:
+    def none(cls) -> MissingFiles:
         return cls([], frozenset())
 
     @property
     def names(self) -> set[str]:
         return set(chain.from_iterable(self.by_call))
 
-    def joined(self, other: LackedFiles) -> LackedFiles:
+    def joined(self, other: MissingFiles) -> MissingFiles:
         pairs = zip_longest(self.by_call, other.by_call, fillvalue=frozenset[str]())
-        return LackedFiles([{*own, *its} for own, its in pairs], {*self.listed, *other.listed})
+        return MissingFiles([{*own, *its} for own, its in pairs], {*self.listed, *other.listed})
 
 
 # What a local trial has written.
@@ -108,7 +108,7 @@ def _changes(trial: Trial, kind: str = "file") -> Iterator[tuple[str, Change]]:
             yield os.path.join(trial.roots[change.root], change.name), change
 
 
-def _real_writes(function: FunctionForVolunteers, trial: Trial) -> dict[str, str]:
+def _real_writes(function: RemoteFunction, trial: Trial) -> dict[str, str]:
     """Return the state of each path that the trial has written outside its overlays."""
     return {
         function.program.path_for(name): state
@@ -117,7 +117,7 @@ def _real_writes(function: FunctionForVolunteers, trial: Trial) -> dict[str, str
     }
 
 
-def lasting_writes(function: FunctionForVolunteers, trial: Trial) -> set[str]:
+def lasting_writes(function: RemoteFunction, trial: Trial) -> set[str]:
     """Return the paths of the real files and directories that a local trial has left changed."""
     real = _real_writes(function, trial)
     files = {path for path in real if real[path] != EXISTS} - {path for path, _ in _changes(trial)}
@@ -125,7 +125,7 @@ def lasting_writes(function: FunctionForVolunteers, trial: Trial) -> set[str]:
     return set(filter(os.path.exists, files | new_directories))
 
 
-def written_locally(function: FunctionForVolunteers, needs: Needs, trial: Trial) -> Digests:
+def written_locally(function: RemoteFunction, requirements: Requirements, trial: Trial) -> Digests:
     """Return the files that a local *trial*'s first call has written, and a host would return."""
     digests: Digests = {}
     for name in trial.output.real_writes(0):
@@ -139,19 +139,19 @@ def written_locally(function: FunctionForVolunteers, needs: Needs, trial: Trial)
         # A host does not return a sent file that a copy has left as it was.
         elif (digest := _digest_after(change, path)) != change.base_digest:
             digests[path] = digest
-    return {path: digests[path] for path in digests if _is_returned(function, needs, path)}
+    return {path: digests[path] for path in digests if _is_returned(function, requirements, path)}
 
 
-def _is_returned(function: FunctionForVolunteers, needs: Needs, path: str) -> bool:
+def _is_returned(function: RemoteFunction, requirements: Requirements, path: str) -> bool:
     name = split_parents(function.program.name_of(path))[1]
     if problem_with_name(name) or is_idle_database_file(name, 0):
         return False
-    if not needs.returns_any_file:
-        return matches_outputs(path, function.program.output_roots, needs.outputs)
+    if not requirements.returns_any_file:
+        return matches_outputs(path, function.program.output_roots, requirements.outputs)
     return _is_users_place(function, path)
 
 
-def _is_users_place(function: FunctionForVolunteers, path: str) -> bool:
+def _is_users_place(function: RemoteFunction, path: str) -> bool:
     """Whether *path* is neither a temporary file nor in a library's cache, such as ``~/.cache``."""
     if f"{path}/".startswith(tuple(f"{directory}/" for directory in function.directories())):
         return True
@@ -171,7 +171,7 @@ def _digest_after(change: Change, path: str) -> str:
     return digest.hexdigest()
 
 
-def removed_locally(function: FunctionForVolunteers, trial: Trial) -> list[str]:
+def removed_locally(function: RemoteFunction, trial: Trial) -> list[str]:
     """Return the names of the user's files that a local *trial* has removed."""
     paths = (path for path, _ in _changes(trial, "removed") if _is_users_place(function, path))
     # SQLite removes these two files when it closes a database.
@@ -179,13 +179,13 @@ def removed_locally(function: FunctionForVolunteers, trial: Trial) -> list[str]:
     return sorted(map(function.program.name_of, removed))
 
 
-def _appended_locally(function: FunctionForVolunteers, trial: Trial) -> set[str]:
+def _appended_locally(function: RemoteFunction, trial: Trial) -> set[str]:
     """Return the names of the files to which the Python code of a local *trial* has appended."""
     appends = (path for path, each in _changes(trial) if _is_append_by_python(each))
     return set(map(function.program.name_of, appends))
 
 
-def changed_existing(function: FunctionForVolunteers, trial: Trial) -> dict[str, bool]:
+def changed_existing(function: RemoteFunction, trial: Trial) -> dict[str, bool]:
     """Return each existing file that a local *trial* has written, and whether it has appended."""
     return {
         function.program.name_of(path): _is_continued(change, path)
@@ -204,7 +204,7 @@ def _is_append_by_python(change: Change) -> bool:
     return change.is_append and not change.base_digest
 
 
-def updated_locally(function: FunctionForVolunteers, trial: Trial) -> set[str]:
+def updated_locally(function: RemoteFunction, trial: Trial) -> set[str]:
     """Return the names of the user's files that a local *trial* has read, and then rewritten."""
     return {
         function.program.name_of(path)
@@ -216,7 +216,7 @@ def updated_locally(function: FunctionForVolunteers, trial: Trial) -> set[str]:
     }
 
 
-def written_unread(function: FunctionForVolunteers, trial: Trial) -> set[str]:
+def written_unread(function: RemoteFunction, trial: Trial) -> set[str]:
     """Return the names of the files that a local trial has overwritten unread, or appended to.
 
     They may be among its reads all the same: a library such as Pillow looks whether they exist,
@@ -232,13 +232,13 @@ def _is_written_unread(change: Change) -> bool:
     return change.basis != "read"
 
 
-def paths_written(function: FunctionForVolunteers, trial: Trial) -> set[str]:
+def paths_written(function: RemoteFunction, trial: Trial) -> set[str]:
     """Return the files that a local *trial* has written, and the directories it has made."""
     real = {path for path, state in _real_writes(function, trial).items() if state != EXISTS}
     return real | {path for kind in ("file", "folder") for path, _ in _changes(trial, kind)}
 
 
-def hidden_home_files_written(function: FunctionForVolunteers, trial: Trial) -> list[str]:
+def hidden_home_files_written(function: RemoteFunction, trial: Trial) -> list[str]:
     """Return a local *trial*'s files in hidden parts of the home directory, which hosts keep."""
     home = home_directory()
     own = own_entries_of_home(function)
@@ -252,14 +252,16 @@ def hidden_home_files_written(function: FunctionForVolunteers, trial: Trial) -> 
     )
 
 
-def directories_written_to(function: FunctionForVolunteers, trial: Trial) -> set[str]:
+def directories_written_to(function: RemoteFunction, trial: Trial) -> set[str]:
     """Return the user's directories that a local *trial* has written to, but has not created."""
     written = paths_written(function, trial)
     existing = {os.path.dirname(path) for path in written} - written
     return {path for path in existing if os.path.isdir(path) and _is_users_place(function, path)}
 
 
-def without_own_outputs(function: FunctionForVolunteers, needs: Needs, trial: Trial) -> Reads:
+def without_own_outputs(
+    function: RemoteFunction, requirements: Requirements, trial: Trial
+) -> Reads:
     """Return the first call's reads, except for its looks at what it has then written.
 
     Those would send an earlier run's outputs along, or outdate the result when its files arrive.
@@ -278,10 +280,14 @@ def without_own_outputs(function: FunctionForVolunteers, needs: Needs, trial: Tr
         if kind is ReadKind.MATCHES:
             is_empty = next(glob.iglob(subject, root_dir=program.job_directory), None) is None
             return is_empty and any(covers(name, each) for each in written)
-        is_returned = needs.returns_any_file or matches_outputs(path, roots, needs.outputs)
+        is_returned = requirements.returns_any_file or matches_outputs(
+            path, roots, requirements.outputs
+        )
         return (name in unread and is_returned) or (name in written and not os.path.exists(path))
 
     reads = trial.output.records[0].reads if trial.output.records else {}
+    if trial.was_cut_short:  # it may yet create what it has found missing; a host reports the rest
+        reads = {read: reads[read] for read in reads if reads[read] != MISSING}
     return {
         read: state
         for read, state in reads.items()
@@ -297,7 +303,9 @@ def names_read(trial: Trial) -> set[str]:
     return {name for each in trial.output.records for name in of_kind(each.reads, ReadKind.PATH)}
 
 
-def request_files_read(function: FunctionForVolunteers, trial: Trial) -> Trial:
+def request_files_read(
+    function: RemoteFunction, trial: Trial, can_be_requested: Callable[[str], bool]
+) -> Trial:
     """Let hosts get the files that a local *trial* has read.
 
     A file that a call has only examined, as with ``is_file()``, is a guess.  Return the trial
@@ -307,6 +315,11 @@ def request_files_read(function: FunctionForVolunteers, trial: Trial) -> Trial:
     records = []
     for record in trial.output.records:
         reads = record.reads
+        if trial.was_cut_short and outgoing.are_hosts_private:
+            # These may be old outputs, which the call would have replaced.  In the archive they
+            # would count as inputs, so each call that needs one requests it instead.
+            for name in filter(can_be_requested, _unopened_files(reads)):
+                del reads[Dependency(ReadKind.PATH, name)]
         states = of_kind(reads, ReadKind.PATH)
         guesses = {name for name in states if states[name].startswith(EXAMINED)}
         if outgoing.are_hosts_private:  # they get whatever a call asks for by name
@@ -319,7 +332,14 @@ def request_files_read(function: FunctionForVolunteers, trial: Trial) -> Trial:
     return trial._replace(output=trial.output._replace(records=records))
 
 
-def _found_by_searches(function: FunctionForVolunteers, reads: Reads, names: Set[str]) -> set[str]:
+def _unopened_files(reads: Reads) -> list[str]:
+    """Return the files that a call has only examined, or has only named in a command."""
+    named = of_kind(reads, ReadKind.UNOPENED)
+    states = of_kind(reads, ReadKind.PATH)
+    return [name for name, state in states.items() if name in named or state.startswith(EXAMINED)]
+
+
+def _found_by_searches(function: RemoteFunction, reads: Reads, names: Set[str]) -> set[str]:
     """Return those *names* that a listing or a glob pattern among the *reads* covers."""
     path_for = function.program.path_for
     listed = set(map(path_for, of_kind(reads, ReadKind.PATH)))
@@ -331,14 +351,14 @@ def _found_by_searches(function: FunctionForVolunteers, reads: Reads, names: Set
     return {name for name in names if is_found(path_for(name))}
 
 
-def data_files_read(function: FunctionForVolunteers, trial: Trial, position: int) -> set[str]:
+def data_files_read(function: RemoteFunction, trial: Trial, position: int) -> set[str]:
     """Return the names of the files that a local call has read, and that may be sent."""
     records = trial.output.records[position : position + 1]
     reads = (name for record in records for name in of_kind(record.reads, ReadKind.PATH))
     return set(files_to_send(function, reads).sent)
 
 
-def paths_used(function: FunctionForVolunteers, trial: Trial) -> set[str]:
+def paths_used(function: RemoteFunction, trial: Trial) -> set[str]:
     """Return the paths that a local *trial* has read or written, with their directories."""
     reads = (read for record in trial.output.records for read in record.reads)
     paths = {
@@ -349,7 +369,7 @@ def paths_used(function: FunctionForVolunteers, trial: Trial) -> set[str]:
     return with_directories(paths | paths_written(function, trial))
 
 
-def uses_files(function: FunctionForVolunteers, trial: Trial) -> bool:
+def uses_files(function: RemoteFunction, trial: Trial) -> bool:
     """Whether the first call of a local *trial* has written files, or has looked for any."""
     kinds = ReadKind.PATH, ReadKind.MATCHES
     reads = (read for record in trial.output.records[:1] for read in record.reads)
@@ -357,7 +377,7 @@ def uses_files(function: FunctionForVolunteers, trial: Trial) -> bool:
     return looks or bool(paths_written(function, trial))
 
 
-def unobserved_inputs(archive: VolunteerArchive, call: VolunteerCall, trial: Trial) -> set[str]:
+def unobserved_inputs(archive: FunctionArchive, call: RemoteCall, trial: Trial) -> set[str]:
     """Return the data files that only C code or a subprocess has read in a trial's first *call*.
 
     Files that the user has named, in the arguments of *call* or in ``include``, are left out.
@@ -365,7 +385,7 @@ def unobserved_inputs(archive: VolunteerArchive, call: VolunteerCall, trial: Tri
     function = archive.function
     reads = (read for record in trial.output.records[:1] for read in record.reads)
     opened = {subject for kind, subject in reads if kind is ReadKind.OPENED}
-    named = {*archive.needs.included_files, *map(function.program.recorded_name, call.files)}
+    named = {*archive.requirements.included_files, *map(function.program.recorded_name, call.files)}
     named -= {function.program.recorded_name(path) for path in call.extra_paths}
     paths = files_to_send(function, opened - named).sent
     return {name for name, path in paths.items() if not is_program(path)}
@@ -374,7 +394,7 @@ def unobserved_inputs(archive: VolunteerArchive, call: VolunteerCall, trial: Tri
 # What a sandbox has done.
 
 
-def returned_by_host(function: FunctionForVolunteers, output: JobOutput) -> Digests:
+def returned_by_host(function: RemoteFunction, output: JobOutput) -> Digests:
     """Return the files that the first call in a sandbox's *output* has returned."""
     program = function.program
     return {
@@ -387,7 +407,7 @@ def returned_by_host(function: FunctionForVolunteers, output: JobOutput) -> Dige
     }
 
 
-def replaced_unsent(archive: VolunteerArchive, call: VolunteerCall, trials: TrialPair) -> set[str]:
+def replaced_unsent(archive: FunctionArchive, call: RemoteCall, trials: TrialPair) -> set[str]:
     """Return the user's files that *call* may continue here, but has recreated in the sandbox."""
     function = archive.function
     paths = filter(os.path.isfile, returned_by_host(function, trials.remote.output))
@@ -395,12 +415,12 @@ def replaced_unsent(archive: VolunteerArchive, call: VolunteerCall, trials: Tria
     return names - archive.names_sent([call]) - written_unread(function, trials.local)
 
 
-def find_lacked(
-    archive: VolunteerArchive,
-    calls: Sequence[VolunteerCall],
+def find_missing_files(
+    archive: FunctionArchive,
+    calls: Sequence[RemoteCall],
     trials: TrialPair,
     written_by_trials: Set[str],
-) -> LackedFiles:
+) -> MissingFiles:
     """Return the user's files that *calls* have read here, or have looked for in the sandbox."""
     function = archive.function
     program = function.program
@@ -428,7 +448,7 @@ def find_lacked(
         names |= for_sandbox(find(filter(glob.has_magic, patterns)))
         if position not in remote.exceptions:
             names -= own
-        if len(calls) == 1 and not archive.needs.sends_named_files:
+        if len(calls) == 1 and not archive.requirements.sends_named_files:
             names -= set(map(program.name_of, call.files))  # the archive's needs decide on these
         by_call.append(names)
-    return LackedFiles(by_call, set(chain.from_iterable(by_call)) - needed)
+    return MissingFiles(by_call, set(chain.from_iterable(by_call)) - needed)

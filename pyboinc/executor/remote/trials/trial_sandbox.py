@@ -19,7 +19,7 @@ from typing import Any
 
 from pyboinc import file_events
 from pyboinc.executor.local.dependency_hashes import write_dependency_hashes
-from pyboinc.executor.local.trial_options import BESIDE_LOCAL
+from pyboinc.executor.local.trial_options import BESIDE_LOCAL, IMPORT_ONLY
 from pyboinc.executor.paths_in_text import paths_in
 from pyboinc.executor.remote.program.replaced_functions import (
     ImportListing,
@@ -50,6 +50,7 @@ _CHANGING_OPERATIONS = (
 _UNOBSERVABLE_EVENTS = ("subprocess.Popen", "os.system", "os.posix_spawn", "os.exec", "socket.bind")
 _START_TIME = time.time()
 _IS_BESIDE_LOCAL = os.environ.pop(BESIDE_LOCAL, None) is not None
+_IS_IMPORT_ONLY = os.environ.pop(IMPORT_ONLY, None) is not None
 
 _import_listing: ImportListing = {}
 
@@ -66,6 +67,8 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
     elif event == "pyboinc.variables":
         record_imported_variables(slot, *arguments)
     elif event == "pyboinc.imported":  # before the pool's initializer can replace any
+        if _IS_IMPORT_ONLY:
+            os._exit(0)
         _import_listing.update(write_import_listing(slot))
         HIDDEN_PATHS.clear(slot)  # the program's variables replace what the import has missed
     elif event in _UNOBSERVABLE_EVENTS:
@@ -88,7 +91,7 @@ def _check_file_event(event: file_events.FileEvent, slot: str) -> None:
         path for path in (event.path, event.target) if path and not path.startswith(own_directories)
     ]
     is_hidden = event.operation in _HIDDEN_OPERATIONS and event.path in outside
-    if is_hidden and _is_missing_for_volunteers(event.path):
+    if is_hidden and _is_missing_on_hosts(event.path):
         HIDDEN_PATHS.add(slot, event.path)
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), event.path)
     if _IS_BESIDE_LOCAL:
@@ -98,7 +101,7 @@ def _check_file_event(event: file_events.FileEvent, slot: str) -> None:
                 os._exit(1)
 
 
-def _is_missing_for_volunteers(path: str) -> bool:
+def _is_missing_on_hosts(path: str) -> bool:
     """Whether opening *path* would fail on a volunteer's computer.
 
     That is the case for a file of the user's that is older than the trial.  Creating a new file

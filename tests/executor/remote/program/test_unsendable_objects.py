@@ -20,9 +20,9 @@ from pyboinc.errors import EncodeError
 from pyboinc.executor.local.function_snapshot import LiveFunction
 from pyboinc.executor.local.local_runner import LocalRunner
 from pyboinc.executor.remote.program import imported_files
-from pyboinc.executor.remote.program.function_for_volunteers import FunctionForVolunteers
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
 
-Prepare = Callable[..., FunctionForVolunteers]
+Prepare = Callable[..., RemoteFunction]
 
 FORK = multiprocessing.get_context("fork")  # other start methods leave a resource tracker running
 
@@ -49,9 +49,9 @@ def prepare(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Prepare:
     # Don't pack the modules of other tests, which look like the user's.
     monkeypatch.setattr(imported_files, "users_file", lambda module: "")
 
-    def prepare_repr(initializer: Any = None) -> FunctionForVolunteers:
+    def prepare_repr(initializer: Any = None) -> RemoteFunction:
         live = LiveFunction(repr, initializer, tmp_path, LocalRunner)
-        return FunctionForVolunteers(live, 0, Counter())
+        return RemoteFunction(live, 0, Counter())
 
     return prepare_repr
 

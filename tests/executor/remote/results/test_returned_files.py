@@ -16,7 +16,7 @@ import pyboinc
 from pyboinc import codec
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.job_output import unpack_output
-from pyboinc.executor.remote.packing.archive_for_volunteers import Needs
+from pyboinc.executor.remote.packing.function_archive import Requirements
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.record import ReadKind
@@ -87,7 +87,7 @@ def test_files_count_towards_the_limit_even_if_they_share_their_content(tmp_path
     output = unpack_output(None, None, ([None], {}, {0: [(0, name, content) for name in "abc"]}))
     landing = Landing(tmp_path)
     with pytest.raises(RejectedResult, match="more than 1,000 bytes"):
-        landing.files.check(0, landing.function, output)
+        landing.files.check(landing.job, landing.function, output)
 
 
 @pytest.mark.parametrize("names", [("7.png/x", "7.png"), ("7.png", "7.png/x")])
@@ -649,8 +649,8 @@ def test_trial_that_runs_out_of_memory_names_the_limit_and_the_flag(tmp_path):
 def test_input_of_a_function_that_returns_no_files_is_protected_too(tmp_path):
     (tmp_path / "input.txt").write_text("input")
     landing = Landing(tmp_path)
-    landing.files.check(0, landing.function, unpack_output(None, None, ([None], {})))
-    landing.sent_with(Needs(outputs=["*"]))
+    landing.files.check(landing.job, landing.function, unpack_output(None, None, ([None], {})))
+    landing.sent_with(Requirements(outputs=["*"]))
     with pytest.raises(RejectedResult, match="would replace an input"):
         landing.receive("input.txt")
 
@@ -922,7 +922,8 @@ def test_earlier_runs_file_stays_while_later_stages_replace_its_successor(tmp_pa
     landing = Landing(tmp_path)
     landing.receive("a.txt", b"first stage")
     sent = {"a.txt": sha256(b"first stage").hexdigest()}
-    landing.files.put_in_place(1, landing.function, [(0, "a.txt", b"second stage")], lambda: sent)
+    landing.sent_with(landing.job.requirements.with_files(sent))
+    landing.receive("a.txt", b"second stage", sequence=1)
     assert (tmp_path / ".pyboinc/replaced/previous/a.txt").read_bytes() == b"earlier run"
 
 

@@ -412,7 +412,7 @@ def test_difference_from_local_run_is_reported_before_sending(tmp_path: Path) ->
 BOUND_KEYWORD = """
 import functools, os, sys
 from pyboinc import Executor
-from pyboinc.executor.remote.program.function_for_volunteers import FunctionForVolunteers
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
 
 def shifted(x, offset=0):
     return x + offset
@@ -420,8 +420,8 @@ def shifted(x, offset=0):
 if __name__ == "__main__":
     offset = int(sys.argv[1])
     if os.environ.get("AS_RELEASED"):
-        encode = FunctionForVolunteers._encode_call
-        FunctionForVolunteers._encode_call = lambda self, local, variant, arguments: encode(
+        encode = RemoteFunction._encode_call
+        RemoteFunction._encode_call = lambda self, local, variant, arguments: encode(
             self, local, variant, (arguments[0], {})
         )
     with Executor() as pool:

@@ -1,6 +1,6 @@
 """Prepares a function of the user's program, and its calls, for hosts.
 
-A pool uses a :class:`FunctionForVolunteers` whenever jobs cannot run in forks of the program.  A
+A pool uses a :class:`RemoteFunction` whenever jobs cannot run in forks of the program.  A
 host imports the user's script, and then loads two pickles from the function's
 archive: the *variables* that the function uses, and the *definitions* (functions and classes) that
 its calls refer to.
@@ -22,7 +22,7 @@ from functools import partial
 from importlib.machinery import PathFinder
 from itertools import zip_longest
 from pathlib import Path
-from types import FunctionType
+from types import CodeType, FunctionType
 from typing import Any
 
 from pyboinc.analysis.imports import top_level_imports
@@ -64,7 +64,7 @@ _NUMBER_TYPES = frozenset({int, float, complex, bool, type(None)})
 
 
 @dataclass(eq=False, kw_only=True)
-class VolunteerCall(PoolCall):
+class RemoteCall(PoolCall):
     """A call that is encoded for hosts; ``local_call`` is the same call for a local trial."""
 
     local_call: PoolCall
@@ -84,7 +84,7 @@ class VolunteerCall(PoolCall):
         self.extra_paths = self.extra_paths.union(paths)
 
 
-class FunctionForVolunteers(FunctionSnapshot):
+class RemoteFunction(FunctionSnapshot):
     """A function together with everything that hosts need to call it.
 
     The base class encodes calls for local processes, and explains the arguments.  *live* holds the
@@ -143,6 +143,11 @@ class FunctionForVolunteers(FunctionSnapshot):
         program = self.program
         named = self.named_directories.outermost()
         return list(dict.fromkeys([program.job_directory, program.working_directory, *named]))
+
+    def string_constants(self) -> Iterator[str]:
+        """Yield the string literals in the code that the calls may run."""
+        for function in (*self.live.dependencies.functions, *self.definitions.functions):
+            yield from _strings_in(function.__code__)
 
     def unsent_values(self) -> dict[str, Any]:
         """Return the user's variables that calls use but hosts don't get, keyed by label."""
@@ -262,8 +267,8 @@ class FunctionForVolunteers(FunctionSnapshot):
         self.definitions.update()
         return calls
 
-    def _encode_call(self, local: PoolCall, variant: Any, arguments: Arguments) -> VolunteerCall:
-        call = VolunteerCall(local.content, local.key, local.future, local_call=local)
+    def _encode_call(self, local: PoolCall, variant: Any, arguments: Arguments) -> RemoteCall:
+        call = RemoteCall(local.content, local.key, local.future, local_call=local)
         call.array_bytes = local.array_bytes
         if local.future.done():  # it could not even be pickled
             return self._with_better_error(call, variant, arguments)
@@ -287,8 +292,8 @@ class FunctionForVolunteers(FunctionSnapshot):
         return call
 
     def _with_better_error(
-        self, call: VolunteerCall, variant: Any, arguments: Arguments
-    ) -> VolunteerCall:
+        self, call: RemoteCall, variant: Any, arguments: Arguments
+    ) -> RemoteCall:
         """Return the failed *call*, with a clearer error if an argument is a lock or a queue."""
         values = arguments_by_place(arguments, self.name) | {f"{self.name}()": variant}
         if explanation := explain_shared_object(values):
@@ -337,6 +342,16 @@ def _is_installed(package: str) -> bool:
 
 def _is_code(path: Path) -> bool:
     return path.suffix == ".py" or is_compiled(path.name)
+
+
+def _strings_in(constant: object) -> Iterator[str]:
+    if isinstance(constant, str):
+        yield constant
+    elif isinstance(constant, CodeType):
+        yield from _strings_in(constant.co_consts)
+    elif isinstance(constant, tuple):
+        for item in constant:
+            yield from _strings_in(item)
 
 
 def shown_name(module: str, name: str) -> str:

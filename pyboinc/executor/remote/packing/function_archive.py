@@ -62,9 +62,9 @@ from pyboinc.executor.program_calls import encode_job_input
 from pyboinc.executor.remote.outgoing_files import Selection
 from pyboinc.executor.remote.packing.summary import describe_variables, format_summary
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
-from pyboinc.executor.remote.program.function_for_volunteers import (
-    FunctionForVolunteers,
-    VolunteerCall,
+from pyboinc.executor.remote.program.remote_function import (
+    RemoteCall,
+    RemoteFunction,
 )
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir.archive_store import ArchiveStore, ListedFiles
@@ -94,7 +94,7 @@ _SHARED_PREFIX = f"{layout.SHARED_VALUES_DIRECTORY}/"
 
 
 @dataclass(frozen=True)
-class Needs:
+class Requirements:
     """What calls of a function need besides the program's code and variables."""
 
     reads: Reads = field(default_factory=dict)
@@ -104,7 +104,10 @@ class Needs:
     output_folders: list[str] = field(default_factory=list)
     """Directories that must exist because calls write to them."""
     sends_named_files: bool = False
-    """Whether each call is sent with the files that its arguments name."""
+    """Whether calls are known to need the files that their arguments name.
+
+    Hosts get those files in any case, but a sandbox only if this is set.
+    """
     sends_arguments: bool = False
     """Whether the program's command-line arguments are sent, because results depend on them."""
     named_variables: list[str] = field(default_factory=list)
@@ -126,11 +129,17 @@ class Needs:
     """The name of the user's home directory, if ``~`` is to lead to its copy on a host."""
     are_hosts_private: bool | None = None
     """For which hosts the files were chosen; None in the archives of earlier releases."""
+    is_tested: bool = False
+    """Whether it has passed a trial, so that a later run may send it again."""
+    is_trial_incomplete: bool = False
+    """Whether its calls have not been seen to their end, being too long or untried."""
+    awaits_trial: bool = False
+    """Whether it is provisional: its jobs were sent while the trial was still running."""
     derived: DerivedOutputs = field(default_factory=DerivedOutputs, repr=False)
     """What trials have shown about the calls' files.  It grows, so no archive contains it."""
 
     @classmethod
-    def from_stored(cls, stored: Mapping[str, Any], derived: DerivedOutputs) -> Needs:
+    def from_stored(cls, stored: Mapping[str, Any], derived: DerivedOutputs) -> Requirements:
         return replace(cls(**stored), reads=reads_in(stored["reads"]), derived=derived)
 
     def as_stored(self) -> dict[str, Any]:
@@ -144,7 +153,7 @@ class Needs:
         """The states of the files and directories among the ``reads``, by name."""
         return of_kind(self.reads, ReadKind.PATH)
 
-    def with_files(self, states: Mapping[str, str]) -> Needs:
+    def with_files(self, states: Mapping[str, str]) -> Requirements:
         """Return a copy that also reads these files.  Packing recomputes their *states*."""
         return replace(self, reads=self.reads | with_kind(ReadKind.PATH, states))
 
@@ -174,18 +183,21 @@ class PreparedJob(NamedTuple):
     bundle: Bundle
     input: bytes
 
+    def with_notes(self, notes: Iterable[str]) -> PreparedJob:
+        return self._replace(bundle=replace(self.bundle, notes=(*self.bundle.notes, *notes)))
+
 
 @dataclass(eq=False)
-class VolunteerArchive:
+class FunctionArchive:
     """A packed archive for *function*.
 
     *revision* is that of the function's definitions when the archive was packed.  It grows
     whenever a call refers to a new function or class, which makes this archive out of date.
     """
 
-    function: FunctionForVolunteers
+    function: RemoteFunction
     revision: int
-    needs: Needs
+    requirements: Requirements
     bundle: Bundle
     returned_count: int = 0
     """How many files calls had returned when it was last found to lack none of them."""
@@ -193,12 +205,14 @@ class VolunteerArchive:
     """The moment at which its files were last compared with the user's."""
     added_files: set[str] = field(default_factory=set)
     """The included files that are newer than the archive, and therefore go with each job."""
-    inherited: Needs | None = None
+    inherited: Requirements | None = None
     """If it replaces other archives, the needs of the first.  Those of all would grow endlessly."""
 
     def __post_init__(self) -> None:
         directory = self.function.program.job_directory
-        self.files = {name for name in self.needs.paths if os.path.isfile(Path(directory, name))}
+        self.files = {
+            name for name in self.requirements.paths if os.path.isfile(Path(directory, name))
+        }
 
     def add_notes(self, notes: Iterable[str]) -> None:
         """Add to what the user is told when a job with this archive is created."""
@@ -211,7 +225,7 @@ class VolunteerArchive:
 
     def prepare_job(
         self,
-        calls: Sequence[VolunteerCall],
+        calls: Sequence[RemoteCall],
         guard: CredentialGuard,
         options: JobOptions,
         other_attachments: Mapping[str, bytes],
@@ -228,7 +242,8 @@ class VolunteerArchive:
             if name not in self.bundle.parts
         }
         directory = self.function.program.job_directory
-        paths = self.function.outgoing.select(self._names_for(calls), options.is_trial).sent
+        wanted = *self._names_for(calls), *options.possible_outputs
+        paths = self.function.outgoing.select(wanted, options.is_trial).sent
         files = _split_files(paths, other_bytes=0, limit=codec.DEFAULT.bytes)
         guard.check(files.credentials())
         attachments |= {FILE_PREFIX + name: content for name, content in files.small.items()}
@@ -241,7 +256,7 @@ class VolunteerArchive:
         attachments |= other_attachments
         if returned := RETURNED_PATHS.latest_of_first(max(call.returned_before for call in calls)):
             names = {relative_name(path, directory) for path in returned}
-            names.difference_update(self.needs.derived.overwritten)
+            names.difference_update(self.requirements.derived.overwritten)
             attachments[UNSENT_FILES_ATTACHMENT] = b"".join(map(hash_of_name, sorted(names)))
         job_input = encode_job_input(self.function.name, calls, attachments)
         return PreparedJob(self._bundle_with(files.large), job_input)
@@ -255,20 +270,45 @@ class VolunteerArchive:
         variant = replace(self.bundle, data=data).with_call_files(sources)
         return replace(variant, large={**self.bundle.large, **sources})
 
-    def named_files(self, calls: Iterable[VolunteerCall]) -> set[str]:
+    def named_files(self, calls: Iterable[RemoteCall]) -> set[str]:
         """Return the names of the files that go with *calls*, because their arguments name them."""
         roots = self.function.program.output_roots
         paths = (path for call in calls for path in call.files)
-        sent = (path for path in paths if self.needs.sends_named_file(path, roots))
-        return set(map(self.function.program.recorded_name, sent)) - self.needs.paths.keys()
+        sent = (path for path in paths if self.requirements.sends_named_file(path, roots))
+        return set(map(self.function.program.recorded_name, sent)) - self.requirements.paths.keys()
 
-    def names_sent(self, calls: Sequence[VolunteerCall]) -> set[str]:
+    def possible_outputs(self, calls: Sequence[RemoteCall]) -> list[str]:
+        """Return the files that go with *calls*, although nothing has shown that they are inputs.
+
+        In ``convert("a.tif", "a.png")``, for example, the second may be left from an earlier run.
+        """
+        function = self.function
+        program = function.program
+        roots = program.output_roots
+        paths = {path for call in calls for path in call.files}
+        if paths:
+            if_needed = replace(self.requirements, sends_named_files=True)
+            paths = {path for path in paths if if_needed.sends_named_file(path, roots)}
+        unneeded = {path for path in paths if not self.requirements.sends_named_file(path, roots)}
+        uncertain: set[str] = set()
+        if self.requirements.is_trial_incomplete and self.requirements.are_hosts_private:
+            paths.update(map(program.path_for, self.added_files), *(c.extra_paths for c in calls))
+            is_input = function.derived_inputs.resembles_input
+            uncertain = {path for path in paths if not is_input(program.name_of(path))}
+        names = (
+            program.name_of(path)
+            for path in filter(os.path.isfile, unneeded | uncertain)
+            if path not in RETURNED_PATHS and program.recorded_name(path) not in self.files
+        )
+        return sorted(name for name in names if name not in program.sources)
+
+    def names_sent(self, calls: Sequence[RemoteCall]) -> set[str]:
         """Return the names that the files and directories of a job of *calls* have on a host."""
         program = self.function.program
         extra = (path for call in calls for path in call.extra_paths)
         names = *self.files, *self.added_files, *self.named_files(calls), *extra
         sent = {program.name_of(program.path_for(name)) for name in names}
-        return sent | {*program.sources, *self.needs.output_folders}
+        return sent | {*program.sources, *self.requirements.output_folders}
 
     def changed_files(self) -> set[str]:
         """Return the needed files that have changed or appeared since the archive was packed."""
@@ -277,12 +317,12 @@ class VolunteerArchive:
             flush_if_not_hashed(os.path.join(directory, name))
         return {
             name
-            for name, state in self.needs.paths.items()
+            for name, state in self.requirements.paths.items()
             if state_of(Dependency(ReadKind.PATH, name), directory) != state
             and Path(directory, name).is_file()
         }
 
-    def _names_for(self, calls: Sequence[VolunteerCall]) -> list[str]:
+    def _names_for(self, calls: Sequence[RemoteCall]) -> list[str]:
         """Return the files that *calls* name or need, and those that are newer than the archive."""
         extra = {
             self.function.program.recorded_name(path) for call in calls for path in call.extra_paths
@@ -291,7 +331,7 @@ class VolunteerArchive:
         return sorted(names | (extra - self.files))
 
 
-def read_bundle(function: FunctionForVolunteers, bundle: Bundle) -> bytes:
+def read_bundle(function: RemoteFunction, bundle: Bundle) -> bytes:
     """Return the bytes of an archive, which are dropped from memory once they are stored."""
     stored = JobPaths(Path(function.program.job_directory)).archives
     return bundle.data or ArchiveStore(stored).read(bundle.digest)
@@ -319,7 +359,7 @@ def _split_files(paths: Mapping[str, Path], other_bytes: int, limit: int) -> _Fi
 
 
 def _describe_large_files(
-    function: FunctionForVolunteers, paths: Mapping[str, Path], is_of_call: bool = False
+    function: RemoteFunction, paths: Mapping[str, Path], is_of_call: bool = False
 ) -> large_files.Sources:
     program = function.program
     members = {
@@ -329,28 +369,34 @@ def _describe_large_files(
 
 
 def pack_bundle(
-    function: FunctionForVolunteers,
-    needs: Needs,
+    function: RemoteFunction,
+    requirements: Requirements,
     shared_values: Mapping[str, bytes],
     destination: str,
+    available_files: Iterable[str],
 ) -> Bundle:
     """Pack the archive for *function*.
 
     *destination* is how the summary refers to the receivers, such as "the lab's computers".
+    They may request the *available_files*.
     """
     program = function.program
-    selection = files_to_send(function, needs.paths)
+    selection = files_to_send(function, requirements.paths)
     data_files = _read_data_files(function, selection)
-    withheld = selection.withheld | function.derived_inputs.select(needs.input_patterns).withheld
+    withheld = (
+        selection.withheld | function.derived_inputs.select(requirements.input_patterns).withheld
+    )
     notes = [describe_withheld(function, withheld)] if withheld else []
     files = program.sources | data_files.small
-    manifest = _manifest(function, needs, data_files.small)
+    manifest = _manifest(function, requirements, data_files.small)
     # List the files near the script, sent or not, so that a host can notice when a call looks for
     # one that was not sent.  The names are hashed to keep them private.
     local_files = list(islice(program.local_files(), MAX_LOCAL_FILES))
     directories = _directory_names(function)
     hashes = *map(hash_of_name, local_files), *map(hash_of_directory, directories)
     manifest["local_files"] = b"".join(hashes)
+    manifest["available_files"] = b"".join(map(hash_of_name, available_files))
+    manifest["data_files"] = sorted(selection.sent)
     if len(local_files) == MAX_LOCAL_FILES:
         notes.append(
             f"there are more than {MAX_LOCAL_FILES:,} files near the script: a call that misses "
@@ -362,22 +408,27 @@ def pack_bundle(
     # password.
     local_values = function.bound_values()
     variables = {name: f" ({type(value).__name__})" for name, value in local_values.items()}
-    imported = needs.imported_variables or ()
+    imported = requirements.imported_variables or ()
     sent = function.sent_variables()
     variables |= describe_variables(sent)
     own = describe_variables({name: sent[name] for name in sent if ".".join(name) in imported})
     variables |= {name: f"{text} (hosts compute their own)" for name, text in own.items()}
-    on_demand = [] if function.derived_inputs.are_sent_in_advance else needs.input_patterns
+    on_demand = [] if function.derived_inputs.are_sent_in_advance else requirements.input_patterns
+    has_file_arguments = any(map(os.path.isabs, list(function.encoder.use_counts)))
     sections = {
-        "files": _describe_files(function, needs, sizes),
+        "files": _describe_files(function, requirements, sizes),
         "variables": [name + description for name, description in variables.items()],
         "arguments": [redact(shell_quote(*manifest["arguments"]))],
         "environment": list(manifest["environment"]),
         "each call": [
-            *(["the files that it names"] if needs.sends_named_files else []),
+            *(
+                ["the files that it names"]
+                if requirements.sends_named_files or has_file_arguments
+                else []
+            ),
             *(f"what it reads of {program.display_name(pattern)}" for pattern in on_demand),
         ],
-        "they need": function.packages(needs.paths),
+        "they need": function.packages(requirements.paths),
     }
     headline = f"{function.name}() takes this to {destination}"
     summary = format_summary(headline, sections)
@@ -408,17 +459,17 @@ def pack_bundle(
     members[_entry_script_name(function)] = Path(layout.__file__).with_name("begin.py").read_bytes()
     large = _describe_large_files(function, data_files.large)
     data = uncompressed_zip(members | large_files.as_members(large))
-    bundle = _bundle(function, needs, data, shared_values, Remark(summary), *notes)
+    bundle = _bundle(function, requirements, data, shared_values, Remark(summary), *notes)
     return replace(bundle, large=large)
 
 
 def _describe_files(
-    function: FunctionForVolunteers, needs: Needs, sizes: Mapping[str, int]
+    function: RemoteFunction, requirements: Requirements, sizes: Mapping[str, int]
 ) -> list[str]:
     """Return an entry of the summary for each derived pattern, and for each other file."""
     entries = {}
     others = dict(sizes)
-    for pattern in filter(glob.has_magic, needs.input_patterns):
+    for pattern in filter(glob.has_magic, requirements.input_patterns):
         if matches := [others.pop(name) for name in list(others) if covers(pattern, name)]:
             entries[pattern] = f"{pluralize(len(matches), 'file')}, {format_size(sum(matches))}"
     entries |= {name: format_size(size) for name, size in others.items()}
@@ -426,21 +477,23 @@ def _describe_files(
     return [f"{name} ({shown[name]})" for name in sorted(shown)]
 
 
-def _directory_names(function: FunctionForVolunteers) -> list[str]:
+def _directory_names(function: RemoteFunction) -> list[str]:
     """Return the user's directories, which a host creates when a call writes to one."""
     directories = walk_directories(function.directories())
     return sorted(set(map(function.program.name_of, islice(directories, _MAX_DIRECTORIES))))
 
 
-def find_credentials(function: FunctionForVolunteers, needs: Needs) -> Iterator[FoundCredential]:
+def find_credentials(
+    function: RemoteFunction, requirements: Requirements
+) -> Iterator[FoundCredential]:
     """Yield the credentials that the archive for *function* would contain."""
-    data_files = _read_data_files(function, files_to_send(function, needs.paths))
+    data_files = _read_data_files(function, files_to_send(function, requirements.paths))
     yield from data_files._replace(small=function.program.sources | data_files.small).credentials()
     yield from function.credentials_in_variables()
     search = CredentialSearch()
-    for name, value in environment_of(needs).items():
+    for name, value in environment_of(requirements).items():
         yield from search.in_value(name, f"the environment variable {name}", value, name)
-    if needs.sends_arguments:
+    if requirements.sends_arguments:
         command_line = shell_quote(*program_arguments())
         yield from search.in_value("argv", "the program's command line", command_line)
 
@@ -452,37 +505,39 @@ def variables_matching(patterns: Sequence[str]) -> list[str]:
     )
 
 
-def environment_of(needs: Needs) -> dict[str, str]:
+def environment_of(requirements: Requirements) -> dict[str, str]:
     """Return the environment variables to send: those that the call read by name, and ``TZ``."""
-    names = of_kind(needs.reads, ReadKind.ENVIRONMENT)
-    if "HOME" not in needs.named_variables:  # a host translates it
+    names = of_kind(requirements.reads, ReadKind.ENVIRONMENT)
+    if "HOME" not in requirements.named_variables:  # a host translates it
         names.pop("HOME", None)
     variables = {name: os.environ[name] for name in names if name in os.environ}
     return variables | {"TZ": os.environ.get("TZ") or _time_zone()}
 
 
-def load_bundle(function: FunctionForVolunteers, needs: Needs, path: Path) -> Bundle | None:
+def load_bundle(function: RemoteFunction, requirements: Requirements, path: Path) -> Bundle | None:
     """Load the archive of an earlier run from *path*; None if its definitions are out of date."""
     with ZipFile(path) as archive:
         if archive.read(layout.DEFINITIONS_FILE) != function.definitions.pickled:
             return None
         shared = [name for name in archive.namelist() if name.startswith(_SHARED_PREFIX)]
-    return _bundle(function, needs, path.read_bytes(), map(os.path.basename, shared))
+    return _bundle(function, requirements, path.read_bytes(), map(os.path.basename, shared))
 
 
-def names_in_archive(function: FunctionForVolunteers, needs: Needs, path: Path) -> list[str]:
+def names_in_archive(function: RemoteFunction, requirements: Requirements, path: Path) -> list[str]:
     """Return those of the needed files that the stored archive at *path* has, or lists as large."""
     with ZipFile(path) as archive:
         members = {*archive.namelist(), *(file.name for file in ListedFiles.of(path).large)}
     in_archive = function.program.archive_path
     return [
-        name for name in needs.paths if f"{layout.FILES_DIRECTORY}/{in_archive(name)}" in members
+        name
+        for name in requirements.paths
+        if f"{layout.FILES_DIRECTORY}/{in_archive(name)}" in members
     ]
 
 
 def _bundle(
-    function: FunctionForVolunteers,
-    needs: Needs,
+    function: RemoteFunction,
+    requirements: Requirements,
     data: bytes,
     shared_values: Iterable[str],
     *notes: str,
@@ -493,35 +548,36 @@ def _bundle(
         data=data,
         slave=_entry_script_name(function),
         modules=tuple(sorted(function.program.modules)),
-        external=tuple(function.packages(needs.paths)),
+        external=tuple(function.packages(requirements.paths)),
         preload=function.program.modules_to_preload(),
         notes=notes,
         parts=frozenset(shared_values),
     )
 
 
-def _entry_script_name(function: FunctionForVolunteers) -> str:
+def _entry_script_name(function: RemoteFunction) -> str:
     """Return the name of the slave, the script in the archive that a host starts."""
     script = Path(function.program.script or "notebook").stem
     return JobKind.REMOTE_CALLS.slave_name(f"{script}.{function.name}")
 
 
 def _manifest(
-    function: FunctionForVolunteers, needs: Needs, data_files: Iterable[str]
+    function: RemoteFunction, requirements: Requirements, data_files: Iterable[str]
 ) -> dict[str, Any]:
     program = function.program
     return program.manifest() | {
         "name": function.name,
         "imports": function.definitions.imports,
-        "arguments": program_arguments() if needs.sends_arguments else [],
-        "environment": environment_of(needs),
+        "arguments": program_arguments() if requirements.sends_arguments else [],
+        "environment": environment_of(requirements),
         "generator_states": dict(function.live.runner.random_streams.digests),
         # Mainly for later runs, which may reuse the archive.
-        "needs": needs.as_stored(),
+        "needs": requirements.as_stored(),
         # The variables of installed packages that the program has changed.
         "package_settings": list(function.definitions.package_settings),
-        "imported_variables": needs.imported_variables,
-        "output_folders": needs.output_folders,
+        "imported_variables": requirements.imported_variables,
+        "result_classes": function.definitions.installed_result_classes(),
+        "output_folders": requirements.output_folders,
         "own_entries_of_home": own_entries_of_home(function),
         "executable": [
             program.archive_path(name)
@@ -531,7 +587,7 @@ def _manifest(
     }
 
 
-def own_entries_of_home(function: FunctionForVolunteers) -> list[str]:
+def own_entries_of_home(function: RemoteFunction) -> list[str]:
     """Return the hidden entries that the program names, and "." if it works in that directory."""
     home = home_directory()
     paths = *function.directories(), *(function.named_directories.paths - {home})
@@ -540,7 +596,7 @@ def own_entries_of_home(function: FunctionForVolunteers) -> list[str]:
 
 
 def files_to_send(
-    function: FunctionForVolunteers, reads: Iterable[str], is_for_trial: bool = False
+    function: RemoteFunction, reads: Iterable[str], is_for_trial: bool = False
 ) -> Selection:
     """Decide on the data files among *reads*, which may also name directories and modules."""
     program = function.program
@@ -549,7 +605,7 @@ def files_to_send(
     return function.outgoing.select(data, is_for_trial)
 
 
-def describe_withheld(function: FunctionForVolunteers, withheld: Mapping[str, Withheld]) -> str:
+def describe_withheld(function: RemoteFunction, withheld: Mapping[str, Withheld]) -> str:
     """Name the *withheld* files with their reasons, and the setting that sends them anyway."""
     program = function.program
     entries = [f"{name} ({reason})" for name, reason in withheld.items()]
@@ -564,7 +620,7 @@ def describe_withheld(function: FunctionForVolunteers, withheld: Mapping[str, Wi
     return f"{text}; if calls need that, give the pool include={names!r}" if names else text
 
 
-def _read_data_files(function: FunctionForVolunteers, selection: Selection) -> _FilesToSend:
+def _read_data_files(function: RemoteFunction, selection: Selection) -> _FilesToSend:
     """Read those of the selected files that fit into the archive."""
     pickles = function.pickled_variables, function.definitions.pickled
     other_bytes = sum(map(len, (*function.program.sources.values(), *pickles)))

@@ -1,0 +1,129 @@
+"""The messages about a function's jobs, and about the calls that come back from hosts.
+
+A text that starts with a verb follows the function's name; see ``HostReports.store``.
+"""
+
+from __future__ import annotations
+
+import glob
+import os
+from collections.abc import Iterable, Sequence
+
+from pyboinc.backends import Hosts
+from pyboinc.executor.remote.patterns.file_patterns import with_any_stem
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
+from pyboinc.messages.formatting import Alert, Remark, printable_line, shorten_list
+
+_MAX_PATTERNS_SHOWN = 5
+
+
+def trial_started(function: str) -> Remark:
+    return Remark(f"trying {function}() here, to see what it needs (to skip that: skip_trial=True)")
+
+
+def trial_continues(function: str) -> Remark:
+    return Remark(f"hosts start {function}() now, and its results wait for the end of the trial")
+
+
+def trial_skipped(function: str) -> Remark:
+    return Remark(
+        f"{function}() is sent without a trial, so nothing checks that hosts compute the same"
+    )
+
+
+def jobs_replaced(function: str, missing: Iterable[str]) -> Remark:
+    return Remark(
+        f"the trial has shown that {function}() also needs {shorten_list(sorted(missing))}, so its "
+        "first jobs are sent again"
+    )
+
+
+def refusal(hosts: Hosts, problem: str, has_sent_jobs: bool) -> str:
+    if has_sent_jobs:
+        return f"the first jobs sent to {hosts.destination} are cancelled: {problem}"
+    return f"nothing was sent to {hosts.destination}: {problem}"
+
+
+def follow_up(function: str, hosts: Hosts) -> str:
+    text = f"running a call of {function}() here too, to see which files it uses"
+    if hosts.are_private:
+        return text
+    return f"{text}; to avoid that, name its files with include=[...] and outputs=[...]"
+
+
+def replaced_definition(name: str) -> str:
+    return (
+        f"the program has replaced {name}, but hosts get what an import defines, so results may be "
+        "wrong; change it outside the `if __name__` block, and then run once with PYBOINC_FRESH=1"
+    )
+
+
+def initializer_sees_change(function: str, file: str) -> Remark:
+    return Remark(
+        f"{file} has changed, and each job of {function}() runs the initializer again; if that "
+        "needs the earlier content, pass it in initargs"
+    )
+
+
+def outdated_files(function: str, error: Exception) -> Alert:
+    return Alert(
+        f"the program has added or removed files, but hosts keep the earlier files of "
+        f"{function}(), so its results may be wrong: {error}"
+    )
+
+
+def unsendable_argument_files(function: str, error: Exception) -> Alert:
+    return Alert(f"{function}() is sent without the files that its arguments name: {error}")
+
+
+def include_pattern(function: RemoteFunction, name: str) -> str:
+    """Return a value for ``include`` that matches the file *name*, and others like it."""
+    name = function.program.name_for_include(name)
+    return with_any_stem(name) if os.path.splitext(name)[1] else glob.escape(name)
+
+
+def granted_request(function: RemoteFunction, names: Sequence[str]) -> Remark:
+    shown = shorten_list([function.program.display_name(name) for name in names])
+    patterns = sorted({include_pattern(function, name) for name in names})
+    text = (
+        f"{function.name}() has missed {shown} on a host, and is sent again with such files; to "
+        f"spare that wait, give the pool include={patterns[:_MAX_PATTERNS_SHOWN]!r}"
+    )
+    return Remark(printable_line(text))
+
+
+def refused_request(function: RemoteFunction, names: Sequence[str]) -> str:
+    shown = [function.program.name_for_include(name) for name in names[:_MAX_PATTERNS_SHOWN]]
+    return (
+        f"has named {shorten_list(shown)} on a host, which gets no such file on request, so its "
+        f"results may be wrong; if it needs that, give the pool include={shown!r}"
+    )
+
+
+def unobserved_program(program: str) -> str:
+    return (
+        f"starts {program}, which no trial has observed; if that reads files which its command "
+        "does not name, results may be wrong, so name those with include=[...]"
+    )
+
+
+def no_result(program: str) -> str:
+    return (
+        f"has started {program} on a host, but has returned, printed and written nothing; check "
+        "its exit status, as with check=True, since the host may lack that program or its inputs"
+    )
+
+
+def unset_variables(names: Sequence[str]) -> str:
+    return (
+        f"uses a library that reads the environment variable {shorten_list(names)}, which is unset "
+        f"on hosts; if that matters, give the pool send_env={names!r}, and set PYBOINC_FRESH=1 once"
+    )
+
+
+def nothing_written(function: RemoteFunction, name: str) -> str:
+    return (
+        f"{function.name}() writes {function.program.display_name(name)} here, but has written "
+        "nothing on a host, which may lack a program that it starts; install that on the hosts, or "
+        "put it into your project and start it by a relative path"
+    )

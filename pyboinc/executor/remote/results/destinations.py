@@ -1,0 +1,172 @@
+"""Examines the path at which a returned file belongs, and applies ``placement_policy.py`` to it.
+
+The log ``.pyboinc/returned`` records which files calls have put in place, as a JSON line
+``[path, SHA-256]`` for each.  After an append, it has the file's size and time instead.  If the job
+directory is moved or cleaned, earlier outputs therefore count as the user's own files.
+"""
+
+from __future__ import annotations
+
+import glob
+import os
+from hashlib import sha256
+from itertools import takewhile
+from pathlib import Path
+
+from pyboinc.analysis.file_digests import file_digest
+from pyboinc.analysis.send_policy import is_program, is_pyboinc_file
+from pyboinc.codec.output_files import problem_with_name
+from pyboinc.executor.remote.results.incoming_file import IncomingFile
+from pyboinc.executor.remote.results.placement_policy import (
+    Existing,
+    reason_not_to_change,
+    reason_to_need_pattern,
+)
+from pyboinc.executor.remote.results.sent_jobs import SentJob
+from pyboinc.filesystem import disk
+from pyboinc.jobdir import JobDirectory
+from pyboinc.jobdir.output_files import has_content
+from pyboinc.jobdir.text_log import TextLog
+from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.record import ReadKind
+from pyboinc.slave.output_files import parts_of
+from pyboinc.slave.portable_paths import absolute_path
+
+
+class Destinations:
+    """Knows which of the user's files are inputs, and which came from the jobs in *directory*."""
+
+    def __init__(self, directory: JobDirectory) -> None:
+        self._writers = directory.writers
+        self._digests = TextLog(directory.paths.returned_files)
+        self._inputs_of_archives: set[str] = set()
+
+    def protect_inputs_of(self, job: SentJob) -> None:
+        paths = (absolute_path(name, job.job_directory) for name in job.requirements.paths)
+        self._inputs_of_archives.update(paths)
+
+    def problem_with(self, file: IncomingFile) -> str | None:
+        """Return why *file* must not be put in place, or None if it may be."""
+        return missing_permission(file) or _problem_with_name(file) or self._conflict(file)
+
+    def _conflict(self, file: IncomingFile) -> str | None:
+        obstacle = obstacle_to(file.path, file.match.name)
+        if obstacle and not file.path.is_symlink():
+            if not file.is_append and self._has_only_returned_files(obstacle):
+                return None
+            kind = "directory" if obstacle == file.path else "file"
+            return f"has no room because of the {kind} {obstacle.name}"
+        existing = self._existing(file)
+        if file.is_append:
+            return reason_not_to_change(existing, is_expected_append=self._expects_append(file))
+        is_same = existing is not Existing.SPECIAL and has_content(file.path, file.content)
+        return reason_not_to_change(existing, has_same_content=is_same)
+
+    def _existing(self, file: IncomingFile) -> Existing:
+        path = file.path
+        if not os.path.lexists(path):
+            return Existing.NOTHING
+        if path.is_symlink() or not path.is_file():
+            return Existing.SPECIAL
+        if self.is_as_returned(path):
+            return Existing.RETURNED
+        if is_program(path):
+            return Existing.PROGRAM
+        read_by_program = PROGRAM_READS.names[ReadKind.CONTENT]
+        is_input = str(path) in self._inputs_of_archives or str(path) in read_by_program
+        return Existing.INPUT if is_input or file.is_input_of_calls else Existing.OTHER
+
+    def _expects_append(self, file: IncomingFile) -> bool:
+        """The program may read a file that its calls extend, as to see which of them are done."""
+        is_seen_in_trial = any(
+            file.name in each.headers or glob.escape(file.name) in each.appended
+            for each in file.derived
+        )
+        if is_seen_in_trial or not file.job.requirements.is_trial_incomplete:
+            return is_seen_in_trial
+        has_appended_before = self._writers.get(str(file.path)) == file.function.name
+        return has_appended_before or file.display_name in file.outputs
+
+    def _has_only_returned_files(self, path: Path) -> bool:
+        entries = [path, *path.rglob("*")]
+        files = [entry for entry in entries if entry.is_symlink() or not entry.is_dir()]
+        return bool(files) and all(map(self.is_as_returned, files))
+
+    # The log of returned files.
+
+    def is_protected(self, file: IncomingFile) -> bool:
+        """Whether the user's own program or input is at the path of *file*.
+
+        It must never count as returned, or a host could replace it after returning it unchanged.
+        """
+        is_from_calls = bool(self._writers.get(str(file.path)))
+        return not is_from_calls and self._existing(file) in (Existing.PROGRAM, Existing.INPUT)
+
+    def record_write(self, file: IncomingFile) -> None:
+        self._digests.set(str(file.path), sha256(file.content).hexdigest())
+
+    def record_append(self, path: Path) -> None:
+        """Hashing the file after each append would take quadratic time."""
+        self._digests.set(str(path), _stamp_of(path))
+
+    def is_as_returned(self, path: Path) -> bool:
+        """Whether calls have returned the file *path*, and nothing has changed it since."""
+        recorded = self._digests.get(str(path))
+        with disk.wrap_os_errors("read", path):
+            if not (recorded and path.is_file()):
+                return False
+            return recorded == _stamp_of(path) or recorded == file_digest(str(path))
+
+    def job_had_latest_version(self, file: IncomingFile) -> bool:
+        """Whether the job of *file* got the latest version of it that any call has returned."""
+        path = file.path
+        latest = self._digests.get(str(path))
+        if path.is_file() and latest == _stamp_of(path):
+            latest = file_digest(str(path))
+        return file.job.digest_of(path) == latest
+
+
+def missing_permission(file: IncomingFile) -> str | None:
+    """Return why *file* needs a further pattern in the setting ``outputs``, or None."""
+    patterns, name = file.match
+    if patterns:
+        named_depth = max(map(_literal_depth, patterns))
+        return _problem_with_links(file.path, name.count("/") - named_depth)
+    if not file.job.requirements.returns_any_file:
+        return "does not match the setting outputs"
+    relative = file.name_in_work_directory
+    reason = reason_to_need_pattern(relative, bool(file.job.requirements.are_hosts_private))
+    return reason or _problem_with_links(file.path, str(relative).count("/"))
+
+
+def _literal_depth(pattern: str) -> int:
+    return len(list(takewhile(lambda part: not glob.has_magic(part), parts_of(pattern))))
+
+
+def _problem_with_links(path: Path, levels: int) -> str | None:
+    """The host has chosen the innermost *levels* of directories, so those must not be links."""
+    for directory in reversed(path.parents[: max(levels, 0)]):
+        if directory.is_symlink():
+            return f"is behind the link {directory.name}, which the setting outputs does not name"
+    return None
+
+
+def _problem_with_name(file: IncomingFile) -> str | None:
+    name = file.match.name
+    if problem := problem_with_name(name, allows_hidden=file.job.requirements.returns_any_file):
+        return problem
+    is_ours = is_pyboinc_file(name, file.path)
+    return "has the name of one of PyBOINC's own files" if is_ours else None
+
+
+def obstacle_to(path: Path, name: str) -> Path | None:
+    """Return a directory at the *path* of the file *name*, or a file in place of its directory."""
+    for directory in path.parents[: name.count("/")]:
+        if os.path.lexists(directory) and not directory.is_dir():
+            return directory
+    return path if path.is_dir() else None
+
+
+def _stamp_of(path: Path) -> str:
+    status = path.stat()
+    return f"{status.st_size} {status.st_mtime_ns}"

@@ -1,0 +1,101 @@
+"""The messages about returned files that replace others, or that are not put in place."""
+
+from __future__ import annotations
+
+import glob
+import os
+import sys
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from pyboinc.executor.remote.patterns.file_patterns import with_any_stem
+from pyboinc.executor.remote.results.incoming_file import IncomingFile
+from pyboinc.messages.formatting import Alert, Remark, excerpt_line, printable_line, shell_quote
+from pyboinc.slave.calls.output_patterns import split_parents
+
+_MAX_PATTERNS = 20
+
+
+class FileNotes:
+    """Passes one message on each topic and function to *warn*."""
+
+    def __init__(self, warn: Callable[[str], None]) -> None:
+        self._warn = warn
+        self._told: set[tuple[str, str]] = set()
+
+    def _tell_once(self, file: IncomingFile, topic: str, message: str) -> None:
+        if (topic, file.function.name) not in self._told:
+            self._told.add((topic, file.function.name))
+            self._warn(message)
+
+    def collision(self, file: IncomingFile, copy: Path) -> None:
+        name = file.match.name
+        warning = Alert(
+            f"two calls have returned {name}: the file of {file.function.name}() has replaced the "
+            f"earlier one, which is kept as {copy}, as are any others like it; give each call its "
+            "own file name or, if a later round is to continue it, name it with include=[...] and "
+            "set PYBOINC_FRESH=1"
+        )
+        sys.audit("pyboinc.collision", str(warning), name)  # the simulator explains this warning
+        self._tell_once(file, "collision", warning)
+
+    def equal_files(self, file: IncomingFile) -> None:
+        warning = Alert(
+            f"two calls have returned {file.match.name}, with the same content: if "
+            f"{file.function.name}() appends to it, it has only one call's part; give each call "
+            "its own file name"
+        )
+        self._tell_once(file, "equal files", warning)
+
+    def users_file(self, file: IncomingFile, verb: str, copy: Path) -> None:
+        ending = "" if file.job.digest_of(file.path) else "; the call has run without it"
+        note = Remark(
+            f"{file.function.name}() has {verb} your file {file.match.name}, which is kept as "
+            f"{copy}, as are any others like it{ending}"
+        )
+        self._tell_once(file, "user's file", note)
+
+    def previous_version(self, file: IncomingFile, copy: Path) -> None:
+        """Nothing shows whether C code or a subprocess meant to append to the file."""
+        note = Remark(
+            f"{file.function.name}() has replaced {file.match.name} of an earlier run, without "
+            "having got it; if it should add to such files, restore them from copies such as "
+            f"{copy}, and name them with include=[...]"
+        )
+        self._tell_once(file, "previous version", note)
+
+    def left_out(self, file: IncomingFile, problem: str) -> None:
+        text = (
+            f"{file.function.name}() has written {excerpt_line(file.display_name)} on a host, "
+            f"which is left out: it {problem}"
+        )
+        self._tell_once(file, "left out", Alert(printable_line(text)))
+
+
+def advise_outputs(files: Iterable[IncomingFile]) -> str:
+    """Name the setting that puts a call's *files* in place.
+
+    It covers them all, because new jobs return nothing else once it is given.
+    """
+    patterns = sorted(set(map(_pattern_for, files)))[:_MAX_PATTERNS]
+    return (
+        f"it stays in the stored result; outputs={patterns!r} puts it in place, so if you expect "
+        f"it, run again with PYBOINC_OUTPUTS={shell_quote(','.join(patterns))}, which computes "
+        "nothing again"
+    )
+
+
+def _pattern_for(file: IncomingFile) -> str:
+    """Return a pattern for *file* that is likely to cover those of the other calls too."""
+    name = file.display_name
+    if file.is_append and file.path.exists():  # an input may be extended only if it is named
+        return glob.escape(name)
+    _, rest = split_parents(name)
+    if "/" not in rest:
+        return with_any_stem(name) if os.path.splitext(name)[1] else glob.escape(name)
+    # Directories that do not exist here are the call's own, and differ from call to call.
+    directory = file.path.parent
+    for _ in range(rest.count("/") - 1):
+        if not directory.is_dir():
+            directory = directory.parent
+    return glob.escape(os.path.relpath(directory, file.function.working_directory)) + "/"

@@ -1,0 +1,142 @@
+"""Describes a file that a call has returned: where it belongs, and what vouches for it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import NamedTuple, Protocol
+
+from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
+from pyboinc.executor.remote.results.sent_jobs import SentJob
+from pyboinc.executor.remote.work_directories import name_below
+from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.slave.call_format import APPENDED, BEGUN, ReturnedFile
+from pyboinc.slave.calls.call_files import path_of
+from pyboinc.slave.calls.call_report import CallReport
+from pyboinc.slave.calls.output_patterns import covers, declared_as, split_parents
+from pyboinc.slave.host_paths import restore_in_bytes
+from pyboinc.slave.portable_paths import absolute_path, relative_name
+
+
+class FileWriter(Protocol):
+    """The function whose calls have written the files."""
+
+    name: str
+    working_directory: str
+
+    @property
+    def derived_outputs(self) -> DerivedOutputs:
+        """What this run's trials have shown about the files that its calls write."""
+
+    def is_named_by_calls(self, path: str) -> bool:
+        """Whether the arguments of one of its calls name the file *path*."""
+
+
+class PatternMatch(NamedTuple):
+    """The *patterns* that cover a file, and the end of its path that they match."""
+
+    patterns: Sequence[str]
+    name: str
+
+
+@dataclass
+class IncomingFile:
+    """A *file* from a call of *function* in *job*, with that call's *report*.
+
+    *outputs* is this run's setting of that name, which may have been added since the job was sent.
+    """
+
+    file: ReturnedFile
+    job: SentJob
+    function: FileWriter
+    report: CallReport
+    outputs: Sequence[str]
+
+    @property
+    def kind(self) -> int:
+        return self.file[0]
+
+    @cached_property
+    def content(self) -> bytes:
+        return restore_in_bytes(self.file[2], self.job.job_directory)
+
+    @cached_property
+    def path(self) -> Path:
+        return Path(path_of(self.file, self._roots))
+
+    @cached_property
+    def name(self) -> str:
+        """Its path relative to the job directory."""
+        return relative_name(str(self.path), self.job.job_directory)
+
+    @property
+    def display_name(self) -> str:
+        return relative_name(str(self.path), self.function.working_directory)
+
+    @property
+    def derived(self) -> tuple[DerivedOutputs, DerivedOutputs]:
+        """What trials have shown: those of the run that sent the job, and those of this run."""
+        return self.job.requirements.derived, self.function.derived_outputs
+
+    @property
+    def _roots(self) -> list[str]:
+        job_directory = self.job.job_directory
+        script_directory = absolute_path(self.job.script_directory, job_directory)
+        return [self.function.working_directory, script_directory, job_directory]
+
+    @cached_property
+    def match(self) -> PatternMatch:
+        requirements = self.job.requirements
+        outputs = self.outputs if requirements.returns_any_file else requirements.outputs
+        if declared := list(declared_as(str(self.path), self._roots, outputs)):
+            _, name = declared[0]
+            return PatternMatch([pattern for pattern, other in declared if other == name], name)
+        derived = {pattern for each in self.derived for pattern in each.patterns}
+        covering = [split_parents(each)[1] for each in derived if covers(each, self.name)]
+        return PatternMatch(
+            covering if requirements.returns_any_file else [], split_parents(self.name)[1]
+        )
+
+    @cached_property
+    def name_in_work_directory(self) -> str | None:
+        names = self.job.options.work_directories
+        directories = (absolute_path(name, self.job.job_directory) for name in names)
+        return name_below(directories, str(self.path))
+
+    @cached_property
+    def is_append(self) -> bool:
+        """Whether it continues the user's file, rather than replaces it.
+
+        A call that has appended on its host might have removed the file first, had it found one.
+        """
+        if self.kind not in (APPENDED, BEGUN):
+            return False
+        if any(each.is_appended(self.name) for each in self.derived):
+            return True
+        if str(self.path) in RETURNED_PATHS:
+            return self.kind == APPENDED or not self.is_scratch
+        if any(each.is_rewritten(self.name) for each in self.derived):
+            return False
+        # Where no trial could tell, keeping the earlier rows is what loses nothing.
+        return self.kind == APPENDED or self.job.requirements.is_trial_incomplete
+
+    @property
+    def is_scratch(self) -> bool:
+        """Whether calls overwrite it without looking at it, so that they lose nothing of others."""
+        is_known = any(self.name in each.overwritten for each in self.derived)
+        return is_known or (self.kind != BEGUN and self.name in self.report.overwritten)
+
+    @property
+    def is_input_of_calls(self) -> bool:
+        """Whether the file at its path goes with this call or with others, to be read."""
+        requirements = self.job.requirements
+        if self.name in self.job.options.possible_outputs:
+            return self.name in self.report.read
+        if requirements.returns_any_file and self.job.digest_of(self.path) is not None:
+            return True
+        path = str(self.path)
+        return self.function.is_named_by_calls(path) and requirements.sends_named_file(
+            path, self._roots
+        )

@@ -1,0 +1,90 @@
+"""Reads back what a job was sent with.
+
+A result is judged by that, not by the current run.  For example, a local run may reuse the result
+of a lab's job, and must then put its files where the lab's run would have.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import cached_property, partial
+
+from pyboinc.executor.cache.stored_jobs import digests_of_files, read_archive, read_attachments
+from pyboinc.executor.remote.packing.function_archive import Requirements
+from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
+from pyboinc.jobdir import JobDirectory
+from pyboinc.slave.calls.call_files import attached_directories
+from pyboinc.slave.calls.job_options import JobOptions
+
+
+@dataclass
+class SentJob:
+    """The job *sequence* in *job_directory*, whose *archive* was packed with *requirements*."""
+
+    sequence: int
+    job_directory: str
+    archive: str
+    requirements: Requirements
+    script_directory: str
+    read_attachments: Callable[[], Mapping[str, bytes]]
+
+    @cached_property
+    def attachments(self) -> Mapping[str, bytes]:
+        """The parts of its input besides the calls.  Most results never need them."""
+        return self.read_attachments()
+
+    @cached_property
+    def options(self) -> JobOptions:
+        return JobOptions.of(self.attachments)
+
+    @cached_property
+    def digests(self) -> dict[str, str]:
+        """The digests of the files in its archive and its input, by recorded name."""
+        return self.requirements.paths | digests_of_files(self.attachments, self.job_directory)
+
+    @cached_property
+    def full_requirements(self) -> Requirements:
+        """Its archive's needs, with the files and directories in its input."""
+        directories = attached_directories(self.attachments)
+        return self.requirements.with_files(self.digests | dict.fromkeys(directories, ""))
+
+    def digest_of(self, path: os.PathLike[str]) -> str | None:
+        """Return the digest of the file that it got for *path*, if it got one."""
+        return self.digests.get(os.fspath(path).removeprefix(os.path.join(self.job_directory, "")))
+
+
+class SentJobs:
+    """The jobs that the pools of the job *directory* have sent to hosts."""
+
+    def __init__(self, directory: JobDirectory) -> None:
+        self._directory = directory
+        self._derived: dict[str, DerivedOutputs] = {}  # by the program's version
+        self._last: SentJob | None = None
+
+    def get(self, sequence: int) -> SentJob | None:
+        """Return the job; None if it has run in a fork of the program."""
+        if self._last is None or self._last.sequence != sequence:
+            self._last = self._read(sequence)
+        return self._last
+
+    def _read(self, sequence: int) -> SentJob | None:
+        directory = self._directory
+        job = directory.spool.call(sequence)
+        archive = read_archive(directory.bundle_path(job.bundle))
+        if "needs" not in archive.manifest:
+            return None
+        version = archive.version
+        if version not in self._derived:
+            self._derived[version] = DerivedOutputs.load(str(directory.state), version)
+        return SentJob(
+            sequence,
+            job_directory=str(directory.path),
+            archive=job.bundle,
+            requirements=Requirements.from_stored(
+                archive.manifest["needs"], self._derived[version]
+            ),
+            script_directory=os.path.dirname(archive.manifest["script"]),
+            read_attachments=partial(read_attachments, directory, job),
+        )

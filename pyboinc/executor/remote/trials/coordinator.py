@@ -1,0 +1,146 @@
+"""Gets a function a new archive, with as much of a trial as it needs and as hosts can wait for.
+
+If the trial takes long, hosts start with a *provisional* archive, and the trial continues in the
+background.  ``dispatch/provisional_jobs.py`` holds back their results until it has ended.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from pyboinc.errors import ConfigurationError
+from pyboinc.executor.remote import notes
+from pyboinc.executor.remote.archive_builder import ArchiveBuilder
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive, Requirements
+from pyboinc.executor.remote.program.remote_function import RemoteCall
+from pyboinc.executor.remote.trials import trial_notes
+from pyboinc.executor.remote.trials.background import BackgroundTask
+from pyboinc.executor.remote.trials.comparison import CallComparer
+from pyboinc.executor.remote.trials.findings import Findings, Repeat, key_of_code
+from pyboinc.executor.remote.trials.function_trial import (
+    MAX_WAIT_SECONDS,
+    FunctionTrial,
+    sample,
+)
+from pyboinc.executor.remote.trials.launcher import OutOfMemory, time_limit
+from pyboinc.executor.remote.trials.output_trials import OutputTrials
+
+
+class _BackgroundTrial(NamedTuple):
+    task: BackgroundTask[FunctionArchive]
+    provisional: FunctionArchive
+
+
+@dataclass
+class TrialCoordinator:
+    """Runs the trials of *builder*'s function.  All pools of a run share the *findings*."""
+
+    builder: ArchiveBuilder
+    comparer: CallComparer
+    outputs: OutputTrials
+    findings: dict[Hashable, Findings]
+    show_note: Callable[[str], None]
+    _background: _BackgroundTrial | None = field(default=None, init=False)
+
+    @property
+    def is_running(self) -> bool:
+        return self._background is not None
+
+    def new_archive(
+        self,
+        shared_values: Mapping[str, bytes],
+        first_call: RemoteCall,
+        other_calls: Sequence[RemoteCall],
+        inherited: Requirements | None,
+    ) -> FunctionArchive:
+        """Return an archive; raise ``ConfigurationError`` if its trial fails at once."""
+        builder = self.builder
+        trial = FunctionTrial(
+            builder, self.comparer, self.outputs, shared_values, first_call, other_calls, inherited
+        )
+        if self._background:
+            trial.inherited = self._background.provisional.requirements
+            return trial.draft(awaits_trial=True)
+        if builder.settings.skip_trial:
+            return self._without_trial(trial)
+        if builder.hosts.are_simulated:  # a simulation must not depend on real time
+            return trial.run()
+        findings = self.findings.get(key_of_code(builder.function))
+        if findings and findings.hold_for(builder.function):
+            return self._from_findings(trial, findings)
+        return self._start(trial)
+
+    def advance(self) -> FunctionArchive | None:
+        """Continue the background trial.  When it ends, return its archive or raise its error."""
+        if self._background is None:
+            return None
+        task, provisional = self._background
+        task.advance()
+        if not task.is_done:
+            return None
+        self._background = None
+        tested = task.result()
+        tested.inherited = provisional.inherited
+        tested.returned_count = provisional.returned_count
+        return tested
+
+    def cancel(self) -> None:
+        if self._background:
+            self._background.task.cancel()
+            self._background = None
+
+    def time_calls(self, calls: Sequence[RemoteCall]) -> None:
+        """Run a sample of *calls* locally, only to measure how long a call takes."""
+        with suppress(OutOfMemory), time_limit(MAX_WAIT_SECONDS):
+            self.comparer.run_locally(sample(calls))
+
+    def _without_trial(self, trial: FunctionTrial) -> FunctionArchive:
+        function = trial.function
+        if self.builder.hosts.are_managed:  # nothing shows whether calls can do without them
+            function.late_files.add_compiled_files()
+        archive = trial.draft()
+        archive.add_notes(trial_notes.about_function(self.comparer))
+        archive.add_notes([notes.trial_skipped(function.name)])
+        return archive
+
+    def _from_findings(self, trial: FunctionTrial, findings: Findings) -> FunctionArchive:
+        findings.pass_on(trial.function, self.builder.call_time)
+        trial.inherited = findings.archive.requirements
+        if findings.repeat is Repeat.PROBE:
+            trial.probe()
+        archive = trial.draft()
+        archive.add_notes(trial_notes.about_function(self.comparer))
+        return archive
+
+    def _start(self, trial: FunctionTrial) -> FunctionArchive:
+        self.show_note(notes.trial_started(trial.function.name))
+        task = BackgroundTask(lambda: self._run_and_remember(trial))
+        try:
+            task.advance(until=trial.should_start_hosts)
+            if not task.is_done:
+                # If not even a draft can be sent, only the whole trial can tell why.
+                with suppress(ConfigurationError):
+                    return self._continue_in_background(trial, task)
+                task.advance(until=lambda: False)
+        except BaseException:
+            task.cancel()
+            raise
+        return task.result()
+
+    def _continue_in_background(
+        self, trial: FunctionTrial, task: BackgroundTask[FunctionArchive]
+    ) -> FunctionArchive:
+        archive = trial.draft(awaits_trial=True)
+        archive.add_notes([notes.trial_continues(trial.function.name)])
+        trial.has_sent_jobs = True
+        self._background = _BackgroundTrial(task, archive)
+        return archive
+
+    def _run_and_remember(self, trial: FunctionTrial) -> FunctionArchive:
+        key = key_of_code(trial.function)  # now, since the program may submit other code meanwhile
+        archive = trial.run()
+        self.findings[key] = Findings.of(trial, archive)
+        return archive

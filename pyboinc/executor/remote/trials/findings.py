@@ -1,0 +1,118 @@
+"""Remembers what a function's trial has shown, so that a run tries each function only once.
+
+An optimizer, for example, opens a new pool for each generation.  The variables and arguments
+differ, so each pool needs its own archive, but that archive can start from the first one's needs.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Hashable
+from dataclasses import dataclass
+from enum import Enum, auto
+from pathlib import Path
+from typing import Any
+
+from pyboinc.analysis.send_policy import RequestedBy, is_program
+from pyboinc.executor.call_reads import Dependency
+from pyboinc.executor.job_sizes import CallTime
+from pyboinc.executor.local.dependency_hashes import hash_process_settings, package_variables
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive, files_to_send
+from pyboinc.executor.remote.patterns.derived_outputs import extend
+from pyboinc.executor.remote.program.remote_function import (
+    RemoteCall,
+    RemoteFunction,
+)
+from pyboinc.executor.remote.trials import trial_files
+from pyboinc.executor.remote.trials.function_trial import FunctionTrial
+from pyboinc.executor.remote.trials.launcher import Trial
+from pyboinc.reuse.record import ReadKind
+
+
+class Repeat(Enum):
+    """How much of the trial a later archive needs, because its calls may use other files."""
+
+    NOTHING = auto()
+    PROBE = auto()
+    """The calls are slow, and a host could not request the files that they would miss."""
+    TRIAL = auto()
+    """The calls use files, and are so quick that a trial costs less than a request."""
+
+
+@dataclass
+class Findings:
+    """The tested *archive* of a function, and the library *settings* that it was tested with."""
+
+    archive: FunctionArchive
+    call_time: CallTime
+    repeat: Repeat
+    settings: dict[Any, str]
+
+    @classmethod
+    def of(cls, trial: FunctionTrial, archive: FunctionArchive) -> Findings:
+        settings = _library_settings(trial.function)
+        return cls(archive, trial.builder.call_time, _repeat_after(trial), settings)
+
+    def hold_for(self, function: RemoteFunction) -> bool:
+        current = _library_settings(function)
+        are_same = all(current.get(name) == value for name, value in self.settings.items())
+        return are_same and self.repeat is not Repeat.TRIAL
+
+    def pass_on(self, function: RemoteFunction, call_time: CallTime) -> None:
+        """Give another pool's snapshot of the same *function* all that is known about it."""
+        tried = self.archive.function
+        if function is tried:
+            return
+        call_time.adopt(self.call_time)
+        function.definitions.adopt_findings(tried.definitions)
+        sent = files_to_send(tried, self.archive.files).sent
+        function.outgoing.request(sent, RequestedBy.CALL)
+        function.derived_inputs.are_sent_in_advance = tried.derived_inputs.are_sent_in_advance
+        extend(function.derived_inputs.patterns, tried.derived_inputs.patterns)
+        function.derived_outputs.update(tried.derived_outputs)
+        function.derived_outputs.save(function.state_directory, function.version)
+        if tried.program.sends_compiled:
+            function.late_files.add_compiled_files()
+
+
+def key_of_code(function: RemoteFunction) -> Hashable:
+    """Identify the code that a function's calls run, whatever its variables and arguments are."""
+    functions = *function.live.dependencies.functions, *function.definitions.functions
+    return (
+        function.name,
+        function.working_directory,
+        frozenset(each.__code__ for each in functions),
+        frozenset(name for name in function.encoder.definitions.copy() if ":" in name),
+        frozenset(function.encoder.classes()),
+        frozenset(function.encoder.method_names),
+    )
+
+
+def _library_settings(function: RemoteFunction) -> dict[Any, str]:
+    variables = package_variables(function.definitions.packages)
+    settings = *hash_process_settings().items(), *variables.items()
+    return {name: repr(value) for name, value in settings}
+
+
+def _repeat_after(trial: FunctionTrial) -> Repeat:
+    function = trial.function
+    runs = trial.local_runs
+    if not trial.comparer.launcher.has_slow_calls:
+        uses_files = any(trial_files.uses_files(function, run) for run in runs.values())
+        return Repeat.TRIAL if uses_files else Repeat.NOTHING
+    needs_probe = any(_has_hidden_inputs(function, call, run) for call, run in runs.items())
+    return Repeat.PROBE if needs_probe else Repeat.NOTHING
+
+
+def _has_hidden_inputs(function: RemoteFunction, call: RemoteCall, run: Trial) -> bool:
+    """Whether *call* has found inputs in a way that a host cannot stop for."""
+
+    def is_hidden_from_hosts(read: Dependency) -> bool:
+        path = function.program.path_for(read.name)
+        if read.kind is ReadKind.OPENED:  # by C code or a subprocess
+            return path not in call.files and os.path.isfile(path) and not is_program(Path(path))
+        if read.kind is ReadKind.PATH and path not in call.files:
+            return os.path.isdir(path) or not function.outgoing.are_hosts_private
+        return read.kind is ReadKind.MATCHES
+
+    return any(is_hidden_from_hosts(read) for each in run.output.records for read in each.reads)

@@ -1,0 +1,322 @@
+"""Finds out by experiment what a function needs on hosts, and tests its archive.
+
+The source of a function does not show which files or environment variables it needs.  So its first
+call runs twice on this computer.  The *local* run is a fork of the program, and shows what the call
+reads and writes.  The *sandboxed* run has only the archive, like a host.  As long as the results
+differ, more is added to the archive.  Then a sample of the other calls is compared in the same way.
+
+That can take minutes, so the first local run is a *probe*, which is interrupted after seconds.
+:meth:`FunctionTrial.draft` makes an untested archive from it, with which hosts can start.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+
+from pyboinc.analysis.job_files import ArchiveTooLarge
+from pyboinc.errors import ConfigurationError
+from pyboinc.executor.remote import notes
+from pyboinc.executor.remote.archive_builder import ArchiveBuilder
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive, Requirements
+from pyboinc.executor.remote.program.remote_function import (
+    RemoteCall,
+    RemoteFunction,
+)
+from pyboinc.executor.remote.program.replaced_functions import find_replaced
+from pyboinc.executor.remote.program.unsendable_objects import explain_shared_object
+from pyboinc.executor.remote.trials import trial_files, trial_notes
+from pyboinc.executor.remote.trials.background import suspend
+from pyboinc.executor.remote.trials.candidates import candidate_requirements, with_inherited
+from pyboinc.executor.remote.trials.causes import explain_problem
+from pyboinc.executor.remote.trials.comparison import CallComparer, CallComparison, TriedCalls
+from pyboinc.executor.remote.trials.early_sandbox import EarlySandbox
+from pyboinc.executor.remote.trials.input_trials import add_derived_inputs, send_on_demand
+from pyboinc.executor.remote.trials.launcher import (
+    SAMPLE_SECONDS,
+    OutOfMemory,
+    Trial,
+    TrialPair,
+    time_limit,
+)
+from pyboinc.executor.remote.trials.output_trials import OutputTrials
+from pyboinc.executor.remote.trials.trial_files import MissingFiles
+
+MAX_WAIT_SECONDS = 10
+"""How long hosts wait for a trial of slow calls."""
+
+PROBE_SECONDS = 4
+"""The time limit of a probe.  Two fit into the wait: those of the first and of the last call."""
+
+_MAX_SAMPLE_SIZE = 32
+
+
+@dataclass
+class FunctionTrial:
+    """A trial of *first_call* and a sample of *other_calls*, for an archive from *builder*.
+
+    *shared_values* are large, encoded arguments that many calls use, by name.  If the archive
+    replaces another, later calls may still have the needs of that one, which are *inherited*.
+    """
+
+    builder: ArchiveBuilder
+    comparer: CallComparer
+    outputs: OutputTrials
+    shared_values: Mapping[str, bytes]
+    first_call: RemoteCall
+    other_calls: Sequence[RemoteCall]
+    inherited: Requirements | None = None
+    has_sent_jobs: bool = False
+    local_runs: dict[RemoteCall, Trial] = field(default_factory=dict, init=False)
+    """The latest local run that began with each call."""
+    _deadline: float = field(
+        init=False, default_factory=lambda: time.monotonic() + MAX_WAIT_SECONDS
+    )
+
+    @property
+    def function(self) -> RemoteFunction:
+        return self.builder.function
+
+    def should_start_hosts(self) -> bool:
+        """Whether hosts have waited long enough.  A trial of quick calls ends soon in any case."""
+        return self.comparer.launcher.has_slow_calls and time.monotonic() >= self._deadline
+
+    def run(self) -> FunctionArchive:
+        """Return a tested archive; raise ``ConfigurationError`` if calls differ with every one."""
+        try:
+            return self._with_adjusted_contents(self._run)
+        except OutOfMemory:
+            archive = self.draft()
+            archive.add_notes([trial_notes.out_of_memory(self.function.name)])
+            return archive
+
+    def probe(self) -> None:
+        """Only watch how the first and the last call begin, for :meth:`draft`."""
+        with suppress(OutOfMemory):  # a draft is made from whatever has been seen
+            self._probe_last_call(self._probe(self.first_call))
+
+    def draft(self, awaits_trial: bool = False) -> FunctionArchive:
+        """Return an untested archive with what the local runs so far have read."""
+        return self._with_adjusted_contents(partial(self._draft, awaits_trial))
+
+    def _with_adjusted_contents(self, build: Callable[[], FunctionArchive]) -> FunctionArchive:
+        while True:
+            try:
+                return build()
+            except ConfigurationError as error:
+                # A manager's proxy can be pickled, but its token looks like a credential, and a job
+                # crashes when it loads one.  Neither error tells the user what to do.
+                if explanation := explain_shared_object(self.function.sent_values()):
+                    raise self._refusal(explanation) from error
+                if not (self.builder.hosts.are_managed and self._adjust_contents(error)):
+                    raise
+
+    def _adjust_contents(self, error: ConfigurationError) -> bool:
+        """Change what a lab gets after *error*; return whether another attempt may succeed."""
+        if isinstance(error, ArchiveTooLarge):
+            return self.function.late_files.leave_out()
+        # Compiled modules rule out hosts of other platforms, so they are the last resort.
+        return self.function.late_files.add_compiled_files()
+
+    def _refusal(self, problem: str) -> ConfigurationError:
+        return ConfigurationError(notes.refusal(self.builder.hosts, problem, self.has_sent_jobs))
+
+    # The untested archive.
+
+    def _draft(self, awaits_trial: bool) -> FunctionArchive:
+        first_run = self.local_runs.get(self.first_call)
+        requirements = next(iter(self._candidates(first_run)))
+        archive = self._pack(
+            replace(
+                requirements, is_tested=False, is_trial_incomplete=True, awaits_trial=awaits_trial
+            )
+        )
+        if tried := [self._untested(archive, [call], run) for call, run in self.local_runs.items()]:
+            self.outputs.learn_from_local_runs(archive, tried)
+            archive = self._with_derived_inputs(archive, tried)
+        if self.builder.settings.gpus:
+            imported = self.comparer.import_in_sandbox(archive, self.first_call)
+            archive = self._with_imported_variables(archive, imported)
+        return archive
+
+    def _untested(
+        self, archive: FunctionArchive, calls: Sequence[RemoteCall], local: Trial
+    ) -> TriedCalls:
+        """Stand in for a comparison, assuming that *calls* need all that they have read."""
+        read = (trial_files.data_files_read(self.function, local, n) for n in range(len(calls)))
+        unneeded = archive.names_sent(calls) | trial_files.written_unread(self.function, local)
+        supplied = MissingFiles([names - unneeded for names in read], frozenset())
+        trials = TrialPair(self.function.name, local, Trial.empty())
+        return TriedCalls(calls, CallComparison(trials, None, supplied))
+
+    # The tested archive.
+
+    def _run(self) -> FunctionArchive:
+        # The program may submit further functions meanwhile, which this archive need not have.
+        imported_values = self.function.definitions.imported_values
+        archive, first = self._try_first_call()
+        tried = [TriedCalls([self.first_call], first)]
+        if not first.problem and (sample := self._try_sample(archive, first.trials.local)):
+            tried.append(sample)
+        replaced = find_replaced(imported_values, first.trials.remote.imports)
+        hints = [
+            *trial_notes.about_dates(self.comparer, archive, first.trials.local),
+            *map(notes.replaced_definition, replaced),
+        ]
+        if tried[-1].comparison.problem:
+            raise self._refusal(explain_problem(archive, tried[-1], self.builder.reports, hints))
+        if problem := self.outputs.learn_from(archive, tried):
+            raise self._refusal(problem)
+
+        archive = self._with_derived_inputs(archive, tried)
+        archive = self._with_imported_variables(archive, first.trials.remote)
+        if not all(self.comparer.launcher.is_complete(run) for run in self.local_runs.values()):
+            # No result shows whether the settings of packages matter, so they are sent in any case.
+            self.function.definitions.add_package_settings(first.trials.portable_package_settings())
+            archive = self._repack(archive, replace(archive.requirements, is_trial_incomplete=True))
+        self.builder.save_replaced_names(archive, replaced)
+        archive.add_notes(trial_notes.about(self.comparer, archive, tried, len(self.other_calls)))
+        archive.add_notes(hints)
+        return archive
+
+    def _try_first_call(self) -> tuple[FunctionArchive, CallComparison]:
+        """Add to an archive until the first call does the same with it as here, if possible."""
+        calls = [self.first_call]
+        definitions = self.function.definitions
+        guess = partial(self._pack, self.inherited or self.builder.minimal_requirements())
+        supplied = MissingFiles.none()
+
+        def attempt(requirements: Requirements) -> tuple[FunctionArchive, CallComparison]:
+            nonlocal supplied
+            archive = self._pack(requirements)
+            comparison = self.comparer.compare(archive, local, calls, early)
+            supplied = supplied.joined(comparison.supplied)
+            return archive, comparison._replace(supplied=supplied)
+
+        with self.comparer.early_sandbox(calls, guess) as early:
+            local = self._run_first_call(early)
+            if local.output.results:  # empty if the call was killed
+                definitions.allow_classes_in(local.output.results[0])
+            for requirements in self._candidates(local):
+                archive, comparison = attempt(requirements)
+                if not comparison.problem:
+                    break
+            # The program may have changed variables of installed packages.  Send those that differ.
+            while comparison.problem and definitions.add_package_settings(
+                comparison.trials.differing_package_settings()
+            ):
+                archive, comparison = attempt(requirements)
+        return archive, comparison
+
+    def _run_first_call(self, early: EarlySandbox) -> Trial:
+        if not self.builder.hosts.are_simulated:  # a simulation must not depend on real time
+            probe = self._probe(self.first_call, early)
+            if not probe.was_cut_short:
+                return probe
+            self._probe_last_call(probe)
+            self._deadline = time.monotonic()
+            suspend()
+        return self._run_locally([self.first_call], early)
+
+    def _probe(self, call: RemoteCall, early: EarlySandbox | None = None) -> Trial:
+        with time_limit(PROBE_SECONDS):
+            return self._run_locally([call], early)
+
+    def _probe_last_call(self, first_run: Trial) -> None:
+        """A second call shows which files are common to all calls, and which are their own."""
+        if trial_files.uses_files(self.function, first_run):
+            for call in self._sample(1):
+                self._probe(call)
+
+    def _run_locally(self, calls: Sequence[RemoteCall], early: EarlySandbox | None) -> Trial:
+        self.local_runs[calls[0]] = self.comparer.run_locally(calls, beside=early)
+        return self.local_runs[calls[0]]
+
+    def _try_sample(self, archive: FunctionArchive, first_run: Trial) -> TriedCalls | None:
+        """Try the other calls that there is time for; if files are used, at least the last one."""
+        count = int(SAMPLE_SECONDS / max(first_run.seconds, 0.01))
+        is_only_for_files = not count or self.builder.hosts.are_simulated
+        if is_only_for_files:
+            uses_files = archive.requirements.outputs or trial_files.uses_files(
+                self.function, first_run
+            )
+            count = 1 if uses_files else 0
+        if not (calls := self._sample(count)):
+            return None
+        # What the first call was given goes into the archive in the end, so these have it too.
+        common_paths = self.first_call.extra_paths
+        with self.comparer.early_sandbox(calls, lambda: archive) as early:
+            early.calls[0].add_paths(common_paths)
+            local = self._run_locally(calls, None if first_run.was_cut_short else early)
+            if is_only_for_files and (local.was_cut_short or not self._has_news(archive, calls)):
+                return self._untested(archive, calls, local)
+            calls[0].add_paths(common_paths)
+            return TriedCalls(calls, self.comparer.compare(archive, local, calls, early))
+
+    def _has_news(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> bool:
+        """Whether the local run of *calls* has written files, or read any that they would lack."""
+        local = self.local_runs[calls[0]]
+        unsent = trial_files.data_files_read(self.function, local, 0) - archive.names_sent(calls)
+        written = trial_files.paths_written(self.function, local)
+        return bool(unsent or written or archive.requirements.outputs)
+
+    def _sample(self, count: int) -> list[RemoteCall]:
+        return [call for call in sample(self.other_calls, count) if call is not self.first_call]
+
+    # Packing.
+
+    def _candidates(self, local: Trial | None) -> Iterable[Requirements]:
+        candidates: Iterable[Requirements] = [self.builder.minimal_requirements()]
+        if local:
+            candidates = candidate_requirements(self.builder, self.first_call, local)
+        if inherited := self.inherited:
+            return (
+                with_inherited(self.function, requirements, inherited)
+                for requirements in candidates
+            )
+        return candidates
+
+    def _with_derived_inputs(
+        self, archive: FunctionArchive, tried: Sequence[TriedCalls]
+    ) -> FunctionArchive:
+        """Derive patterns from the *tried* calls; return an archive with all calls' inputs."""
+        requirements, problem = add_derived_inputs(archive, tried)
+        if problem:
+            raise self._refusal(problem)
+        before = archive.requirements
+        if (
+            requirements.reads == before.reads
+            and requirements.input_patterns == before.input_patterns
+        ):
+            archive.requirements = requirements
+            return archive
+        try:
+            return self._repack(archive, requirements)
+        except ConfigurationError:  # the matches are too many, or one of them has a credential
+            if not self.function.derived_inputs.files():
+                raise
+        if problem := send_on_demand(archive, tried):
+            raise self._refusal(problem)
+        return self._repack(archive, requirements)
+
+    def _with_imported_variables(self, archive: FunctionArchive, sandbox: Trial) -> FunctionArchive:
+        imported = list(sandbox.imported_variables)
+        # A simulation's hosts are like this computer, and its later runs skip the sandbox.
+        if not imported or self.builder.hosts.are_simulated:
+            return archive
+        return self._repack(archive, replace(archive.requirements, imported_variables=imported))
+
+    def _pack(self, requirements: Requirements) -> FunctionArchive:
+        return self.builder.pack(requirements, self.shared_values)
+
+    def _repack(self, archive: FunctionArchive, requirements: Requirements) -> FunctionArchive:
+        return self.builder.repack(archive, requirements, self.shared_values)
+
+
+def sample(calls: Sequence[RemoteCall], count: int = _MAX_SAMPLE_SIZE) -> list[RemoteCall]:
+    """Return up to *count* evenly spaced *calls*, starting with the last."""
+    count = min(count, len(calls), _MAX_SAMPLE_SIZE)
+    return [calls[-1 - len(calls) * step // count] for step in range(count)]

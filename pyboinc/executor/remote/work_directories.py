@@ -1,0 +1,124 @@
+"""Finds a function's *work directories*, in which private hosts need no pattern for files.
+
+They are the script's directory, the working directory, and those that the function's arguments or
+variables name.  A constant such as ``"~/data"`` counts as a variable.  A link directly inside one
+of these is a work directory too, as ``out`` may lead to another disk.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path, PurePath
+
+from pyboinc.analysis.send_policy import is_pyboinc_file
+from pyboinc.executor.paths_in_text import directory_for, home_directory
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
+from pyboinc.introspection.user_code import is_shared_folder, is_users_file
+from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES
+from pyboinc.slave.portable_paths import relative_name
+
+_MAX_NAMED = 100
+"""More named directories, as with one for each call, are replaced by their parents."""
+
+
+class WorkDirectories:
+    """The work directories of *function*, as absolute paths."""
+
+    def __init__(self, function: RemoteFunction) -> None:
+        program = function.program
+        self._function = function
+        self._job_directory = program.job_directory
+        self._named_paths = function.named_directories.paths  # grows with the calls
+        self._roots = {program.include_root, program.working_directory}
+        self._directories: list[str] = []
+        self._named_count: int | None = None
+
+    def for_outputs(self) -> list[str]:
+        """Return the directories below which a private host's files may be put."""
+        if self._named_count != len(self._named_paths):
+            paths = self._named_paths.copy()
+            self._named_count = len(paths)
+            self._directories = self._find(paths)
+        return self._directories
+
+    def for_inputs(self) -> list[str]:
+        """Return those whose files a private host may request; never the home directory."""
+        return list(filter(_is_data_directory, self.for_outputs()))
+
+    def _find(self, named_paths: Iterable[str]) -> list[str]:
+        roots = {root for root in self._roots if not _is_above_home(root)}
+        named = {_directory_named_by(path) for path in named_paths} - {""}
+        if len(named) > _MAX_NAMED:
+            named = set(map(_parent_if_allowed, named))
+        directories = roots | named | set(filter(_is_data_directory, self._home_constants()))
+        entries = (entry for directory in directories for entry in _visible_entries(directory))
+        links = (entry.path for entry in entries if entry.is_symlink() and os.path.isdir(entry))
+        return sorted(directories | set(filter(_is_data_directory, links)))
+
+    def _home_constants(self) -> Iterator[str]:
+        for text in self._function.string_constants():
+            if text.startswith("~/") and text.isprintable():
+                yield os.path.abspath(os.path.expanduser(text))
+
+    def walk(self, directories: Iterable[str]) -> Iterator[os.DirEntry[str]]:
+        """Yield the user's visible entries below *directories*, breadth first."""
+        roots = set(directories)
+        pending = deque(sorted(roots))
+        while pending:
+            for entry in _visible_entries(pending.popleft()):
+                if not entry.is_dir(follow_symlinks=False):
+                    yield entry
+                elif entry.path not in roots and self._is_users_directory(entry.path):
+                    pending.append(entry.path)
+                    yield entry
+
+    def _is_users_directory(self, path: str) -> bool:
+        name = relative_name(path, self._job_directory)
+        is_ours = name in OUTCOME_DIRECTORIES or is_pyboinc_file(name, Path(path))
+        return not is_ours and is_users_file(path)
+
+
+def name_below(directories: Iterable[str], path: str) -> str | None:
+    """Return *path* relative to the innermost of the *directories* that contains it, if any does.
+
+    >>> name_below(["/study", "/study/out"], "/study/out/a/1.csv")
+    'a/1.csv'
+    """
+    prefixes = (os.path.join(directory, "") for directory in directories)
+    names = (path.removeprefix(prefix) for prefix in prefixes if path.startswith(prefix))
+    return min(names, key=len, default=None)
+
+
+def _directory_named_by(path: str) -> str:
+    """Return the directory that a text in a variable or an argument names; "" if there is none."""
+    if directory_for(path) is None:
+        return ""
+    directory = path if os.path.isdir(path) else _parent_if_allowed(path)
+    return directory if _is_data_directory(directory) else ""
+
+
+def _parent_if_allowed(path: str) -> str:
+    parent = os.path.dirname(path)
+    return parent if _is_data_directory(parent) else path
+
+
+def _is_data_directory(path: str) -> bool:
+    """Whether *path*, which need not exist, is neither shared nor installed nor for settings."""
+    real_home = os.path.realpath(home_directory())
+    if not is_users_file(path) or os.path.realpath(path).startswith(os.path.join(real_home, ".")):
+        return False
+    return not os.path.exists(path) or (os.path.isdir(path) and not is_shared_folder(path))
+
+
+def _is_above_home(path: str) -> bool:
+    return PurePath(path) in PurePath(home_directory()).parents
+
+
+def _visible_entries(directory: str) -> list[os.DirEntry[str]]:
+    with suppress(OSError), os.scandir(directory) as entries:
+        visible = (entry for entry in entries if not entry.name.startswith((".", "__pycache__")))
+        return sorted(visible, key=lambda entry: entry.name)
+    return []

@@ -1,0 +1,110 @@
+"""Combines the observers of a job, and reports what each call has used or missed.
+
+The host only observes.  The submitting program decides what follows; see its ``call_review.py``.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import contextmanager, nullcontext
+from typing import TYPE_CHECKING, Iterable, Iterator, Mapping
+
+from pyboinc.slave.portable_paths import relative_name
+
+from .call_report import CallReport
+from .commands import Command, observe_commands
+from .file_writes import FileWrites, Stamp
+from .job_options import JobOptions
+from .missed_files import MissedFiles
+from .shared_directories import SharedDirectories
+from .unsent_files import UNSENT_FILES_ATTACHMENT, UnsentFiles
+from .unsent_variables import UNSENT_VARIABLES_ATTACHMENT, UnsentVariables
+
+if TYPE_CHECKING:
+    from .script import ImportedProgram
+
+
+class CallObserver:
+    """Observes the calls of *program*.  Create it before the user's script is imported."""
+
+    def __init__(self, program: ImportedProgram, attachments: Mapping[str, bytes]) -> None:
+        options = JobOptions.of(attachments)
+        self._program = program
+        self._options = options
+        self.unsent = UnsentFiles(
+            program.manifest["local_files"],
+            program.directory,
+            program.root,
+            returned=attachments.get(UNSENT_FILES_ATTACHMENT, b""),
+        )
+        self.writes = FileWrites(program.root, self.unsent.was_looked_for)
+        self._missed = MissedFiles(program, options, self.unsent)
+        variables = attachments.get(UNSENT_VARIABLES_ATTACHMENT, b"")
+        self._variables = UnsentVariables(variables, program.root)
+        self._shared = SharedDirectories(options.shared_directories)
+        self._programs: set[str] = set()
+        self._named_in_commands: set[str] = set()
+
+    def install(self) -> None:
+        self.unsent.install()
+        self.writes.install()
+        self._variables.install()
+        self._missed.install()
+        if self._options.is_trial_incomplete:
+            observe_commands(self._on_command)
+            self.writes.observe_size_checks()
+            self.unsent.is_begun = lambda path: path in self.writes.begun
+            self.unsent.known_directories = [
+                *map(self._program.path_of, self._options.work_directories)
+            ]
+
+    @contextmanager
+    def watching_initializer(self) -> Iterator[None]:
+        is_untried = self._options.is_trial_incomplete
+        variables = self._variables.watching() if is_untried else nullcontext()
+        self.writes.begin_initializer()
+        with self.unsent.checking(), variables:
+            yield
+        self.writes.end_initializer()
+        paths = map(self._program.path_of, self._options.possible_outputs)
+        self.writes.watched = {path: Stamp.of(path) for path in paths}
+
+    @contextmanager
+    def watching_call(self) -> Iterator[None]:
+        """Raise ``SlaveError`` if the call in the ``with`` block has missed an input."""
+        self._programs.clear()
+        self._named_in_commands.clear()
+        with self.unsent.checking(), self._shared.checking():  # noqa: SIM117  # for Python 3.8
+            with self._variables.watching(), self._missed.watching():
+                yield
+
+    def _on_command(self, command: Command) -> None:
+        self._missed.on_command(command)
+        self._programs.add(command.program)
+        self.writes.has_started_program = True
+        # A command that names a file may have emptied or removed it.
+        self._named_in_commands.update(command.possible_inputs, command.overwritten)
+        for path in set(command.appended) - self._named_in_commands:
+            self.writes.on_append_by_shell(path)
+
+    def add_to(self, report: CallReport) -> CallReport:
+        """Return the *report* of the last call with the observations about it."""
+        options = self._options
+        report = report._replace(missed=self._missed.names(), read=self._names(self.writes.read))
+        if not options.reports:  # the rest may differ between the hosts of a quorum
+            return report._replace(looked_for=self.unsent.missed_by_call())
+        return report._replace(
+            looked_for=self.unsent.searches_of_call(counts_created=options.is_trial),
+            overwritten=self._overwritten_unread(),
+            programs=sorted(self._programs),
+            unset=sorted(self._variables.read_by_libraries),
+        )
+
+    def _overwritten_unread(self) -> list[str]:
+        if not (self._options.is_trial or self._options.is_trial_incomplete):
+            return []  # a trial has shown that already
+        paths = (path for path in self.writes.overwritten if not self.unsent.was_looked_for(path))
+        return self._names(filter(os.path.isfile, paths))
+
+    def _names(self, paths: Iterable[str]) -> list[str]:
+        return sorted(relative_name(path, self._program.directory) for path in paths)

@@ -1,0 +1,166 @@
+"""Stops a call as soon as it misses a file that its host can get, and reports the file's name.
+
+The call is then sent again with that file, rather than computing for hours without it.  It has
+missed a file if:
+
+* Python code has looked for it, and has not created it within a second;
+* it is a module that the call imports;
+* a command line names it, since the program's own reads cannot be observed; or
+* the call fails with an ``OSError`` that names it.
+
+Only the first two apply if a trial has seen the function's calls to their end.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from contextlib import contextmanager
+from importlib.machinery import PathFinder
+from typing import TYPE_CHECKING, Iterator, Sequence
+
+from pyboinc.errors import SlaveError
+from pyboinc.slave.portable_paths import relative_name
+
+from .commands import Command
+from .job_options import JobOptions
+from .unsent_files import UnsentFiles, describe_unsent_file, hash_of_name, path_exists, split_hashes
+
+if TYPE_CHECKING:
+    from threading import Timer
+
+    from .script import ImportedProgram
+
+_GRACE_SECONDS = 1.0
+"""Libraries often test whether a file exists just before they write it."""
+
+_MAX_NAMES = 200
+
+_STOP_SIGNAL = getattr(signal, "SIGURG", None)
+"""A signal that programs leave alone.  On Windows, which lacks it, a call runs on."""
+
+
+class _CallStopped(BaseException):
+    """Not an ``Exception``, which the call might catch."""
+
+
+class MissedFiles:
+    """Watches the calls of *program*, whose lookups *unsent* observes."""
+
+    def __init__(self, program: ImportedProgram, options: JobOptions, unsent: UnsentFiles) -> None:
+        self._program = program
+        self._options = options
+        self._unsent = unsent
+        # The user's files are listed only by the hashes of their names.
+        self._available = split_hashes(program.manifest["available_files"])
+        self._looked_for: set[str] = set()  # the available paths, in the current call
+        self._mentioned: set[str] = set()  # any paths in its commands or its error
+        self._timer: Timer | None = None
+        self._watched_process: int | None = None  # None between calls
+        self._stopped_for: list[str] = []
+
+    def install(self) -> None:
+        if self._options.stops_at_miss:
+            self._unsent.on_absent = self._on_lookup
+            # Just before the finder for sys.path, which takes an empty directory for a package.
+            sys.meta_path.insert(sys.meta_path.index(PathFinder), self)
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: object = None) -> None:
+        """Stop the call if it imports one of the user's modules that was not sent."""
+        if self._watched_process != os.getpid():
+            return
+        module = name.rpartition(".")[2]
+        files = f"{module}.py", os.path.join(module, "__init__.py")
+        paths = (os.path.join(directory, file) for directory in path or sys.path for file in files)
+        if missed := set(filter(self._is_available, filter(self._is_missing, paths))):
+            self._looked_for |= missed
+            self._stop_if_missing()
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Raise ``SlaveError`` if the call in the ``with`` block is stopped."""
+        self._looked_for.clear()
+        self._mentioned.clear()
+        self._stopped_for = []
+        self._watched_process = os.getpid()
+        try:
+            try:
+                yield
+            finally:
+                self._watched_process = None
+                self._cancel_timer()
+        except BaseException as error:
+            if self._options.is_trial_incomplete and isinstance(error, OSError):
+                self._examine_error(error)
+            if not self._stopped_for:
+                raise
+        if self._stopped_for:  # even if the call has caught the exception
+            name = self._name_of(self._stopped_for[0])
+            raise SlaveError(describe_unsent_file(name))
+
+    def names(self) -> list[str]:
+        """Return what the last call was stopped for, or else the missing files that it named."""
+        mentioned = self._mentioned if self._options.reports else ()
+        paths = self._stopped_for or sorted(filter(self._is_missing, mentioned))
+        return [self._name_of(path) for path in paths[:_MAX_NAMES]]
+
+    def on_command(self, command: Command) -> None:
+        if self._watched_process != os.getpid():
+            return
+        missing = set(filter(self._is_missing, command.possible_inputs))
+        self._mentioned |= missing
+        self._looked_for.update(filter(self._is_available, missing))
+        self._stop_if_missing()
+
+    def _on_lookup(self, path: str) -> None:
+        if self._watched_process == os.getpid() and self._is_available(path):
+            self._looked_for.add(path)
+            if self._timer is None:
+                self._start_timer()
+
+    def _examine_error(self, error: OSError) -> None:
+        """A C library gives the name of a missing file only in its message."""
+        words = [str(error.filename or ""), *str(error).split()]
+        self._mentioned.update(os.path.abspath(word.strip("'\",:()")) for word in words)
+
+    def _stop_if_missing(self) -> None:
+        self._looked_for = set(filter(self._is_missing, list(self._looked_for)))
+        self._stopped_for = self._stopped_for or sorted(self._looked_for)
+        if self._stopped_for:
+            self._start_timer()  # in case the call catches this
+            raise _CallStopped
+
+    def _start_timer(self) -> None:
+        import threading
+
+        self._cancel_timer()
+        if _STOP_SIGNAL is not None and threading.current_thread() is threading.main_thread():
+            signal.signal(_STOP_SIGNAL, self._on_signal)
+            arguments = threading.get_ident(), _STOP_SIGNAL
+            self._timer = threading.Timer(_GRACE_SECONDS, signal.pthread_kill, arguments)
+            self._timer.start()
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _on_signal(self, *_: object) -> None:
+        if self._timer is not None and self._watched_process == os.getpid():
+            self._timer = None
+            self._stop_if_missing()
+
+    def _is_missing(self, path: str) -> bool:
+        """Whether this host has never had the user's file *path*."""
+        if not path.startswith(os.path.join(self._program.root, "")):
+            return False
+        has_had_it = path in self._program.given_files or self._unsent.was_created(path)
+        return not (has_had_it or path_exists(path))
+
+    def _is_available(self, path: str) -> bool:
+        is_listed = hash_of_name(self._name_of(path)) in self._available
+        return self._options.stops_at_miss and (is_listed or self._unsent.was_returned(path))
+
+    def _name_of(self, path: str) -> str:
+        return relative_name(path, self._program.directory)
