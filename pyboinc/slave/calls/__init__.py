@@ -1,4 +1,4 @@
-"""Runs the function calls of a ``pyboinc.Executor`` on a volunteer's computer.
+"""Runs the function calls of a ``pyboinc.Executor`` on a host.
 
 The executor sends each function as an archive: a signed zip with the user's code and data, and with
 a copy of this package.  The jobs use that copy, so they also run on hosts whose app version has an
@@ -33,7 +33,7 @@ SHARED_VALUES_DIRECTORY = f"{EXECUTOR_DIRECTORY}/shared"
 """Large values that many calls share."""
 
 LIBRARY_DIRECTORY = f"{EXECUTOR_DIRECTORY}/library"
-"""The copy of PyBOINC's volunteer-side code that runs the calls."""
+"""The copy of PyBOINC's host-side code that runs the calls."""
 
 FUNCTION_VERSION_FILE = f"{EXECUTOR_DIRECTORY}/edition"
 """Hashes of everything that the function depends on, which identify its version."""

@@ -26,7 +26,7 @@ from .output_patterns import JOB_DIRECTORY_ROOT, places_of
 if TYPE_CHECKING:
     from .script import ImportedProgram
 
-_ATTACHMENT = "max output"
+_MAX_OUTPUT_ATTACHMENT = "max output"
 _DIRECTORIES_ATTACHMENT = "output directories"
 _SHARE_FOR_FILES = 0.99  # of the output; the results need room too
 
@@ -38,8 +38,8 @@ def path_of(file: ReturnedFile, roots: Sequence[str]) -> str:
 
 
 def limit_attachments(max_output: int) -> dict[str, bytes]:
-    """Return the attachments that tell a job the limit of its output, which a client does not."""
-    return {_ATTACHMENT: b"%d" % max_output}
+    """Return the attachments that give a job its output limit, which BOINC does not pass on."""
+    return {_MAX_OUTPUT_ATTACHMENT: b"%d" % max_output}
 
 
 def directory_attachments(names: Iterable[str]) -> dict[str, bytes]:
@@ -54,36 +54,38 @@ def attached_directories(attachments: Mapping[str, bytes]) -> list[str]:
 
 
 class CallFiles:
-    """The files that the calls of *program* return.  Create it before the initializer runs."""
+    """Base class for collecting the calls' output files.  Create it before the initializer runs."""
 
     def __init__(
         self, program: ImportedProgram, writes: FileWrites, attachments: Mapping[str, bytes]
     ) -> None:
         self._program = program
         self._writes = writes
-        self.max_bytes = int(attachments.get(_ATTACHMENT, slave.MAX_OUTPUT)) * _SHARE_FOR_FILES
+        self.max_bytes = (
+            int(attachments.get(_MAX_OUTPUT_ATTACHMENT, slave.MAX_OUTPUT)) * _SHARE_FOR_FILES
+        )
         self.by_call: dict[int, list[ReturnedFile]] = {}
         self.left_by_call: dict[str, str] = {}
-        """Why each of the last call's files stays on the host, where that does not fail it."""
+        """Maps each file of the last call that was not collected to the reason."""
         self.must_end_job = False
-        """Whether later calls would not find the files as the job began with them."""
-        self._count = 0
+        """Whether the remaining calls need a new job, for example because an input was changed."""
+        self._file_count = 0
         self.size = 0
 
     def begin_calls(self) -> None:
-        """Note which files there are after the initializer."""
+        """Record which files exist after the initializer, before the first call."""
         raise NotImplementedError
 
     def collect(self, index: int, result: object) -> bool:
-        """Take the files of the call *index*; return False if they only fit into another job."""
+        """Collect the files of call *index*; return False if it must be rerun in an emptier job."""
         raise NotImplementedError
 
     def collect_after_error(self, index: int) -> None:
-        """Deal with the files of a call that has raised."""
+        """Collect or discard the files of a call that raised an exception."""
         raise NotImplementedError
 
     def end_calls(self, index: int) -> None:
-        """Note that the call *index* was the last."""
+        """Finish collecting after the job's last call, *index*."""
 
     def names_left(self) -> list[str]:
         """Return the files that stay on the host, relative to the working directory."""
@@ -94,12 +96,13 @@ class CallFiles:
         return []
 
     def limit_to(self, max_bytes: float) -> None:
-        """Give up the files that the user has not asked for, if they exceed *max_bytes*."""
+        """Drop undeclared files until the total size is at most *max_bytes*."""
 
     def _has_room_for(self, count: int, size: int) -> bool:
-        return self.size + size <= self.max_bytes and self._count + count <= MAX_FILES
+        return self.size + size <= self.max_bytes and self._file_count + count <= MAX_FILES
 
     def _take(self, index: int, path: str, is_append: bool) -> None:
+        """Add the file at *path*, or only its appended part, to the output of call *index*."""
         content = self._writes.take_appended(path) if is_append else read_bytes(path)
         if is_append and not content and path not in self._writes.opened:
             return
@@ -113,11 +116,11 @@ class CallFiles:
         """Add a *file* to those that the call *index* returns."""
         _, _, content = file
         self.by_call.setdefault(index, []).append(file)
-        self._count += 1
+        self._file_count += 1
         self.size += len(content)
 
     def names_with_host_paths(self) -> set[str]:
-        """Return the collected files in which a path of the host remains, except logs."""
+        """Return the collected files, except logs, that contain an absolute path of this host."""
         paths = self._program.root, os.path.realpath(self._program.root)
         spellings = {os.fsencode(text) for path in paths for text in (path, json.dumps(path)[1:-1])}
         return {
@@ -129,7 +132,7 @@ class CallFiles:
     @property
     def may_outgrow(self) -> bool:
         """Whether twice as many files might not fit into the job's output."""
-        return 4 * self.size > self.max_bytes or 2 * self._count > MAX_FILES
+        return 4 * self.size > self.max_bytes or 2 * self._file_count > MAX_FILES
 
 
 class DeclaredFiles(CallFiles):
@@ -143,18 +146,20 @@ class DeclaredFiles(CallFiles):
         self, program: ImportedProgram, writes: FileWrites, attachments: Mapping[str, bytes]
     ) -> None:
         super().__init__(program, writes, attachments)
-        self._places = places_of(program.output_roots, program.outputs)
+        self._patterns_by_directory = places_of(program.output_roots, program.outputs)
         self._working_directory = os.getcwd()
         self._written = WrittenFiles(os.path.realpath(program.root), self._working_directory)
         self._appended: set[str] = set()
 
     def begin_calls(self) -> None:
-        self._writes.found = {path: Stamp.of(path) for path in self._find()}
+        self._writes.found = {path: Stamp.of(path) for path in self._find_declared()}
 
-    def _find(self) -> list[str]:
+    def _find_declared(self) -> list[str]:
         """Return the paths of the declared files."""
         given = self._program.given_files
-        found = (find_written(*place, given).values() for place in self._places.items())
+        found = (
+            find_written(*place, given).values() for place in self._patterns_by_directory.items()
+        )
         return list(dict.fromkeys(chain.from_iterable(found)))
 
     def _is_append(self, path: str) -> bool:
@@ -162,7 +167,7 @@ class DeclaredFiles(CallFiles):
         return path in self._writes.offsets and path not in self._program.given_files
 
     def collect(self, index: int, result: object) -> bool:
-        paths = self._find()
+        paths = self._find_declared()
         whole = [path for path in paths if not self._is_append(path)]
         require_closed({relative_name(path, self._working_directory): path for path in whole})
         offsets = (self._writes.offsets[path] for path in paths if self._is_append(path))
@@ -174,7 +179,7 @@ class DeclaredFiles(CallFiles):
             )
         if not self._has_room_for(len(paths), size):
             self._discard()
-            return not self._count
+            return self._file_count == 0  # a new job only helps if earlier calls used up the room
         for path in paths:
             self._take(index, path, self._is_append(path))
         self._appended.update(set(paths).difference(whole))
@@ -190,7 +195,7 @@ class DeclaredFiles(CallFiles):
             self.must_end_job = True
 
     def _discard(self) -> None:
-        for path in self._find():
+        for path in self._find_declared():
             if self._is_append(path):
                 self._writes.take_appended(path)
                 self._appended.add(path)

@@ -1,4 +1,4 @@
-"""Runs the function calls that an ``Executor`` packed into one job, on a volunteer's computer.
+"""Runs the function calls that an ``Executor`` packed into one job, on a host.
 
 It imports the user's script from the signed archive, and runs the calls in order.  If the job takes
 too long or its output grows too large, it ends early, and the remaining calls go into new jobs.
@@ -11,7 +11,6 @@ import operator
 import os
 import sys
 from contextlib import closing, suppress
-from functools import partial
 from types import SimpleNamespace
 from typing import Any, Callable, Mapping, Sequence
 
@@ -44,12 +43,13 @@ from .call_files import DeclaredFiles, attached_directories
 from .call_instance import CallInstance
 from .call_messages import CallMessages
 from .call_observer import CallObserver
+from .call_report import CallReport
 from .call_results import CallResults
 from .calls_output import CallsOutput
 from .file_writes import FileWrites
 from .job_options import JobOptions
 from .overrun_watch import OverrunWatch
-from .recovery import Recovery, prepare_slot
+from .recovery import Recovery, SavedCall, prepare_slot
 from .script import ImportedProgram
 from .unsent_files import UnsentFiles
 from .written_files import AllWrittenFiles
@@ -83,75 +83,129 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     observer.install()
     with closing(CallMessages(job.slot, options, program.paths, program.is_resumed)) as messages:
         program.import_modules()  # first, because the pickles refer to these modules
-        reader = VariableReader(program.directory)
-        load = partial(reader.load_and_assign, kept=program.manifest.get("imported_variables"))
-        function, initializer = load(read_bytes(f"{archive}/{VARIABLES_FILE}"))
-        # *installed* are the classes of installed packages that arguments and results may contain.
-        definitions, installed = load(read_bytes(f"{archive}/{DEFINITIONS_FILE}"))
-        # `streams` reseeds the program's random generators before each call, from that call's key.
-        streams = reader.streams(program.manifest["generator_states"])
+        runner = _CallRunner(job, program, attachments, options, observer, messages)
+        runner.run_initializer()
+        last_index = runner.run(calls, keys, resumed)
+    return runner.finish(last_index)
+
+
+class _CallRunner:
+    """Loads the function of an imported *program*, and runs one job's calls with it."""
+
+    def __init__(
+        self,
+        job: slave.Instance,
+        program: ImportedProgram,
+        attachments: Mapping[str, bytes],
+        options: JobOptions,
+        observer: CallObserver,
+        messages: CallMessages,
+    ) -> None:
+        self._job = job
+        self._program = program
+        self._attachments = attachments
+        self._options = options
+        self._observer = observer
+        self._messages = messages
+
+        self._reader = VariableReader(program.directory)
+        self._function, self._initializer = self._load(VARIABLES_FILE)
+        definitions, installed_classes = self._load(DEFINITIONS_FILE)
+        self._random_streams = self._reader.streams(program.manifest["generator_states"])
         messages.configure_logging()
 
         _write_files(attachments, options.executable, program)
         _make_directories(attached_directories(attachments), program)
         _write_headers(options.headers, program, observer.writes, observer.unsent)
-        decoder = _CallDecoder(program, installed, definitions, attachments)
-        collector = AllWrittenFiles if options.returns_any_file else DeclaredFiles
-        files = collector(program, observer.writes, attachments)
-        results = CallResults(program, installed, job.max_output)
-        output = CallsOutput(results, files)
 
-        sys.audit("pyboinc.imported")  # a trial now lists what exists; see replaced_functions.py
-        with observer.watching_initializer():
-            if initializer is not None:
-                streams.run_initializer(initializer, program.module_names)
-        # Nothing listens to this event on a host.  In a trial (a test run on the user's computer),
-        # an audit hook records the variables that the function and the initializer see here, so
-        # that they can be compared with those in the submitting program.
-        sys.audit("pyboinc.function", function, initializer)
-        files.begin_calls()
-        watch = OverrunWatch(attachments)
-        recovery = Recovery(job.slot, program.root, output, observer.writes, observer.unsent)
+        self._decoder = _CallDecoder(program, installed_classes, definitions, attachments)
+        collector = AllWrittenFiles if options.returns_any_file else DeclaredFiles
+        self._files = collector(program, observer.writes, attachments)
+        self._results = CallResults(program, installed_classes, job.max_output)
+        self._output = CallsOutput(self._results, self._files)
+
+    def _load(self, member: str) -> Any:
+        """Unpickle an archive *member*, and assign the global variables that it contains."""
+        data = read_bytes(f"{self._program.archive}/{member}")
+        imported = self._program.manifest.get("imported_variables")
+        return self._reader.load_and_assign(data, kept=imported)
+
+    def run_initializer(self) -> None:
+        """Run the pool's initializer, if there is one.
+
+        The audit events have no listener on a host.  In a trial, ``trial_sandbox.py`` uses them to
+        record the program's state, for comparison with the submitting program.
+        """
+        sys.audit("pyboinc.imported")
+        with self._observer.watching_initializer():
+            if self._initializer is not None:
+                self._random_streams.run_initializer(self._initializer, self._program.module_names)
+        sys.audit("pyboinc.function", self._function, self._initializer)
+
+    def run(self, calls: Sequence[Call], keys: bytes, resumed: SavedCall | None) -> int:
+        """Run *calls* until all are done or the job must end; return the index of the last one."""
+        job = self._job
+        observer = self._observer
+        self._files.begin_calls()
+        watch = OverrunWatch(self._attachments)
+        recovery = Recovery(
+            job.slot, self._program.root, self._output, observer.writes, observer.unsent
+        )
         first = recovery.restore(resumed, len(calls))
         for index, key in enumerate(split_keys(keys)[first:], first):
-            slave.set_current(CallInstance(job, index, len(calls), decoder, recovery.on_checkpoint))
-            streams.begin(key)
-            observer.writes.begin_call()
-            messages.begin_call()
+            instance = CallInstance(job, index, len(calls), self._decoder, recovery.on_checkpoint)
+            self._begin_call(instance, key)
             try:
-                own_function, args, kwargs = decoder.decode_call(calls[index], key)
-                # The function comes with the call, or with the archive, or as the first argument.
+                own_function, args, kwargs = self._decoder.decode_call(calls[index], key)
+                function = own_function or self._function or _call_first_argument
                 with recovery.running(index), observer.watching_call():
-                    result = (own_function or function or _call_first_argument)(*args, **kwargs)
-                is_added = output.add_result(index, result)
+                    result = function(*args, **kwargs)
+                is_added = self._output.add_result(index, result)
             except _HOST_ERRORS:
                 raise
             except BaseException as error:  # noqa: BLE001  # sent back to the caller, as in any pool
-                _fail_if_disk_is_full(error, job.slot)
-                sys.audit(CALL_RAISED_EVENT, error)
-                output.add_exception(index, error)
+                self._add_exception(index, error)
                 is_added = True
             finally:
-                report = messages.end_call()
+                report = self._messages.end_call()
             observer.writes.require_valid_names()
             if not is_added:
                 break  # the submitting program puts this call into a new job
-            report = report._replace(left=files.left_by_call if options.is_trial else {})
-            output.add_report(index, observer.add_to(report))
+            self._add_report(index, report)
             if len(calls) > 1:
                 job.fraction_done((index + 1) / len(calls))
-                if watch.end_call() or output.must_end_job(job.max_output):
+                if watch.end_call() or self._output.must_end_job(job.max_output):
                     break  # the submitting program puts the remaining calls into new jobs
-    files.end_calls(index)
-    value = output.finish()
-    report_raised_calls(results.describe_exceptions())
-    observer.unsent.report()._replace(with_host_paths=files.names_with_host_paths()).write()
-    report_files_left(files.names_left(), is_slave=False)
-    return value
+        return index
+
+    def _begin_call(self, instance: CallInstance, key: bytes) -> None:
+        slave.set_current(instance)
+        self._random_streams.begin(key)  # reseeds the program's random generators
+        self._observer.writes.begin_call()
+        self._messages.begin_call()
+
+    def _add_exception(self, index: int, error: BaseException) -> None:
+        _fail_if_disk_is_full(error, self._job.slot)
+        sys.audit(CALL_RAISED_EVENT, error)
+        self._output.add_exception(index, error)
+
+    def _add_report(self, index: int, report: CallReport) -> None:
+        left = self._files.left_by_call if self._options.is_trial else {}
+        self._output.add_report(index, self._observer.add_to(report._replace(left=left)))
+
+    def finish(self, last_index: int) -> Any:
+        """Write the job's reports to stderr, and return its output."""
+        self._files.end_calls(last_index)
+        value = self._output.finish()
+        report_raised_calls(self._results.describe_exceptions())
+        file_report = self._observer.unsent.report()
+        file_report._replace(with_host_paths=self._files.names_with_host_paths()).write()
+        report_files_left(self._files.names_left(), is_slave=False)
+        return value
 
 
 def _fail_if_disk_is_full(error: BaseException, slot: str) -> None:
-    """Fail the whole job, so that another host retries it, if a call's *error* is this host's.
+    """Fail the whole job, so that another host retries it, if a full disk caused *error*.
 
     A library or a subprocess may report a full disk by any exception, so the disk is examined too.
     """
@@ -171,7 +225,7 @@ def _write_files(
     for key, content in attachments.items():
         if key.startswith(FILE_PREFIX):
             name = key[len(FILE_PREFIX) :]
-            path = _place_for(name, program)
+            path = _prepare_path(name, program)
             program.given_files[path] = content
             if program.is_resumed:  # the call may have changed the file
                 continue
@@ -185,9 +239,9 @@ def _write_files(
 def _write_headers(
     headers: Mapping[str, str], program: ImportedProgram, writes: FileWrites, unsent: UnsentFiles
 ) -> None:
-    """Create the files that all calls append to, so that no call takes itself for the first."""
+    """Create the files that calls append to, with their headers, so that no call repeats one."""
     for name, header in headers.items():
-        path = _place_for(name, program)
+        path = _prepare_path(name, program)
         if path in program.given_files:
             writes.offsets.setdefault(path, 0)
             continue
@@ -197,7 +251,7 @@ def _write_headers(
         unsent.partial_files.add(path)
 
 
-def _place_for(name: str, program: ImportedProgram) -> str:
+def _prepare_path(name: str, program: ImportedProgram) -> str:
     """Return the path of a file that came in the job's input, and create its directory."""
     require_valid_name(name)
     path = program.path_of(name)

@@ -16,10 +16,11 @@ from pyboinc.slave.output_files import is_declared
 from pyboinc.slave.portable_paths import relative_name
 
 JOB_DIRECTORY_ROOT = 2
+"""The index of the job directory among the roots."""
 
 
 def split_parents(name: str) -> tuple[int, str]:
-    """Return how many levels a relative *name* leads up, and the rest of it."""
+    """Count and strip the leading ``../`` of *name*: ``../../a/b`` gives ``(2, "a/b")``."""
     levels = 0
     while name.startswith("../"):
         name = name[len("../") :]
@@ -33,7 +34,8 @@ def places_of(roots: Sequence[str], outputs: Iterable[str]) -> dict[str, list[st
     for pattern in outputs:
         is_absolute = pattern.startswith("/")
         levels, rest = split_parents(pattern.lstrip("/"))
-        for root in roots[JOB_DIRECTORY_ROOT:] if is_absolute else roots[:JOB_DIRECTORY_ROOT]:
+        pattern_roots = roots[JOB_DIRECTORY_ROOT:] if is_absolute else roots[:JOB_DIRECTORY_ROOT]
+        for root in pattern_roots:
             directory = os.path.normpath(os.path.join(root, *[os.pardir] * levels))
             places.setdefault(directory, []).append(rest)
     return places
@@ -45,7 +47,9 @@ def declared_as(
     """Yield each pattern that matches the absolute *path*, with the name that it matches."""
     for directory, patterns in places_of(roots, outputs).items():
         name = relative_name(path, directory)
-        for pattern in () if name.startswith("../") else patterns:
+        if name.startswith("../"):
+            continue
+        for pattern in patterns:
             if is_declared(name, [pattern]):
                 yield pattern, name
 
@@ -58,19 +62,24 @@ def matches_outputs(path: str, roots: Sequence[str], outputs: Collection[str]) -
 def covers(pattern: str, name: str) -> bool:
     """Whether a derived *pattern* matches the file *name*.
 
-    It never matches what is below a directory.  A wildcard never begins a hidden name or "..", and
-    never adds a suffix to a pattern that has none.
+    This is stricter than ``fnmatch``: a wildcard does not match "/", a leading dot or "..".  A
+    pattern without a suffix matches only names without one, so ``run*`` does not match ``run.sh``.
 
     >>> [covers("out/*.txt", name) for name in ("out/a.txt", "out/a.txt/run.sh", "out/.a.txt")]
     [True, False, False]
     """
     parts = name.split("/")
     pattern_parts = pattern.split("/")
-    if "." not in pattern_parts[-1] and os.path.splitext(parts[-1])[1][1:2].isalpha():
+    suffix = os.path.splitext(parts[-1])[1]
+    has_suffix = suffix[1:2].isalpha()  # the ".5" of "run_0.5" is not a suffix
+    if has_suffix and "." not in pattern_parts[-1]:
         return False
-    return len(parts) == len(pattern_parts) and all(
-        fnmatchcase(part, wanted)
-        and (wanted.startswith(".") or not part.startswith("."))
-        and (part == "..") == (wanted == "..")
-        for part, wanted in zip(parts, pattern_parts)
-    )
+    return len(parts) == len(pattern_parts) and all(map(_matches_component, pattern_parts, parts))
+
+
+def _matches_component(pattern: str, part: str) -> bool:
+    if ".." in (pattern, part):
+        return pattern == part
+    if part.startswith(".") and not pattern.startswith("."):
+        return False
+    return fnmatchcase(part, pattern)

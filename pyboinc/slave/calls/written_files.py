@@ -1,8 +1,8 @@
 """Collects whatever a pool's calls write on a host, if the setting ``outputs`` is not given.
 
 The user has not asked for these files by name, and some may be scratch files.  So a file that
-cannot be returned just stays behind, with a warning.  It fails its call only if the call returns
-None, because its files are then all that it leaves.  The files stay in place for later calls.
+cannot be returned just stays behind, with a warning.  The call fails only if it returned None,
+because the files are then its only result.  Collected files stay on disk for later calls.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from .output_patterns import covers, split_parents
 if TYPE_CHECKING:
     from .script import ImportedProgram
 
-_SEARCH_SHARE = 0.05
-"""The share of a job's time for searching after calls that are not expected to have written."""
+_SCAN_TIME_FRACTION = 0.05
+"""The fraction of a job's time spent on precautionary scans for unobserved writes."""
 
 
 class AllWrittenFiles(CallFiles):
-    """Finds each call's files by comparing the job's tree with how the call found it."""
+    """Finds each call's output files by comparing the job's directory before and after the call."""
 
     def __init__(
         self, program: ImportedProgram, writes: FileWrites, attachments: Mapping[str, bytes]
@@ -40,46 +40,56 @@ class AllWrittenFiles(CallFiles):
         self._options = JobOptions.of(attachments)
         self._working_directory = os.getcwd()
         self._stamps: dict[str, Stamp] = {}
-        self._next_search_at = 0.0
+        self._next_scan_at = 0.0
         self._has_unseen_writes = self._options.starts_program
         self._has_deferred_call = False
-        self._has_only_files = False  # whether the last call has returned None
-        self._early_streams: set[str] | None = None  # those that the first call has left
+        self._last_result_was_none = False
+        self._early_streams: set[str] | None = None  # the streams known after the first call
         self._left: dict[str, None] = {}
 
     def begin_calls(self) -> None:
-        self._writes.found = self._stamps = dict(_stamps_below(self._program.root))
+        self._scan()
+
+    def _scan(self) -> None:
+        """Record the current state of every file in the job's directory."""
+        self._stamps = dict(_stamps_below(self._program.root))
+        self._writes.found = self._stamps
 
     def collect(self, index: int, result: object) -> bool:
-        self._has_only_files = result is None
+        self._last_result_was_none = result is None
         if not self._collect(index):
             return False
         # After a trial, the submitting program decides, since it can tell scratch files apart.
         if result is None and not self._options.is_trial:
             for name, problem in self.left_by_call.items():
                 if problem and may_be_result(name):
-                    shown = self._shown(self._program.path_of(name))
+                    shown = self._display_name(self._program.path_of(name))
                     raise SlaveError(describe_loss(self._program.manifest["name"], shown, problem))
         return True
 
     def collect_after_error(self, index: int) -> None:
-        """Return them too, because they often tell what went wrong."""
-        self._has_only_files = False
+        """Collect a failed call's files too, because they often show what went wrong."""
+        self._last_result_was_none = False
         self._collect(index)
 
     def end_calls(self, index: int) -> None:
-        """Return with the last call what was written unseen since the last search."""
-        if self._has_deferred_call:  # its files must not count for another
+        """Scan once more, and attribute any unobserved writes to the last call."""
+        if self._has_deferred_call:  # its files would be attributed to the wrong call
             return
         self._writes.begin_call()
-        changes = self._find_changes(searches=True)
+        changes = self._find_changes(full_scan=True)
         taken = {self._program.path_of(name) for _, name, _ in self.by_call.get(index, ())}
         fresh = {path: size for path, size in changes.items() if path not in taken}
-        left = changes.keys() & taken if self._take_all(index, fresh) else changes
-        self._left.update(dict.fromkeys(map(self._shown, left)))
+        if self._take_all(index, fresh):
+            self._leave_on_host(changes.keys() & taken)
+        else:
+            self._leave_on_host(changes)
+
+    def _leave_on_host(self, paths: Iterable[str]) -> None:
+        self._left.update(dict.fromkeys(map(self._display_name, paths)))
 
     def _collect(self, index: int) -> bool:
-        fits = self._take_all(index, self._find_changes(self._must_search()))
+        fits = self._take_all(index, self._find_changes(self._needs_full_scan()))
         self._has_deferred_call = not fits
         return fits
 
@@ -102,36 +112,37 @@ class AllWrittenFiles(CallFiles):
                 problems[path] = f"is too large to return; give --max-output {megabytes}MB"
         left = {path: problem for path, problem in problems.items() if problem is not None}
         self.left_by_call = {self._name_of(path): left[path] for path in left}
-        self._left.update(dict.fromkeys(map(self._shown, left)))
+        self._leave_on_host(left)
         return True
 
-    def _must_search(self) -> bool:
-        """Whether to examine the whole tree, which would take too long after each short call."""
+    def _needs_full_scan(self) -> bool:
+        """Whether a full scan is needed.  Scanning after every short call would be too slow."""
         if self._early_streams is None or self._has_unseen_writes or self._options.is_trial:
             return True
         if self._writes.has_started_program:
             return True
-        if any(map(os.path.isdir, self._writes.opened)):  # the call has renamed it
+        if any(map(os.path.isdir, self._writes.opened)):  # the call renamed a directory
             return True
-        # Hosts that must agree cannot decide this by the clock.
-        return not self._options.has_quorum and monotonic() >= self._next_search_at
+        # The hosts of a quorum must return identical output, so timing must not affect it.
+        return not self._options.has_quorum and monotonic() >= self._next_scan_at
 
-    def _find_changes(self, searches: bool) -> dict[str, int]:
+    def _find_changes(self, full_scan: bool) -> dict[str, int]:
         """Return the changed files, each with the number of bytes that would be returned."""
         writes = self._writes
         if self._early_streams is None:
             self._early_streams = set(writes.streams)
-        if searches:
+        if full_scan:
             began_at = monotonic()
             before = self._stamps
-            writes.found = self._stamps = stamps = dict(_stamps_below(self._program.root))
-            self._next_search_at = began_at + (monotonic() - began_at) / _SEARCH_SHARE
+            self._scan()
+            stamps = self._stamps
+            self._next_scan_at = began_at + (monotonic() - began_at) / _SCAN_TIME_FRACTION
         else:
             paths = sorted(writes.opened | self._early_streams)
             before = {path: self._stamps.pop(path) for path in paths if path in self._stamps}
             stamps = dict(_stamps_of(paths))
             self._stamps.update(stamps)
-        # Opening a file to append creates it, which the host's own copy may not show.
+        # A file opened for appending counts even if unchanged: the user may not have it yet.
         touched = writes.overwritten | (writes.opened & writes.offsets.keys())
         changed = {
             path: stamp
@@ -140,14 +151,23 @@ class AllWrittenFiles(CallFiles):
             and not self._program.home.belongs_to_library(path)
         }
         self._has_unseen_writes |= bool(changed.keys() - writes.opened - writes.streams)
-        # A file that was opened earlier, as at the top of the script, grows by each call's part.
-        kept_open = changed.keys() & before.keys() & (writes.streams - writes.opened - writes.begun)
-        for path in kept_open if os.name == "nt" else find_open({path: path for path in kept_open}):
-            writes.offsets.setdefault(path, before[path].size)
+        self._track_open_streams({path: before[path] for path in changed if path in before})
         return {path: stamp.size - writes.offsets.get(path, 0) for path, stamp in changed.items()}
 
+    def _track_open_streams(self, before: Mapping[str, Stamp]) -> None:
+        """Treat writes to files that stay open across calls, such as a log, as appends.
+
+        *before* holds the previous state of each changed file.
+        """
+        writes = self._writes
+        paths: Iterable[str] = before.keys() & (writes.streams - writes.opened - writes.begun)
+        if os.name != "nt":
+            paths = find_open({path: path for path in paths})
+        for path in paths:
+            writes.offsets.setdefault(path, before[path].size)
+
     def _problem_with(self, path: str) -> str | None:
-        """Return why a file stays behind; "" if it is a scratch file, and None if it does not."""
+        """Return why a file cannot be returned ("" for a scratch file), or None if it can."""
         name = self._name_of(path)
         if name in self._options.skipped:
             return ""
@@ -163,19 +183,19 @@ class AllWrittenFiles(CallFiles):
     def _name_of(self, path: str) -> str:
         return relative_name(path, self._program.directory)
 
-    def _shown(self, path: str) -> str:
+    def _display_name(self, path: str) -> str:
         return relative_name(path, self._working_directory)
 
     def optional_names(self, index: int) -> list[str]:
         if not self._options.has_quorum:
             return []
         names = sorted(name for _, name, _ in self.by_call.get(index, ()))
-        return [name for name in names if not (self._has_only_files and may_be_result(name))]
+        return [name for name in names if not (self._last_result_was_none and may_be_result(name))]
 
     def limit_to(self, max_bytes: float) -> None:
         while self.by_call and self.size > max_bytes:
             for _, name, content in self.by_call.popitem()[1]:
-                self._left[self._shown(self._program.path_of(name))] = None
+                self._left[self._display_name(self._program.path_of(name))] = None
                 self.size -= len(content)
 
     def names_left(self) -> list[str]:
@@ -193,8 +213,10 @@ def _problem_with_names(names: Iterator[str]) -> str | None:
 def _stamps_below(directory: str) -> Iterator[tuple[str, Stamp]]:
     with suppress(OSError):  # a subprocess has just removed it, or it is not readable
         for entry in sorted(os.scandir(directory), key=lambda entry: entry.name):
-            is_directory = entry.is_dir(follow_symlinks=False)
-            yield from _stamps_below(entry.path) if is_directory else _stamps_of([entry.path])
+            if entry.is_dir(follow_symlinks=False):
+                yield from _stamps_below(entry.path)
+            else:
+                yield from _stamps_of([entry.path])
 
 
 def _stamps_of(paths: Iterable[str]) -> Iterator[tuple[str, Stamp]]:
