@@ -16,7 +16,7 @@ from pathlib import Path
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.cache.earlier_results import EarlierResults
-from pyboinc.executor.call_reads import Dependency, first_change, state_of, without_kind
+from pyboinc.executor.call_reads import first_change, state_of, without_kind
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive, Requirements
 from pyboinc.executor.remote.packing.include_matches import IncludeMatches
 from pyboinc.executor.remote.patterns.output_directories import next_moment
@@ -38,7 +38,7 @@ _MAX_ADDED_BYTES = 1 << 20
 
 @dataclass
 class ArchiveUpdates:
-    """Follows the files of *function*, except for the real ones that were *written_by_trials*."""
+    """Tracks changes to the input files of *function*, ignoring those *written_by_trials*."""
 
     function: RemoteFunction
     settings: Settings
@@ -52,25 +52,26 @@ class ArchiveUpdates:
         if returned_count <= archive.returned_count:
             return False
         archive.returned_count = returned_count
+        if self._has_stale_listing(archive.requirements):
+            return True
+        return not set(self.included.search()).issubset(archive.requirements.included_files)
+
+    def _has_stale_listing(self, requirements: Requirements) -> bool:
+        """Whether a directory listing or glob result from the trial may be out of date."""
         directory = self.function.program.job_directory
-
-        def is_file(read: Dependency) -> bool:
-            return read.kind is ReadKind.PATH and Path(directory, read.name).is_file()
-
-        # A file that has changed is sent with each job, so only listings matter.  A later call may
-        # use another pattern than the first one, which only a new trial can show.  That is not
-        # worth it for undeclared files, as a call that lacks those is reviewed and sent again.
-        has_new_listing = any(
-            (read.kind is ReadKind.MATCHES and archive.requirements.outputs)
-            or (state_of(read, directory) != state and not is_file(read))
-            for read, state in archive.requirements.reads.items()
-        )
-        return has_new_listing or not {*self.included.search()} <= {
-            *archive.requirements.included_files
-        }
+        for read, state in requirements.reads.items():
+            # Later calls may glob for other declared outputs, which only a new trial can reveal.
+            # Undeclared outputs need no trial, because a call that misses one is resubmitted.
+            if read.kind is ReadKind.MATCHES and requirements.outputs:
+                return True
+            if state_of(read, directory) != state:
+                is_file = read.kind is ReadKind.PATH and Path(directory, read.name).is_file()
+                if not is_file:  # a changed file is sent with each job instead
+                    return True
+        return False
 
     def follow_files(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> bool:
-        """Let the jobs of *archive* have the included files that the program has added since.
+        """Update ``archive.added_files`` with the included files created since it was packed.
 
         Return False if *calls* need a new archive instead.
         """
@@ -96,7 +97,7 @@ class ArchiveUpdates:
         return True
 
     def _has_removed_file(self, archive: FunctionArchive) -> bool:
-        # An argument of earlier calls is no concern of later ones, unless they get it anyway.
+        """Whether a file in *archive* was deleted, unless it was only an argument of some calls."""
         common = {
             *archive.requirements.included_files,
             *(archive.inherited or Requirements()).paths,
@@ -110,14 +111,14 @@ class ArchiveUpdates:
         )
 
     def _can_add(self, archive: FunctionArchive, names: set[str]) -> bool:
+        """Whether the files *names* can be attached to each job, avoiding a new archive."""
+        reads = without_kind(archive.requirements.reads, ReadKind.COMMAND_DIRECTORY)
         paths = [Path(self.function.program.path_for(name)) for name in names]
         # Only an archive records which files are executable, and what the first call's searches
         # have found.  A later run could not reuse results whose archive has outdated searches.
         searches = {
             read: state
-            for read, state in without_kind(
-                archive.requirements.reads, ReadKind.COMMAND_DIRECTORY
-            ).items()
+            for read, state in reads.items()
             if read.kind is not ReadKind.PATH or read.name not in archive.files
         }
         return (
@@ -141,19 +142,21 @@ class ArchiveUpdates:
         roots = self.function.program.output_roots
         outputs = declared_outputs(self.settings, self.function.program.job_directory)
         has_missed = self.reports.may_have_missed_files(job.bundle)
-        # A resumed run continues as the last one would have.  A new run starts with the files that
-        # the last one has left, and nothing shows whether a subprocess would now find them.
+        # Unlike a resumed run, a new run starts with all the files that the previous one created.
+        # A subprocess might read them, and its reads cannot be observed.
         may_find_later_files = requirements.starts_program and earlier.has_last_run_finished
 
         def is_new_input(name: str) -> bool:
             path = self.function.program.path_for(name)
             if not matches_outputs(path, roots, outputs):
-                # A first `include` is usually for calls that have failed, and affects no others.
-                if has_missed or not requirements.included_files:
-                    return has_missed
+                if has_missed:
+                    return True
+                if not requirements.included_files:
+                    # Users usually add `include` to fix failed calls, so other results stay valid.
+                    return False
                 is_later = earlier.stored.was_for_other_calls(name, job, self.function.version)
                 return may_find_later_files or not is_later
-            # Cached results arrive early, so an older job may have run beside this one.
+            # Cached results arrive early, so an older job may have overlapped with this one.
             return RETURNED_PATHS.is_among_first(call.returned_before, path) and (
                 has_missed or RETURNED_PATHS.first_job_of(path) > job.sequence
             )

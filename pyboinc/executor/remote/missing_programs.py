@@ -1,4 +1,4 @@
-"""Recognizes the programs that the user's ``PATH`` has, but that of a job does not."""
+"""Detects programs that are on the user's ``PATH`` but not on a job's."""
 
 from __future__ import annotations
 
@@ -14,12 +14,17 @@ from pyboinc.worker.processes import slave_environment
 
 _NOT_FOUND_PATTERN = re.compile(rb": ([\w.+-]{1,100}): (?:command )?not found")
 _MAX_MATCHES = 100
+_MISSING_PROGRAM = (
+    "a command of {function}() names the program {name} ({path}), which "
+    "is not sent, and which jobs do not find there; install it on each host, and link "
+    "it into /usr/local/bin there and on this computer"
+)
 
 
 def not_found_by_shell(texts: Iterable[bytes]) -> set[str]:
-    """Return the commands of which a shell complains in a host's untrusted *texts*.
+    """Return the commands named in "command not found" errors in a host's untrusted output.
 
-    A call that ignores its command's exit status leaves no other sign.
+    If a call ignores a command's exit status, this message is the only evidence of the failure.
     """
     matches = (match for text in texts for match in _NOT_FOUND_PATTERN.finditer(text))
     return {match[1].decode() for match in islice(matches, _MAX_MATCHES)}
@@ -28,13 +33,9 @@ def not_found_by_shell(texts: Iterable[bytes]) -> set[str]:
 def describe_missing_programs(
     function: str, requirements: Requirements, names: set[str]
 ) -> Iterator[str]:
-    """Describe those *names* that are programs here, outside the directories that jobs search."""
+    """Yield a warning for each program in *names* that is installed where jobs do not look."""
     for name in sorted(names.difference(COMMANDS)):
         search_path = (slave_environment() | environment_of(requirements))["PATH"]
         path = None if os.sep in name else shutil.which(name)
         if path and not shutil.which(name, path=search_path):
-            yield (
-                f"a command of {function}() names the program {name} ({path}), which "
-                "is not sent, and which jobs do not find there; install it on each host, and link "
-                "it into /usr/local/bin there and on this computer"
-            )
+            yield _MISSING_PROGRAM.format(function=function, name=name, path=path)

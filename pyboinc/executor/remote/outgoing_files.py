@@ -1,7 +1,8 @@
-"""Records why each of the user's files is wanted on hosts, and asks whether it may go there.
+"""Applies the send policy to a function's data files.
 
-Every data file in a pool's archives and jobs passes :meth:`OutgoingFiles.select`.  A file without a
-recorded reason counts as a guess.  So whichever code adds it to a job, public hosts do not get it.
+The policy depends on why a file is wanted, which callers record with :meth:`OutgoingFiles.request`.
+Every data file in an archive or job then goes through :meth:`OutgoingFiles.select`.  A file with no
+recorded reason is treated as a guess, and is never sent to public hosts.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from pyboinc.slave.portable_paths import absolute_path, relative_name
 
 
 class Selection(NamedTuple):
-    """Existing files, by their names relative to the job directory."""
+    """The files to send and the files withheld, keyed by name relative to the job directory."""
 
     sent: dict[str, Path]
     withheld: dict[str, Withheld]
@@ -25,7 +26,7 @@ class Selection(NamedTuple):
 
 @dataclass
 class OutgoingFiles:
-    """The files of one function, whose calls have the paths *in_arguments*.
+    """The data files of one function.  *in_arguments* holds the paths passed to its calls.
 
     The methods take absolute paths, or names that are relative to *job_directory*.
     """
@@ -36,12 +37,16 @@ class OutgoingFiles:
     _requests: dict[str, RequestedBy] = field(default_factory=dict, init=False)
 
     def request(self, names: Iterable[str], requested_by: RequestedBy) -> None:
+        """Record a reason for sending the files *names*, in addition to any earlier reasons."""
         for name in names:
             path = absolute_path(name, self.job_directory)
             self._requests[path] = self._requests.get(path, requested_by) | requested_by
 
     def select(self, names: Iterable[str], is_for_trial: bool = False) -> Selection:
-        """Decide on the files among *names*.  A trial stays here, so it counts as private."""
+        """Split the existing files among *names* into sent and withheld ones.
+
+        A trial runs on this computer, so it follows the rules for private hosts.
+        """
         selection = Selection({}, {})
         is_private = self.are_hosts_private or is_for_trial
         paths = (Path(absolute_path(name, self.job_directory)) for name in names)
@@ -56,5 +61,6 @@ class OutgoingFiles:
 
     def _requests_for(self, path: str) -> RequestedBy:
         requested_by = self._requests.get(path, RequestedBy.GUESS)
-        is_of_call = path in self.in_arguments or path in RETURNED_PATHS
-        return requested_by | RequestedBy.CALL if is_of_call else requested_by
+        if path in self.in_arguments or path in RETURNED_PATHS:
+            requested_by |= RequestedBy.CALL
+        return requested_by

@@ -1,4 +1,4 @@
-"""Packs the zip archive that lets volunteers' computers call a function of the user's program.
+"""Packs the zip archive that lets hosts call a function of the user's program.
 
 The archive contains the script, the user's imported modules, the variables that the function uses,
 the files that its first call read, and the part of PyBOINC that executes calls.  Nothing else
@@ -8,8 +8,7 @@ These terms are used below:
 
 * A ``Bundle`` is the bytes of an archive together with a description of its contents.
 * The *summary* is a text that shows the user what is sent.
-* The *manifest* is a file in the archive that tells the volunteer's computer how to set up the
-  program.
+* The *manifest* is a file in the archive that tells the host how to set up the program.
 * *Definitions* are the functions and classes that calls refer to.
 * *Shared values* are large arguments that many calls use.  They are stored once in the archive
   instead of in each job's input.
@@ -91,6 +90,10 @@ from pyboinc.worker.directory_watcher import walk_directories
 _MAX_FILES_SHOWN = 5
 _MAX_DIRECTORIES = 5_000
 _SHARED_PREFIX = f"{layout.SHARED_VALUES_DIRECTORY}/"
+_TOO_MANY_FILES = (
+    "there are more than {limit:,} files near the script: a call that misses "
+    "one on another computer may not be noticed, so name those it needs with include"
+)
 
 
 @dataclass(frozen=True)
@@ -117,7 +120,7 @@ class Requirements:
     reads_outputs: bool = False
     """Whether the first call read a file that its arguments name, and that matches ``outputs``.
 
-    If it did not, such files are taken to be what earlier runs have left, and are not sent.
+    Otherwise, such files are treated as outputs of an earlier run, and are not sent.
     """
     returns_any_file: bool = False
     """Whether calls return whatever they write, because the setting ``outputs`` is not given."""
@@ -128,15 +131,15 @@ class Requirements:
     home: str = ""
     """The name of the user's home directory, if ``~`` is to lead to its copy on a host."""
     are_hosts_private: bool | None = None
-    """For which hosts the files were chosen; None in the archives of earlier releases."""
+    """Whether the files were selected for private hosts; None in archives of earlier releases."""
     is_tested: bool = False
-    """Whether it has passed a trial, so that a later run may send it again."""
+    """Whether the archive passed a trial, so that a later run may send it again."""
     is_trial_incomplete: bool = False
-    """Whether its calls have not been seen to their end, being too long or untried."""
+    """Whether the trial was skipped, or was stopped before its calls finished."""
     awaits_trial: bool = False
-    """Whether it is provisional: its jobs were sent while the trial was still running."""
+    """Whether the archive is provisional: its jobs were sent while the trial was still running."""
     derived: DerivedOutputs = field(default_factory=DerivedOutputs, repr=False)
-    """What trials have shown about the calls' files.  It grows, so no archive contains it."""
+    """The outputs observed in trials.  Stored separately, because they change after packing."""
 
     @classmethod
     def from_stored(cls, stored: Mapping[str, Any], derived: DerivedOutputs) -> Requirements:
@@ -144,7 +147,7 @@ class Requirements:
 
     def as_stored(self) -> dict[str, Any]:
         """Return the form for an archive's manifest."""
-        stored = {each.name: getattr(self, each.name) for each in fields(self)}
+        stored = {attribute.name: getattr(self, attribute.name) for attribute in fields(self)}
         del stored["derived"]
         return stored | {"reads": as_record(self.reads)}
 
@@ -165,7 +168,7 @@ class Requirements:
 
     @property
     def starts_program(self) -> bool:
-        """Whether the first call has passed on its whole environment, as to a subprocess."""
+        """Whether the first call used the whole environment, as starting a subprocess does."""
         return Dependency(ReadKind.INHERITED_VARIABLE, ALL_VARIABLES) in self.reads
 
     def sends_named_file(self, path: str, roots: Sequence[str]) -> bool:
@@ -200,13 +203,16 @@ class FunctionArchive:
     requirements: Requirements
     bundle: Bundle
     returned_count: int = 0
-    """How many files calls had returned when it was last found to lack none of them."""
+    """The number of files that calls had returned when the archive was last checked for them."""
     checked_at: int = 0
-    """The moment at which its files were last compared with the user's."""
+    """The logical time at which the archive's files were last compared with the user's."""
     added_files: set[str] = field(default_factory=set)
     """The included files that are newer than the archive, and therefore go with each job."""
     inherited: Requirements | None = None
-    """If it replaces other archives, the needs of the first.  Those of all would grow endlessly."""
+    """The requirements of the first archive that this one replaces.
+
+    Those of later archives are not accumulated, because they would grow without bound.
+    """
 
     def __post_init__(self) -> None:
         directory = self.function.program.job_directory
@@ -215,13 +221,13 @@ class FunctionArchive:
         }
 
     def add_notes(self, notes: Iterable[str]) -> None:
-        """Add to what the user is told when a job with this archive is created."""
+        """Add messages to show to the user when a job is created from this archive."""
         self.bundle = replace(self.bundle, notes=(*self.bundle.notes, *notes))
 
     def can_serve(self, shared_values: Set[str]) -> bool:
         """Whether the archive contains the named *shared_values* and all current definitions."""
         is_current = self.revision == self.function.definitions.revision
-        return is_current and shared_values <= self.bundle.parts  # the names of those that it has
+        return is_current and shared_values <= self.bundle.parts
 
     def prepare_job(
         self,
@@ -241,25 +247,38 @@ class FunctionArchive:
             for name, value in call.large_values.items()
             if name not in self.bundle.parts
         }
-        directory = self.function.program.job_directory
-        wanted = *self._names_for(calls), *options.possible_outputs
+        wanted = [*self._names_for(calls), *options.possible_outputs]
         paths = self.function.outgoing.select(wanted, options.is_trial).sent
         files = _split_files(paths, other_bytes=0, limit=codec.DEFAULT.bytes)
         guard.check(files.credentials())
-        attachments |= {FILE_PREFIX + name: content for name, content in files.small.items()}
-        for path in files.large.values():
-            name = self.function.program.recorded_name(str(path))
-            state = state_of(Dependency(ReadKind.PATH, name), directory)
-            attachments[LARGE_FILE_PREFIX + name] = state.encode()
+
+        directory = self.function.program.job_directory
         executable = [name for name in files.small if os.access(Path(directory, name), os.X_OK)]
+        attachments |= self._file_attachments(files)
         attachments |= options._replace(executable=sorted(executable) or ()).as_attachments()
         attachments |= other_attachments
-        if returned := RETURNED_PATHS.latest_of_first(max(call.returned_before for call in calls)):
-            names = {relative_name(path, directory) for path in returned}
-            names.difference_update(self.requirements.derived.overwritten)
-            attachments[UNSENT_FILES_ATTACHMENT] = b"".join(map(hash_of_name, sorted(names)))
+        attachments |= self._returned_name_attachments(calls)
         job_input = encode_job_input(self.function.name, calls, attachments)
         return PreparedJob(self._bundle_with(files.large), job_input)
+
+    def _file_attachments(self, files: _FilesToSend) -> dict[str, bytes]:
+        """Return the content of each small file, and the recorded state of each large one."""
+        program = self.function.program
+        attachments = {FILE_PREFIX + name: content for name, content in files.small.items()}
+        for path in files.large.values():
+            name = program.recorded_name(str(path))
+            state = state_of(Dependency(ReadKind.PATH, name), program.job_directory)
+            attachments[LARGE_FILE_PREFIX + name] = state.encode()
+        return attachments
+
+    def _returned_name_attachments(self, calls: Sequence[RemoteCall]) -> dict[str, bytes]:
+        """Return the hashed names of earlier calls' outputs, so a host can detect a missing one."""
+        returned = RETURNED_PATHS.latest_of_first(max(call.returned_before for call in calls))
+        if not returned:
+            return {}
+        names = {relative_name(path, self.function.program.job_directory) for path in returned}
+        names.difference_update(self.requirements.derived.overwritten)
+        return {UNSENT_FILES_ATTACHMENT: b"".join(map(hash_of_name, sorted(names)))}
 
     def _bundle_with(self, paths: Mapping[str, Path]) -> Bundle:
         """Return the variant of the archive that also lists the large files at *paths*."""
@@ -278,7 +297,7 @@ class FunctionArchive:
         return set(map(self.function.program.recorded_name, sent)) - self.requirements.paths.keys()
 
     def possible_outputs(self, calls: Sequence[RemoteCall]) -> list[str]:
-        """Return the files that go with *calls*, although nothing has shown that they are inputs.
+        """Return the files sent with *calls* that may be outputs rather than inputs.
 
         In ``convert("a.tif", "a.png")``, for example, the second may be left from an earlier run.
         """
@@ -287,12 +306,14 @@ class FunctionArchive:
         roots = program.output_roots
         paths = {path for call in calls for path in call.files}
         if paths:
-            if_needed = replace(self.requirements, sends_named_files=True)
-            paths = {path for path in paths if if_needed.sends_named_file(path, roots)}
+            with_named_files = replace(self.requirements, sends_named_files=True)
+            paths = {path for path in paths if with_named_files.sends_named_file(path, roots)}
         unneeded = {path for path in paths if not self.requirements.sends_named_file(path, roots)}
         uncertain: set[str] = set()
         if self.requirements.is_trial_incomplete and self.requirements.are_hosts_private:
-            paths.update(map(program.path_for, self.added_files), *(c.extra_paths for c in calls))
+            paths.update(
+                map(program.path_for, self.added_files), *(call.extra_paths for call in calls)
+            )
             is_input = function.derived_inputs.resembles_input
             uncertain = {path for path in paths if not is_input(program.name_of(path))}
         names = (
@@ -343,6 +364,10 @@ class _FilesToSend(NamedTuple):
     small: dict[str, bytes]
     large: dict[str, Path]
 
+    def sizes(self) -> dict[str, int]:
+        sizes = {name: len(content) for name, content in self.small.items()}
+        return sizes | {name: size_of(path) for name, path in self.large.items()}
+
     def credentials(self) -> Iterator[FoundCredential]:
         search = CredentialSearch()
         for name in sorted(self.small):
@@ -351,7 +376,7 @@ class _FilesToSend(NamedTuple):
 
 
 def _split_files(paths: Mapping[str, Path], other_bytes: int, limit: int) -> _FilesToSend:
-    """Read those of the *paths* that are not sent apart to stay within *limit* bytes."""
+    """Read the files that fit within *limit* bytes; the rest are sent separately as large files."""
     sizes = {name: size_of(path) for name, path in paths.items()}
     large = {name: paths[name] for name in choose_large_files(sizes, other_bytes, limit)}
     small = {name: read_to_send(path) for name, path in paths.items() if name not in large}
@@ -380,65 +405,44 @@ def pack_bundle(
     *destination* is how the summary refers to the receivers, such as "the lab's computers".
     They may request the *available_files*.
     """
-    program = function.program
     selection = files_to_send(function, requirements.paths)
     data_files = _read_data_files(function, selection)
-    withheld = (
-        selection.withheld | function.derived_inputs.select(requirements.input_patterns).withheld
-    )
-    notes = [describe_withheld(function, withheld)] if withheld else []
-    files = program.sources | data_files.small
+    files = data_files._replace(small=function.program.sources | data_files.small)
+    local_files = list(islice(function.program.local_files(), MAX_LOCAL_FILES))
+
     manifest = _manifest(function, requirements, data_files.small)
-    # List the files near the script, sent or not, so that a host can notice when a call looks for
-    # one that was not sent.  The names are hashed to keep them private.
-    local_files = list(islice(program.local_files(), MAX_LOCAL_FILES))
-    directories = _directory_names(function)
-    hashes = *map(hash_of_name, local_files), *map(hash_of_directory, directories)
-    manifest["local_files"] = b"".join(hashes)
+    manifest["local_files"] = _hash_local_names(function, local_files)
     manifest["available_files"] = b"".join(map(hash_of_name, available_files))
     manifest["data_files"] = sorted(selection.sent)
+
+    notes = _withheld_notes(function, requirements, selection)
     if len(local_files) == MAX_LOCAL_FILES:
-        notes.append(
-            f"there are more than {MAX_LOCAL_FILES:,} files near the script: a call that misses "
-            "one on another computer may not be noticed, so name those it needs with include"
-        )
-    sizes = {name: len(files[name]) for name in files}
-    sizes |= {name: size_of(path) for name, path in data_files.large.items()}
-    # Show only the types of captured values and initializer arguments, because any of them may be a
-    # password.
-    local_values = function.bound_values()
-    variables = {name: f" ({type(value).__name__})" for name, value in local_values.items()}
-    imported = requirements.imported_variables or ()
-    sent = function.sent_variables()
-    variables |= describe_variables(sent)
-    own = describe_variables({name: sent[name] for name in sent if ".".join(name) in imported})
-    variables |= {name: f"{text} (hosts compute their own)" for name, text in own.items()}
-    on_demand = [] if function.derived_inputs.are_sent_in_advance else requirements.input_patterns
-    has_file_arguments = any(map(os.path.isabs, list(function.encoder.use_counts)))
-    sections = {
-        "files": _describe_files(function, requirements, sizes),
-        "variables": [name + description for name, description in variables.items()],
-        "arguments": [redact(shell_quote(*manifest["arguments"]))],
-        "environment": list(manifest["environment"]),
-        "each call": [
-            *(
-                ["the files that it names"]
-                if requirements.sends_named_files or has_file_arguments
-                else []
-            ),
-            *(f"what it reads of {program.display_name(pattern)}" for pattern in on_demand),
-        ],
-        "they need": function.packages(requirements.paths),
-    }
-    headline = f"{function.name}() takes this to {destination}"
-    summary = format_summary(headline, sections)
-    without_values = {
-        "variables": [*variables],
-        "arguments": ["..."] if manifest["arguments"] else [],
-    }
-    # The log file gets a summary without the values of variables and command-line arguments.
-    replace_in_log(summary, format_summary(headline, sections | without_values))
-    members = {
+        notes.append(_TOO_MANY_FILES.format(limit=MAX_LOCAL_FILES))
+    summary = _summarize(function, requirements, manifest, files.sizes(), destination)
+
+    members = _program_members(function, files.small, manifest, summary)
+    _check_member_sizes(function, members)
+    members |= _support_members(function, shared_values)
+    large = _describe_large_files(function, files.large)
+    data = uncompressed_zip(members | large_files.as_members(large))
+    bundle = _make_bundle(function, requirements, data, shared_values, Remark(summary), *notes)
+    return replace(bundle, large=large)
+
+
+def _withheld_notes(
+    function: RemoteFunction, requirements: Requirements, selection: Selection
+) -> list[str]:
+    derived = function.derived_inputs.select(requirements.input_patterns)
+    withheld = selection.withheld | derived.withheld
+    return [describe_withheld(function, withheld)] if withheld else []
+
+
+def _program_members(
+    function: RemoteFunction, files: Mapping[str, bytes], manifest: dict[str, Any], summary: str
+) -> dict[str, bytes]:
+    """Return the archive members that hold the user's code and data."""
+    program = function.program
+    return {
         **{f"{layout.FILES_DIRECTORY}/{program.archive_path(name)}": files[name] for name in files},
         layout.MANIFEST_FILE: codec.encode(manifest, "the manifest", codec.Registry({})),
         layout.VARIABLES_FILE: function.pickled_variables,
@@ -446,21 +450,82 @@ def pack_bundle(
         layout.FUNCTION_VERSION_FILE: function.version.encode(),
         layout.SUMMARY_FILE: summary.encode("utf-8", "replace"),
     }
-    # The members that are added below do not count towards the size limit.  They are PyBOINC's own
-    # code for hosts, and the shared values, which have their own limit.
+
+
+def _check_member_sizes(function: RemoteFunction, members: Mapping[str, bytes]) -> None:
     member_sizes = {name: len(content) for name, content in members.items()}
     variables_label = "the global variables (open a large file inside the function instead)"
     member_sizes[variables_label] = member_sizes.pop(layout.VARIABLES_FILE)
     check_size(f"{function.name}()", member_sizes)
+
+
+def _support_members(
+    function: RemoteFunction, shared_values: Mapping[str, bytes]
+) -> dict[str, bytes]:
+    """Return the members that are exempt from the archive's size limit.
+
+    These are PyBOINC's host-side code, and the shared values, which have their own limit.
+    """
+    members = {}
     for name, content in slave_half.source_files().items():
         members[f"{layout.LIBRARY_DIRECTORY}/{name}"] = content
     for name, content in shared_values.items():
         members[_SHARED_PREFIX + name] = content
     members[_entry_script_name(function)] = Path(layout.__file__).with_name("begin.py").read_bytes()
-    large = _describe_large_files(function, data_files.large)
-    data = uncompressed_zip(members | large_files.as_members(large))
-    bundle = _bundle(function, requirements, data, shared_values, Remark(summary), *notes)
-    return replace(bundle, large=large)
+    return members
+
+
+def _summarize(
+    function: RemoteFunction,
+    requirements: Requirements,
+    manifest: Mapping[str, Any],
+    sizes: Mapping[str, int],
+    destination: str,
+) -> str:
+    """Return the summary, and register a version without values for the log file."""
+    variables = _describe_sent_variables(function, requirements)
+    sections = {
+        "files": _describe_files(function, requirements, sizes),
+        "variables": [name + description for name, description in variables.items()],
+        "arguments": [redact(shell_quote(*manifest["arguments"]))],
+        "environment": list(manifest["environment"]),
+        "each call": _describe_per_call_files(function, requirements),
+        "they need": function.packages(requirements.paths),
+    }
+    without_values = {
+        "variables": list(variables),
+        "arguments": ["..."] if manifest["arguments"] else [],
+    }
+    headline = f"{function.name}() takes this to {destination}"
+    summary = format_summary(headline, sections)
+    replace_in_log(summary, format_summary(headline, sections | without_values))
+    return summary
+
+
+def _describe_sent_variables(
+    function: RemoteFunction, requirements: Requirements
+) -> dict[str, str]:
+    # Captured values and initializer arguments may be passwords, so only their types are shown.
+    bound = function.bound_values()
+    descriptions = {name: f" ({type(value).__name__})" for name, value in bound.items()}
+    sent = function.sent_variables()
+    descriptions |= describe_variables(sent)
+    imported_names = requirements.imported_variables or ()
+    imported = {name: value for name, value in sent.items() if ".".join(name) in imported_names}
+    for name, text in describe_variables(imported).items():
+        descriptions[name] = f"{text} (hosts compute their own)"
+    return descriptions
+
+
+def _describe_per_call_files(function: RemoteFunction, requirements: Requirements) -> list[str]:
+    entries = []
+    has_file_arguments = any(map(os.path.isabs, list(function.encoder.use_counts)))
+    if requirements.sends_named_files or has_file_arguments:
+        entries.append("the files that it names")
+    if not function.derived_inputs.are_sent_in_advance:
+        patterns = map(function.program.display_name, requirements.input_patterns)
+        entries += [f"what it reads of {pattern}" for pattern in patterns]
+    return entries
 
 
 def _describe_files(
@@ -470,17 +535,24 @@ def _describe_files(
     entries = {}
     others = dict(sizes)
     for pattern in filter(glob.has_magic, requirements.input_patterns):
-        if matches := [others.pop(name) for name in list(others) if covers(pattern, name)]:
-            entries[pattern] = f"{pluralize(len(matches), 'file')}, {format_size(sum(matches))}"
+        if matches := {name for name in others if covers(pattern, name)}:
+            total = sum(sizes[name] for name in matches)
+            entries[pattern] = f"{pluralize(len(matches), 'file')}, {format_size(total)}"
+            others = {name: size for name, size in others.items() if name not in matches}
     entries |= {name: format_size(size) for name, size in others.items()}
     shown = {function.program.display_name(name): text for name, text in entries.items()}
     return [f"{name} ({shown[name]})" for name in sorted(shown)]
 
 
-def _directory_names(function: RemoteFunction) -> list[str]:
-    """Return the user's directories, which a host creates when a call writes to one."""
-    directories = walk_directories(function.directories())
-    return sorted(set(map(function.program.name_of, islice(directories, _MAX_DIRECTORIES))))
+def _hash_local_names(function: RemoteFunction, local_files: Iterable[str]) -> bytes:
+    """Return the names of the files and directories near the script, hashed for privacy.
+
+    A host uses them to detect that a call looks for a file that was not sent, and to create a
+    directory when a call writes to it.
+    """
+    paths = islice(walk_directories(function.directories()), _MAX_DIRECTORIES)
+    directories = sorted(set(map(function.program.name_of, paths)))
+    return b"".join([*map(hash_of_name, local_files), *map(hash_of_directory, directories)])
 
 
 def find_credentials(
@@ -520,7 +592,7 @@ def load_bundle(function: RemoteFunction, requirements: Requirements, path: Path
         if archive.read(layout.DEFINITIONS_FILE) != function.definitions.pickled:
             return None
         shared = [name for name in archive.namelist() if name.startswith(_SHARED_PREFIX)]
-    return _bundle(function, requirements, path.read_bytes(), map(os.path.basename, shared))
+    return _make_bundle(function, requirements, path.read_bytes(), map(os.path.basename, shared))
 
 
 def names_in_archive(function: RemoteFunction, requirements: Requirements, path: Path) -> list[str]:
@@ -535,7 +607,7 @@ def names_in_archive(function: RemoteFunction, requirements: Requirements, path:
     ]
 
 
-def _bundle(
+def _make_bundle(
     function: RemoteFunction,
     requirements: Requirements,
     data: bytes,
@@ -588,7 +660,10 @@ def _manifest(
 
 
 def own_entries_of_home(function: RemoteFunction) -> list[str]:
-    """Return the hidden entries that the program names, and "." if it works in that directory."""
+    """Return the hidden entries of the home directory that the program uses, such as ``.data``.
+
+    The list includes "." if the program works in the home directory itself.
+    """
     home = home_directory()
     paths = *function.directories(), *(function.named_directories.paths - {home})
     entries = {relative_name(path, home).partition("/")[0] for path in paths}
@@ -598,7 +673,7 @@ def own_entries_of_home(function: RemoteFunction) -> list[str]:
 def files_to_send(
     function: RemoteFunction, reads: Iterable[str], is_for_trial: bool = False
 ) -> Selection:
-    """Decide on the data files among *reads*, which may also name directories and modules."""
+    """Apply the send policy to the data files in *reads*, ignoring directories and modules."""
     program = function.program
     names = map(program.name_of, map(program.path_for, reads))
     data = (name for name in names if name not in program.sources)

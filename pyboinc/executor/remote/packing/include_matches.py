@@ -1,4 +1,4 @@
-"""Follows the files that a pool's setting ``include`` matches while the program runs.
+"""Tracks the files that a pool's setting ``include`` matches while the program runs.
 
 A program may write the inputs of its next round after its function's archive was packed.  So the
 patterns are matched again for any call that was submitted after the last search.
@@ -23,25 +23,26 @@ from pyboinc.slave.portable_paths import absolute_path, relative_name
 
 
 class IncludeMatches:
-    """The files that ``include`` or a derived pattern matches, as a call's dependencies name them.
+    """A cached list of the files that match ``include`` or a derived input pattern.
 
     The methods raise ``ConfigurationError`` if ``include`` matches nothing, or too much.
     """
 
     def __init__(self, function: RemoteFunction, settings: Settings) -> None:
-        self._program = program = function.program
+        program = function.program
+        self._program = program
         self._derived = function.derived_inputs
         self._outgoing = function.outgoing
         root = program.include_root
         declared = declared_outputs(settings, program.job_directory)
-        outputs = places_of(function.program.output_roots, declared)
+        outputs = places_of(program.output_roots, declared)
         self._searches = [
             IncludeSearch(Path(directory), patterns, outputs.get(directory, ()), directory == root)
             for directory, patterns in _by_directory(root, settings.include).items()
         ]
         self._paths: list[list[Path]] = []
-        self._named: dict[str, None] = {}
-        self._names: dict[str, None] = {}
+        self._included_names: dict[str, None] = {}
+        self._all_names: dict[str, None] = {}
         self._searched_at = 0
 
     def search(self) -> list[str]:
@@ -49,15 +50,19 @@ class IncludeMatches:
         moment = next_moment()
         program = self._program
         paths = [search.files() for search in self._searches]
-        if not (self._paths and all(map(is_, paths, self._paths))):
+        # A search returns the same list object as long as its result is unchanged.
+        is_unchanged = self._paths and all(map(is_, paths, self._paths))
+        if not is_unchanged:
             self._paths = paths
-            self._named = {program.recorded_name(str(path)): None for path in chain(*paths)}
-            # The searches have already left out what a mere pattern must not send.
-            self._outgoing.request(self._named, RequestedBy.NAME)
+            self._included_names = {
+                program.recorded_name(str(path)): None for path in chain(*paths)
+            }
+            # The searches already exclude files that a wildcard is not allowed to send.
+            self._outgoing.request(self._included_names, RequestedBy.NAME)
         derived = map(program.recorded_name, map(program.path_for, self._derived.files()))
-        self._names = self._named | dict.fromkeys(derived)
+        self._all_names = self._included_names | dict.fromkeys(derived)
         self._searched_at = moment
-        return list(self._names)
+        return list(self._all_names)
 
     def search_without_cache(self) -> list[str]:
         """Like :meth:`search`, but examine each file again, before it is sent."""
@@ -66,18 +71,19 @@ class IncludeMatches:
         return self.search()
 
     def for_call(self, submitted_at: int) -> Set[str]:
+        """Return the matching files, searching again if the call is newer than the last search."""
         if submitted_at > self._searched_at:
             self.search()
-        return self._names.keys()
+        return self._all_names.keys()
 
     def named_for_call(self, submitted_at: int) -> Set[str]:
         """Like :meth:`for_call`, but only for the setting ``include``."""
         self.for_call(submitted_at)
-        return self._named.keys()
+        return self._included_names.keys()
 
 
 def _by_directory(root: str, patterns: Iterable[str]) -> dict[str, list[str]]:
-    """Rewrite the *patterns* that lead out of *root*, so that each is inside some directory."""
+    """Group *patterns* by the directory to search: *root*, or an ancestor for those outside it."""
     places: dict[str, list[str]] = {}
     for pattern in patterns:
         path = absolute_path(os.path.expanduser(pattern.replace("\\", "/")), root)

@@ -21,6 +21,7 @@ from pyboinc.credentials import hide_environment, kind_of_named_value, redact
 from pyboinc.executor.remote.program.remote_function import shown_name
 
 _MAX_CHARACTERS_SHOWN = 30
+_MAX_LIST_WIDTH = 60
 _LINE_WIDTH = 110
 _INDENT = 16
 
@@ -29,6 +30,7 @@ _NO_BREAK = "\0"
 
 
 def format_summary(headline: str, sections: Mapping[str, Iterable[str]]) -> str:
+    """Return *headline*, followed by a wrapped list for each section that is not empty."""
     lines = [f"{headline}, where others can read it:"]
     wrapper = TextWrapper(_LINE_WIDTH, subsequent_indent=" " * _INDENT, break_on_hyphens=False)
     for title, items in sections.items():
@@ -87,6 +89,5 @@ def _is_private(name: str, text: str) -> bool:
 
 
 def _short_name_list(names: Iterable[Any]) -> str:
-    return (
-        shorten(redact(", ".join(map(str, islice(names, 60)))), 60, placeholder=" ...") or "empty"
-    )
+    text = ", ".join(map(str, islice(names, _MAX_LIST_WIDTH)))
+    return shorten(redact(text), _MAX_LIST_WIDTH, placeholder=" ...") or "empty"

@@ -1,4 +1,4 @@
-"""Describes the files of all of a function's calls, although only a few calls are tried.
+"""Glob patterns for the files that a function's calls read and write.
 
 A pattern is either *declared* in the setting ``outputs``, or *derived* from the tried calls.  For
 example, ``in/1.csv`` and ``in/8.csv`` give ``in/[0-9]*.csv``.

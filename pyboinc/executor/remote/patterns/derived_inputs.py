@@ -1,4 +1,4 @@
-"""Finds the files that the other calls will read, from those that the tried calls have read."""
+"""Predicts the input files of all calls from the files that the trial calls read."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from pyboinc.slave.calls.output_patterns import covers
 from pyboinc.slave.portable_paths import absolute_path
 
 MAX_BYTES_FOR_EACH_HOST = 1_000_000_000
-"""Each host gets all matching files, up to this total.  Beyond it, a call asks for its own."""
+"""The most data sent to every host in advance.  Above this, files are sent on demand."""
 
 _MAX_CALLS_COMPARED = 64
 
@@ -33,35 +33,35 @@ class DerivedInputs:
     patterns: list[str] = field(default_factory=list)
     are_sent_in_advance: bool = True
     _names_by_call: list[Set[str]] = field(default_factory=list)
-    _observed_with_zeros: set[str] = field(default_factory=set)
+    _normalized_names: set[str] = field(default_factory=set)
 
     def observe(self, names: Set[str]) -> None:
-        """Note the files that a tried call has read."""
+        """Record the files that one trial call read."""
         if names and names not in self._names_by_call:
             self._names_by_call.append(names)
             del self._names_by_call[:-_MAX_CALLS_COMPARED]
-        self._observed_with_zeros.update(map(with_zeros, names))
+        self._normalized_names.update(map(with_zeros, names))
 
     def patterns_for(self, names: Iterable[str]) -> list[str]:
         """Return the patterns that cover these observed *names*."""
         patterns = derive_patterns(self._names_by_call)
-        return sorted({each for name in names for each in patterns if covers(each, name)})
+        return sorted({pattern for name in names for pattern in patterns if covers(pattern, name)})
 
     def resembles_input(self, name: str) -> bool:
         """Whether *name* differs only in its numbers from a file that a call was seen to read."""
-        return with_zeros(name) in self._observed_with_zeros
+        return with_zeros(name) in self._normalized_names
 
     def allows_request(self, name: str) -> bool:
-        """Whether a host gets the file *name* if it says that a call has missed it."""
+        """Whether the file *name* may be sent to a host that reports it as missing."""
         is_covered = any(covers(pattern, name) for pattern in self.patterns)
         return is_covered and bool(self.outgoing.select([name]).sent)
 
     def files(self) -> list[str]:
-        """Return the names of the files that every host is to get."""
+        """Return the names of the files that are sent to every host in advance."""
         return list(self.select(self.patterns).sent) if self.are_sent_in_advance else []
 
     def select(self, patterns: Iterable[str], is_for_trial: bool = False) -> Selection:
-        """Decide on the files that *patterns* match closely, and that are not outputs."""
+        """Apply the send policy to the files that match *patterns*, excluding outputs."""
         names: set[str] = set()
         for pattern in patterns:
             matches = [
@@ -69,7 +69,8 @@ class DerivedInputs:
                 for name in find_matches(self.outgoing.job_directory, [pattern])
                 if has_plain_numbers(pattern, name) and not self.outputs.covers(name)
             ]
-            # The calls' own inputs are named so, as with tokens_*.txt, so the name is no sign.
+            # A name like tokens_3.txt normally suggests a secret, but not if the known inputs
+            # are all named that way.
             if may_name_a_secret(os.path.basename(pattern)):
                 self.outgoing.request(matches, RequestedBy.RELATED)
             names.update(matches)

@@ -1,6 +1,7 @@
-"""Stores what trials have shown about the files that a function's calls write.
+"""Records which files a function's calls write, as observed in trials.
 
-Nothing here comes from a host, so no host can widen what it may write.
+Only trials on this computer add patterns, so a host cannot extend the set of files that it is
+allowed to return.
 """
 
 from __future__ import annotations
@@ -19,22 +20,22 @@ from pyboinc.slave.calls.output_patterns import covers
 
 @dataclass
 class DerivedOutputs:
-    """Names and patterns are relative to the job directory."""
+    """A function's output files.  Names and patterns are relative to the job directory."""
 
     patterns: list[str] = field(default_factory=list)
     """The files that calls may return, if the setting ``outputs`` is not given."""
     appended: list[str] = field(default_factory=list)
-    """Patterns for the existing files to which the tried calls have appended on this computer."""
+    """Patterns for existing files that local trials appended to."""
     rewritten: list[str] = field(default_factory=list)
-    """Patterns for those that they have overwritten, which a host without them cannot notice."""
+    """Patterns for existing files that local trials overwrote.  A host sees these as new files."""
     varying: list[str] = field(default_factory=list)
-    """Those of the *patterns* whose files differ from run to run, so that no quorum would agree."""
+    """The *patterns* whose files differ between runs, and so would never pass a quorum."""
     headers: dict[str, str] = field(default_factory=dict)
-    """The files that calls append to, each with what the first call writes before its rows."""
+    """Maps each file that calls append to onto its header, such as a CSV file's column names."""
     common: list[str] = field(default_factory=list)
-    """Those of them that several tried calls have shared, and that each host creates in advance."""
+    """The files in *headers* that several calls share.  Hosts create them in advance."""
     appended_unobserved: list[str] = field(default_factory=list)
-    """Those of them that C code or a subprocess appends to, which a host cannot tell by itself."""
+    """The files in *headers* that C code or a subprocess appends to, which hosts cannot detect."""
     overwritten: list[str] = field(default_factory=list)
     """The files that every call overwrites."""
     skipped: list[str] = field(default_factory=list)
@@ -47,7 +48,7 @@ class DerivedOutputs:
     """Whether the hosts of a quorum have disagreed, perhaps on the calls' files."""
 
     def update(self, other: DerivedOutputs) -> None:
-        """Add all that *other* knows."""
+        """Merge *other* into this object."""
         for name, items in vars(other).items():
             if isinstance(items, list):
                 extend(getattr(self, name), items)
@@ -61,22 +62,29 @@ class DerivedOutputs:
         return name in self.headers or any(covers(pattern, name) for pattern in self.appended)
 
     def header_for(self, name: str) -> str | None:
-        """Return the header of the file *name*, or else of a file like it, if one is known."""
+        """Return the header of *name*, falling back to a file that matches the same pattern."""
+        if name in self.headers:
+            return self.headers[name]
         patterns = [pattern for pattern in self.patterns if covers(pattern, name)]
-        similar = (other for other in self.headers if any(covers(p, other) for p in patterns))
-        return self.headers.get(name if name in self.headers else next(similar, ""))
+        for other, header in self.headers.items():
+            if any(covers(pattern, other) for pattern in patterns):
+                return header
+        return None
 
     def is_rewritten(self, name: str) -> bool:
         return any(covers(pattern, name) for pattern in self.rewritten)
 
     def give_up(self) -> bool:
-        """Stop asking for undeclared files, on which hosts disagree; return whether any were."""
+        """Stop collecting undeclared outputs, because the hosts of a quorum disagreed.
+
+        Return whether any were being collected.
+        """
         extend(self.varying, self.patterns)
         self.is_disputed = True
         return bool(self.patterns)
 
     def save(self, state_directory: str, version: str) -> None:
-        """Store it for the later runs that get results of this *version* of the program."""
+        """Write this object to disk, for later runs of the same *version* of the function."""
         path = _path_of(state_directory, version)
         if self != DerivedOutputs() or path.exists():
             disk.make_directory(path.parent)
@@ -94,4 +102,5 @@ def _path_of(state_directory: str, version: str) -> Path:
 
 
 def extend(items: list[str], new_items: Iterable[str]) -> None:
+    """Add *new_items* to *items* in place, keeping the list sorted and free of duplicates."""
     items[:] = sorted({*items, *new_items})

@@ -1,11 +1,16 @@
-"""Derives narrow patterns for the files of all calls from those of a few.
+"""Generalizes the file names that a few calls used into glob patterns for all calls.
 
     >>> derive_patterns([{"data/set1.csv", "gain.txt"}, {"data/set8.csv", "gain.txt"}])
     ['data/set[0-9]*.csv', 'gain.txt']
 
-A name that all the calls use stays as it is.  In any other, each number may vary.  So may the words
-in which it differs from the most similar name of another call.  ``output_patterns.covers`` says how
-these patterns match.
+A name that every call uses is kept literally.  In other names, numbers become wildcards.  If that
+is not enough, the name is paired with the most similar name of another call, and the words that
+differ become a wildcard:
+
+    >>> derive_patterns([{"map_north.png"}, {"map_south.png"}])
+    ['map_*.png']
+
+See ``output_patterns.covers`` for the matching rules.
 """
 
 from __future__ import annotations
@@ -25,46 +30,56 @@ _WORD_PATTERN = re.compile(r"[^\W_]+|.", re.DOTALL)
 _ANY_NUMBER = "[0-9]*"
 
 _MAX_NAMES_COMPARED = 100
-"""A call that uses more kinds of names gets a pattern for each directory and suffix."""
+"""If a call needs more patterns than this, it gets one per directory and suffix instead."""
 
 
 def derive_patterns(names_by_call: Iterable[Set[str]]) -> list[str]:
-    """Return patterns that cover the names that each call has used, and those like them.
-
-    A name's *kind* is the pattern in which its numbers may vary, such as ``set[0-9]*.csv``.
-    """
+    """Return patterns that match the file names of the given calls, and similar names."""
     calls = [names for names in names_by_call if names]
     common = set(calls[0]).intersection(*calls) if len(calls) > 1 else set()
     patterns = set(map(escape, common))
-    kinds_by_call = []
-    for names in calls:
-        kinds = {_with_any_numbers(name): name for name in sorted(names - common)}
-        if len(kinds) > _MAX_NAMES_COMPARED:
-            kinds = {with_any_stem(name): name for name in kinds.values()}
-        kinds_by_call.append(kinds)
-    for kinds, neighbour in zip(kinds_by_call, _rotated(kinds_by_call), strict=True):
-        # A kind of name that both calls have needs no partner.
-        others = [name for kind, name in neighbour.items() if kind not in kinds]
-        for kind, name in kinds.items():
-            partner = None if kind in neighbour else _most_similar(name, others)
-            merged = kind if partner is None else _merged(name, partner)
-            is_widened = kind != _with_any_numbers(name)
-            patterns.add(_with_file_of(merged, kind) if is_widened else merged)
-    return sorted(_without_covered(patterns, [name for names in calls for name in names]))
+    examples_by_call = [_examples_by_pattern(names - common) for names in calls]
+    for index, examples in enumerate(examples_by_call):
+        next_examples = examples_by_call[(index + 1) % len(calls)]
+        patterns.update(_generalize(examples, next_examples))
+    all_names = [name for names in calls for name in names]
+    return sorted(_drop_redundant(patterns, all_names))
+
+
+def _examples_by_pattern(names: Set[str]) -> dict[str, str]:
+    """Group *names* by pattern and keep one of each: ``{"set[0-9]*.csv": "set8.csv"}``."""
+    examples = {_with_any_numbers(name): name for name in sorted(names)}
+    if len(examples) > _MAX_NAMES_COMPARED:
+        return {with_any_stem(name): name for name in examples.values()}
+    return examples
+
+
+def _generalize(examples: dict[str, str], other_examples: dict[str, str]) -> Iterator[str]:
+    """Yield one call's patterns, widened where necessary to match another call's files too."""
+    unmatched = [name for pattern, name in other_examples.items() if pattern not in examples]
+    for pattern, name in examples.items():
+        similar = None if pattern in other_examples else _most_similar(name, unmatched)
+        merged = pattern if similar is None else _merge_paths(name, similar)
+        if pattern == _with_any_numbers(name):
+            yield merged
+        else:  # the pattern already matches any stem, so only its directory is widened
+            yield posixpath.join(posixpath.dirname(merged), posixpath.basename(pattern))
 
 
 def with_any_stem(name: str) -> str:
-    """Return a pattern for the files beside *name* that have its suffix."""
+    """Replace the stem of *name* with a wildcard: ``in/a.csv`` gives ``in/*.csv``."""
     directory, file = posixpath.split(name)
-    return posixpath.join(escape(directory), _hidden_like(file, f"*{escape(_suffix(file))}"))
+    stem = ".*" if file.startswith(".") else "*"
+    return posixpath.join(escape(directory), stem + escape(_suffix(file)))
 
 
 def with_any_words(pattern: str) -> str:
+    """Widen the number wildcards to any text: ``chr[0-9]*.fa`` gives ``chr*.fa``."""
     return pattern.replace(_ANY_NUMBER, "*").replace("**", "*")
 
 
 def has_plain_numbers(pattern: str, name: str) -> bool:
-    """Whether a *name* that *pattern* matches has nothing but a number for each ``[0-9]*``.
+    """Whether each ``[0-9]*`` in *pattern* matches only a number in *name*, with no extra text.
 
     >>> [has_plain_numbers("s[0-9]*.csv", name) for name in ("s12.5.csv", "s1_addresses.csv")]
     [True, False]
@@ -77,14 +92,6 @@ def has_plain_numbers(pattern: str, name: str) -> bool:
 def with_zeros(name: str) -> str:
     """Return *name* with 0 in place of each number."""
     return _NUMBER_PATTERN.sub("0", name)
-
-
-def _rotated(items: Sequence[dict[str, str]]) -> list[dict[str, str]]:
-    return [*items[1:], *items[:1]]
-
-
-def _with_file_of(pattern: str, other: str) -> str:
-    return posixpath.join(posixpath.dirname(pattern), posixpath.basename(other))
 
 
 def _suffix(file: str) -> str:
@@ -107,7 +114,7 @@ def _file_with_any_numbers(file: str) -> str:
 
 
 def _most_similar(name: str, others: Iterable[str]) -> str | None:
-    """Return the one of *others* that most likely plays the same part in its call as *name*."""
+    """Return the closest name in *others* with the same depth, suffix and hidden parts."""
     parts = name.split("/")
 
     def shape(text: str) -> tuple[object, ...]:
@@ -116,27 +123,30 @@ def _most_similar(name: str, others: Iterable[str]) -> str | None:
         return split_parents(text)[0], hidden, _suffix(file), file.startswith(".")
 
     def similarity(other: str) -> tuple[int, int]:
-        return sum(map(eq, parts, other.split("/"))), len(_merged(name, other))
+        return sum(map(eq, parts, other.split("/"))), len(_merge_paths(name, other))
 
     return max(
         (other for other in others if shape(other) == shape(name)), key=similarity, default=None
     )
 
 
-def _merged(name: str, other: str) -> str:
+def _merge_paths(name: str, other: str) -> str:
+    """Return a pattern that matches two paths of the same depth and suffix."""
     *directories, file = name.split("/")
     *other_directories, other_file = other.split("/")
     pairs = zip(directories, other_directories, strict=True)
-    merged = [escape(own) if own == its else _merged_part(own, its) for own, its in pairs]
+    merged = [
+        escape(left) if left == right else _merge_components(left, right) for left, right in pairs
+    ]
     suffix = _suffix(file)
     if file == other_file:
         return "/".join([*merged, _file_with_any_numbers(file)])
-    stem = _merged_part(file.removesuffix(suffix), other_file.removesuffix(suffix))
+    stem = _merge_components(file.removesuffix(suffix), other_file.removesuffix(suffix))
     return "/".join([*merged, stem + escape(suffix)])
 
 
-def _merged_part(text: str, other: str) -> str:
-    """Return a pattern for two names, which keeps the words that both begin and end with."""
+def _merge_components(text: str, other: str) -> str:
+    """Return a pattern for two path components, keeping their common first and last words."""
     if _any_numbers(text) == _any_numbers(other):
         return _any_numbers(text)
     words = _WORD_PATTERN.findall(text)
@@ -153,13 +163,13 @@ def _common_start(words: Iterable[str], others: Iterable[str]) -> Iterator[str]:
     return (word for word, _ in pairs)
 
 
-def _hidden_like(file: str, pattern: str) -> str:
-    return f".{pattern}" if file.startswith(".") else pattern
-
-
-def _without_covered(patterns: Set[str], names: Sequence[str]) -> set[str]:
-    """Drop each pattern whose *names* a wider one matches too."""
+def _drop_redundant(patterns: Set[str], names: Sequence[str]) -> set[str]:
+    """Drop each pattern that matches a strict subset of the *names* that another one matches."""
     if len(patterns) > _MAX_NAMES_COMPARED:
         return set(patterns)
-    matches = {each: {name for name in names if covers(each, name)} for each in patterns}
-    return {each for each in patterns if not any(matches[each] < its for its in matches.values())}
+    matches = {pattern: {name for name in names if covers(pattern, name)} for pattern in patterns}
+    return {
+        pattern
+        for pattern in patterns
+        if not any(matches[pattern] < other for other in matches.values())
+    }

@@ -24,18 +24,20 @@ from pyboinc.slave.output_files import parts_of
 from pyboinc.slave.portable_paths import absolute_path
 
 MAX_DIRECTORIES = 100  # a host searches them all for files after each call
-_MAX_OTHERS = 2_000
+_MAX_UNDECLARED_DIRECTORIES = 2_000
 
 next_moment = count(1).__next__
-"""Returns growing numbers, which tell whether a call was submitted after a search."""
+"""A logical clock, used to tell whether a call was submitted before or after a search."""
 
 
 class OutputDirectories:
-    """The directories that a job begins with, besides those in its archive.
+    """The directories that a job creates on its host before it runs any call.
 
-    They are those to which the *patterns* of the setting ``outputs`` lead from its *roots*, those
-    like the ones that trials have written to, and those that the program has created in the
-    function's *directories*.
+    They come from three sources:
+
+    * the *patterns* of the setting ``outputs``, resolved against *roots*;
+    * the directory patterns *derived* from trials;
+    * directories that the main program created below the function's *directories*.
     """
 
     def __init__(
@@ -54,16 +56,19 @@ class OutputDirectories:
         self._searched_for: list[str] = []
 
     def for_call(self, submitted_at: int) -> list[str]:
-        """Return their paths; search again only if the last search is older than the call."""
+        """Return the directories for a call, searching again if the cached list may be stale."""
         if submitted_at > self._searched_at or self._derived.directories != self._searched_for:
             self._searched_at = next_moment()
             self._searched_for = list(self._derived.directories)
             declared = find_output_directories(self._roots, self._patterns)
-            others = chain(self._like_those_of_trials(), self._made_by_program())
-            self._paths = [*islice(declared, MAX_DIRECTORIES), *islice(others, _MAX_OTHERS)]
+            undeclared = chain(self._derived_from_trials(), self._made_by_program())
+            self._paths = [
+                *islice(declared, MAX_DIRECTORIES),
+                *islice(undeclared, _MAX_UNDECLARED_DIRECTORIES),
+            ]
         return self._paths
 
-    def _like_those_of_trials(self) -> list[str]:
+    def _derived_from_trials(self) -> list[str]:
         job_directory = self._roots[JOB_DIRECTORY_ROOT]
         names = find_matches(job_directory, self._searched_for)
         paths = (
@@ -72,29 +77,29 @@ class OutputDirectories:
         return sorted(filter(os.path.isdir, paths))
 
     def _made_by_program(self) -> list[str]:
-        made = sorted(PROGRAM_READS.new_directories.copy())
-        parents = [f"{directory}/" for directory in self._directories()] if made else []
-        return [
-            path
-            for path in made
-            if any(
-                f"{path}/".startswith(each) and "/." not in path[len(each) - 1 :]
-                for each in parents
-            )
-        ]
+        created = sorted(PROGRAM_READS.new_directories.copy())
+        if not created:
+            return []
+        parents = self._directories()
+        return [path for path in created if any(_is_visible_in(path, parent) for parent in parents)]
+
+
+def _is_visible_in(path: str, parent: str) -> bool:
+    """Whether *path* is at or below *parent*, with no hidden component after *parent*."""
+    return f"{path}/".startswith(f"{parent}/") and "/." not in path.removeprefix(parent)
 
 
 def find_output_directories(roots: Sequence[str], patterns: Sequence[str]) -> Iterator[str]:
-    """Yield the directories that match a pattern or its beginning, and those below a match.
+    """Yield the directories that match a pattern or a prefix of it, and their subdirectories.
 
-    One that a pattern does not spell out must have no files that the host would lack unnoticed: a
-    call that finds it may assume that its work is done.
+    A wildcard match is skipped if it contains files from before this run.  It would be empty on the
+    host, and a call that sees it there might wrongly assume that its work is already done.
     """
     # A leading ** would show hosts the names of all the user's directories.
     pending = deque(
         (directory, parts)
-        for directory, its_patterns in places_of(roots, patterns).items()
-        for parts in map(parts_of, its_patterns)
+        for directory, local_patterns in places_of(roots, patterns).items()
+        for parts in map(parts_of, local_patterns)
         if parts and parts[0] != "**"
     )
     seen = set()

@@ -1,4 +1,4 @@
-"""Reads the setting ``outputs`` as a pool needs it."""
+"""Interprets a pool's ``outputs`` setting."""
 
 from __future__ import annotations
 
@@ -9,12 +9,16 @@ from pyboinc.slave.portable_paths import relative_name
 
 
 def returns_any_file(settings: Settings) -> bool:
-    """Whether calls return whatever they write, which even ``outputs=[]`` turns off."""
+    """Whether calls return every file they write, which is the case if ``outputs`` is unset."""
     return settings.origin("outputs") == "default"
 
 
 def declared_outputs(settings: Settings, job_directory: str) -> list[str]:
-    """Return the patterns for hosts: an absolute one is "/" and its path from *job_directory*."""
+    """Return the ``outputs`` patterns in a form that is valid on any host.
+
+    An absolute pattern is made relative to *job_directory* and marked with a leading slash.  With
+    the job directory ``/project``, for example, ``/project/out/*.csv`` becomes ``/out/*.csv``.
+    """
     return [_portable(pattern, job_directory) for pattern in settings.outputs]
 
 

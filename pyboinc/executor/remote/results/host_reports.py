@@ -1,4 +1,4 @@
-"""Warns if a pool's finished job has used files on its host otherwise than it would here.
+"""Warns when a job's use of files on a host differs from what it would be locally.
 
 Trials cover only a few calls.  For the others, the evidence is what their job writes to its stderr:
 the files that it leaves behind, and its ``FileReport``.  The warnings are stored, so that a run
@@ -54,6 +54,41 @@ _KINDS = (
 )
 """The kinds of warnings.  Each is stored in a file that is named after it and the archive."""
 
+_DIFFERENT_CONTENT = (
+    "writes other bytes to {files} on a host than here. "
+    "If it lacks a file there, such as an earlier version of that one, name it with "
+    "include=[...]. Make a library's settings in the function, not in the `if __name__` "
+    "block. Paths and dates in a file also differ"
+)
+_UNOBSERVED_READ = (
+    "reads {file} in C code or a subprocess, which cannot be observed on hosts; "
+    "if other calls need {similar}, their results may be "
+    "wrong; name the files of all calls with include=[...], as a directory or a pattern"
+)
+_APPENDED_TO_EMPTY = (
+    "adds to {files}, but began with an empty file "
+    "on its host; if it should continue such files, copy them back from "
+    ".pyboinc/replaced, name them with include=[...], and run with PYBOINC_FRESH=1"
+)
+_DISPUTED_FILES = (
+    "has written {files}, which is left out because the hosts of its "
+    "quorum differ in it; if you need such files, run without a quorum"
+)
+_HOST_PATH_IN_FILE = (
+    "has written a path of its host into {files}, "
+    "which leads nowhere on this computer; if you need it, write a relative path"
+)
+_REMOVED_FILES = (
+    "removes or renames {files}, but a call on a "
+    "host cannot remove your files, so old ones stay; remove them in the main program"
+)
+_MISSING_INPUTS = (
+    "has searched for files on a host that lacked "
+    "{files}, so its results may be wrong; pass "
+    "each call the paths of its files, or give the pool "
+    "include=[{include}]"
+)
+
 
 class HostReports:
     """The warnings about the jobs of *function*.  Each kind of warning is given once."""
@@ -61,14 +96,14 @@ class HostReports:
     def __init__(self, function: RemoteFunction, writers: TextLog) -> None:
         self._function = function
         self._writers = writers
-        self._kinds_given: set[str] = set()
+        self._reported_kinds: set[str] = set()
 
     def stored(self, archive: str) -> list[str]:
         """Return the warnings of earlier runs about the jobs of *archive*."""
-        return self._not_given_yet(stored_warnings(self._function.state_directory, archive))
+        return self._take_unreported(stored_warnings(self._function.state_directory, archive))
 
     def carry_over(self, archive: str, replacement: str) -> None:
-        """Let the stored warnings about *archive* hold for its *replacement* too."""
+        """Copy the stored warnings about *archive* to its *replacement*."""
         for kind, text in stored_warnings(self._function.state_directory, archive).items():
             disk.publish(self._path_of(kind, replacement), text.encode("utf-8", "replace"))
 
@@ -83,21 +118,17 @@ class HostReports:
         return self.store(archive, {"missing": warning})
 
     def of_different_files(self, archive: str, names: Sequence[str]) -> list[str]:
-        """Return a warning about files that a trial writes otherwise under a host's conditions."""
-        warning = (
-            f"writes other bytes to {shorten_list(names)} on a host than here. "
-            "If it lacks a file there, such as an earlier version of that one, name it with "
-            "include=[...]. Make a library's settings in the function, not in the `if __name__` "
-            "block. Paths and dates in a file also differ"
-        )
+        """Warn that the files *names* have different content in the sandbox and locally."""
+        warning = _DIFFERENT_CONTENT.format(files=shorten_list(names))
         return self.store(archive, {"different": warning})
 
     def of_unobserved_reads(
         self, archive: str, requirements: Requirements, names: set[str]
     ) -> list[str]:
-        """Return a warning if other calls may need files like the *names*, but would not get them.
+        """Warn if files similar to *names* exist but are not sent.
 
-        C code or a subprocess has read those in a trial.  On a host, nothing shows what it misses.
+        *names* were read by C code or a subprocess during a trial.  Hosts cannot observe such
+        reads, so a missing file would go unnoticed there.
         """
         program = self._function.program
         roots = self._function.program.output_roots
@@ -110,11 +141,7 @@ class HostReports:
         )
         if not similar:
             return []
-        warning = (
-            f"reads {min(names)} in C code or a subprocess, which cannot be observed on hosts; "
-            f"if other calls need {shorten_list(similar)}, their results may be "
-            "wrong; name the files of all calls with include=[...], as a directory or a pattern"
-        )
+        warning = _UNOBSERVED_READ.format(file=min(names), similar=shorten_list(similar))
         return self.store(archive, {"unobserved": warning})
 
     def of_job(
@@ -125,26 +152,16 @@ class HostReports:
         output: JobOutput,
         stderr: str,
     ) -> list[str]:
-        """Return the new warnings about a job that has run *calls*, and written *stderr*."""
+        """Return the new warnings about a job that ran *calls* and wrote *stderr*."""
         report = FileReport.read(stderr)
         warnings = self._changes_not_returned(stderr, [*report.removed])
         if extended := self._existing_outputs(requirements, report.extended):
-            warnings["extended"] = (
-                f"adds to {shorten_list(extended)}, but began with an empty file "
-                "on its host; if it should continue such files, copy them back from "
-                ".pyboinc/replaced, name them with include=[...], and run with PYBOINC_FRESH=1"
-            )
+            warnings["extended"] = _APPENDED_TO_EMPTY.format(files=shorten_list(extended))
         if disputed := _disputed_files(output):
-            warnings["disputed"] = (
-                f"has written {shorten_list(disputed)}, which is left out because the hosts of its "
-                "quorum differ in it; if you need such files, run without a quorum"
-            )
+            warnings["disputed"] = _DISPUTED_FILES.format(files=shorten_list(disputed))
         if names := [*report.with_host_paths]:
-            warnings["paths"] = (
-                f"has written a path of its host into {shorten_list(names)}, "
-                "which leads nowhere on this computer; if you need it, write a relative path"
-            )
-        is_known = "lacked" in self._kinds_given and self._path_of("lacked", archive).exists()
+            warnings["paths"] = _HOST_PATH_IN_FILE.format(files=shorten_list(names))
+        is_known = "lacked" in self._reported_kinds and self._path_of("lacked", archive).exists()
         if calls and not is_known:
             roots = self._function.program.output_roots
             files = chain.from_iterable(output.returned_files.values())
@@ -158,14 +175,11 @@ class HostReports:
         if files_left := warning_in(stderr):
             warnings["left"] = files_left
         if removed:
-            warnings["removed"] = (
-                f"removes or renames {shorten_list(removed)}, but a call on a "
-                "host cannot remove your files, so old ones stay; remove them in the main program"
-            )
+            warnings["removed"] = _REMOVED_FILES.format(files=shorten_list(removed))
         return warnings
 
     def _existing_outputs(self, requirements: Requirements, names: Iterable[str]) -> list[str]:
-        """Return those of a host's *names* whose files here are replaced by the ones it returns."""
+        """Return the *names* that are outputs and already exist locally."""
         roots = self._function.program.output_roots
         paths = {name: self._function.program.path_for(name) for name in names}
         return [
@@ -181,7 +195,7 @@ class HostReports:
         report: FileReport,
         returned: Collection[str] = (),
     ) -> str | None:
-        """Describe what a job's searches match here, except what it has got or has *returned*."""
+        """Describe the local files that a job searched for but did not have, if any."""
         patterns = [*report.searched, *report.exact().absent]
         missed = self.find_missed_files(
             requirements, calls, patterns, returned, "searched" in report.widened
@@ -191,12 +205,7 @@ class HostReports:
         include = repr(os.path.dirname(missed[0]) or missed[0])
         if any(may_name_a_secret(os.path.basename(name)) for name in missed):
             include = "..."  # their directory would send that one too
-        text = (
-            "has searched for files on a host that lacked "
-            f"{shorten_list(missed)}, so its results may be wrong; pass "
-            "each call the paths of its files, or give the pool "
-            f"include=[{include}]"
-        )
+        text = _MISSING_INPUTS.format(files=shorten_list(missed), include=include)
         if self._existing_outputs(requirements, missed[:1]):
             text += "; if they are only left from an earlier run, delete them before each run"
         return text
@@ -212,40 +221,40 @@ class HostReports:
     ) -> list[str]:
         """Return the user's files that a host's *patterns* match, and that *calls* would have used.
 
-        *returned* are the paths of their own files.  A call that *has_failed* may have needed even
-        what an earlier run has left.
+        *returned* holds the paths of the calls' own outputs.  *are_widened* means that the host
+        generalized the patterns.  If a call *has_failed*, outputs of earlier runs count as inputs.
         """
         if not patterns:
             return []
         roots = self._function.program.output_roots
         named = (path for call in calls for path in call.files)
         on_host = [path for path in named if requirements.sends_named_file(path, roots)]
-        on_host += [
-            *requirements.paths,
-            *requirements.output_folders,
-            *(() if has_failed else returned),
-        ]
+        on_host += [*requirements.paths, *requirements.output_folders]
+        if not has_failed:
+            on_host += returned
         on_host += (path for call in calls for path in call.extra_paths)
         returned_before = max(call.returned_before for call in calls)
 
         def is_input(lists_own_files: bool, path: str) -> bool:
-            if path in RETURNED_PATHS:  # a call cannot rely on the files of those beside it
+            if path in RETURNED_PATHS:  # a call cannot rely on the outputs of concurrent calls
                 return RETURNED_PATHS.is_among_first(returned_before, path)
             if has_failed or not requirements.is_output(path, roots):
                 return True
-            # A call that lists its own files also finds what earlier runs have left beside them.
+            # A search for the call's own outputs also matches the outputs of earlier runs.
             writer = self._writers.get(path)
             is_leftover = bool(writer) if lists_own_files else writer == self._function.name
             # A widened pattern is likely to match the outputs of other functions.
             return not is_leftover and not are_widened
 
         find = partial(find_missed_files, self._function.directories())
-        for_own_files = {
-            each for each in patterns if returned and find([each], (), returned.__contains__)
+        output_patterns = {
+            pattern
+            for pattern in patterns
+            if returned and find([pattern], (), returned.__contains__)
         }
-        beside_own = find(for_own_files, on_host, partial(is_input, True))
-        others = find(set(patterns) - for_own_files, on_host, partial(is_input, False))
-        return sorted({*beside_own, *others})
+        near_outputs = find(output_patterns, on_host, partial(is_input, True))
+        others = find(set(patterns) - output_patterns, on_host, partial(is_input, False))
+        return sorted({*near_outputs, *others})
 
     def store(self, archive: str, warnings: dict[str, str]) -> list[str]:
         """Store the *warnings*, by kind, about the jobs of *archive*; return the new ones."""
@@ -257,13 +266,13 @@ class HostReports:
             if not path.exists():
                 disk.make_directory(path.parent)
                 disk.publish(path, texts[kind].encode("utf-8", "replace"))
-        return self._not_given_yet(texts)
+        return self._take_unreported(texts)
 
-    def _not_given_yet(self, warnings: dict[str, str]) -> list[str]:
+    def _take_unreported(self, warnings: dict[str, str]) -> list[str]:
         new: list[str] = [
-            Alert(warnings[kind]) for kind in warnings if kind not in self._kinds_given
+            Alert(warnings[kind]) for kind in warnings if kind not in self._reported_kinds
         ]
-        self._kinds_given.update(warnings)
+        self._reported_kinds.update(warnings)
         return new
 
     def _path_of(self, kind: str, archive: str) -> Path:
@@ -271,7 +280,7 @@ class HostReports:
 
 
 def _disputed_files(output: JobOutput) -> list[str]:
-    """Return the optional files that the server has taken out of *output*."""
+    """Return the optional files that the server dropped because the quorum disagreed on them."""
     disputed: set[str] = set()
     for position, report in output.reports.items():
         returned = (name for _, name, _ in output.returned_files.get(position, ()))

@@ -1,6 +1,7 @@
-"""Shows what a call has printed on a host, and passes what it has logged to the program's loggers.
+"""Replays a remote call's printed output and log records in the user's program.
 
-All of it comes from a stranger, so it is escaped: a log may be read on a terminal too.
+Hosts are untrusted, so control characters are escaped.  This includes log records, because logs are
+often viewed in a terminal.
 """
 
 from __future__ import annotations
@@ -31,8 +32,15 @@ _MULTILINE_ATTRIBUTES = "msg", "exc_text", "stack_info"
 _FIXED_ATTRIBUTES = frozenset({*dir(logging.LogRecord), "args", "exc_info", "message", "asctime"})
 _MAX_NUMBER = 1e11  # as a time, the year 5138
 
+_RECORD_LOST = (
+    "pyboinc: warning: a record of the logger '{logger}' is lost, "
+    "because a filter or handler raised {cause}; let it expect a host's records, "
+    "which have no args, and text in place of objects"
+)
+
 
 def show_messages(report: CallReport, job_directory: str) -> None:
+    """Write a call's output to stdout and stderr, and dispatch its log records."""
     for text, stream in ((report.stdout, sys.stdout), (report.stderr, sys.stderr)):
         if text and stream is not None:
             encoding = getattr(stream, "encoding", None) or "utf-8"
@@ -46,7 +54,10 @@ def show_messages(report: CallReport, job_directory: str) -> None:
 
 
 def _merge_copies(records: Iterable[dict[str, Any]]) -> list[tuple[dict[str, Any], list[str]]]:
-    """Return each record once, with the loggers whose handlers have collected a copy of it."""
+    """Return each record once, with the names of the loggers that handled it.
+
+    A record that propagates on the host arrives as consecutive copies, one per handling logger.
+    """
     known = {*loggers_by_name(), LAST_RESORT}
     merged: list[tuple[dict[str, Any], list[str]]] = []
     previous = None
@@ -66,10 +77,10 @@ def _merge_copies(records: Iterable[dict[str, Any]]) -> list[tuple[dict[str, Any
 
 
 class _RecordDispatcher:
-    """Does for the records of one call what is left of ``Logger.handle``.
+    """Passes one call's log records to the local filters and handlers.
 
-    That method would repeat the filters that have run on the host, and would ignore that the call
-    has taken handlers away or turned ``propagate`` off.
+    ``Logger.handle`` is unsuitable: it would rerun filters that already ran on the host, and would
+    ignore that the call removed handlers or turned off ``propagate``.
     """
 
     def __init__(self, job_directory: str) -> None:
@@ -78,15 +89,16 @@ class _RecordDispatcher:
         self._has_warned = False
 
     def handle(self, attributes: Mapping[str, Any], handling_loggers: Iterable[str]) -> None:
-        record = _record_of(attributes, self._job_directory)
+        record = _build_record(attributes, self._job_directory)
         with self._reporting_errors(record.name):
             if passed := self._filter(record, attributes.get(APPLIED_FILTERS)):
                 for name in handling_loggers:
                     self._call_handlers(name, passed)
 
     def _filter(self, record: logging.LogRecord, applied: object) -> logging.LogRecord | None:
+        """Run the filters that the host has not *applied*; return None if one rejects *record*."""
         logger = self._loggers.get(record.name)
-        if logger is None:  # only the call has created it
+        if logger is None:  # the logger exists only on the host
             return record
         if logger.disabled:
             return None
@@ -119,11 +131,7 @@ class _RecordDispatcher:
             if not self._has_warned:
                 self._has_warned = True
                 cause = excerpt_line(f"{type(error).__name__}: {error}")
-                say(
-                    f"pyboinc: warning: a record of the logger '{excerpt_line(logger)}' is lost, "
-                    f"because a filter or handler raised {cause}; let it expect a host's records, "
-                    "which have no args, and text in place of objects"
-                )
+                say(_RECORD_LOST.format(logger=excerpt_line(logger), cause=cause))
 
 
 def readable_text(text: str) -> str:
@@ -138,10 +146,11 @@ def readable_text(text: str) -> str:
     return "\n".join(printable(line.rstrip("\r").rpartition("\r")[2]) for line in lines)
 
 
-def _record_of(attributes: Mapping[str, Any], job_directory: str) -> logging.LogRecord:
-    """Return a record with those of the untrusted *attributes* that have the usual types."""
+def _build_record(attributes: Mapping[str, Any], job_directory: str) -> logging.LogRecord:
+    """Build a log record from untrusted *attributes*, dropping invalid values."""
     record = logging.LogRecord("root", logging.NOTSET, "", 0, "", (), None, "")
-    record.exc_text = record.stack_info = ""
+    record.exc_text = ""
+    record.stack_info = ""
     defaults = dict(vars(record))
     for name, encoded in attributes.items():
         if name in _FIXED_ATTRIBUTES or name in (HANDLING_LOGGER, APPLIED_FILTERS):

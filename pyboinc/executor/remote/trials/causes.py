@@ -1,4 +1,8 @@
-"""Explains why calls differ between a sandbox and here.  A cause that was seen comes first."""
+"""Explains why calls behave differently in the sandbox than in the user's program.
+
+Confirmed causes, such as a hard-coded absolute path, are listed before the difference itself.
+Possible causes are listed after it, and only if no path or variable explains the difference.
+"""
 
 from __future__ import annotations
 
@@ -35,50 +39,67 @@ from pyboinc.slave.remedies import without_advice
 _VARIABLE_ADVICE = "create it in the pool's initializer, or outside the `if __name__` block"
 _MAX_PATHS_SHOWN = 20
 
+_SUBPROCESS_ADVICE = (
+    "It starts a program or copies the environment, which is not sent: hosts need that "
+    "program installed, and get only the variables that you name with --send-env"
+)
+_UNOBSERVED_FILES_ADVICE = (
+    "This system cannot see which files C code or a subprocess opens: name any that it "
+    "needs with include=[...]"
+)
+_OPEN_FILE = (
+    "{place} is an open file, which cannot be sent to hosts; open the file in a "
+    "`with` block inside {function}(){mode}"
+)
+_UNSENT_FILES = (
+    "a host begins without your {files}; if calls continue such files, name them with include=[...]"
+)
+
 
 def explain_problem(
     archive: FunctionArchive, tried: TriedCalls, reports: HostReports, others: Iterable[str]
 ) -> str:
-    """Return the problem of the *tried* calls with its causes, which end with the *others*."""
+    """Return the error text for a failed comparison.  *others* are further possible causes."""
     trials, problem, _ = tried.comparison
     function = archive.function
-    if certain := [*_absolute_paths(function, trials), *_missing_variables(function, trials)]:
-        return "\n".join([*certain, without_advice(str(problem))])
+    if confirmed := [*_absolute_paths(function, trials), *_missing_variables(function, trials)]:
+        return "\n".join([*confirmed, without_advice(str(problem))])
     missing = [*missing_programs(archive, trials.local), *_withheld_files(archive)]
     unsendable = explain_unsendable(function.unsent_values(), _VARIABLE_ADVICE)
     causes = filter(None, [*_causes_in_files(archive, tried, reports), unsendable, *others])
     lines = [*missing, str(problem), *(f"A possible cause: {cause}" for cause in causes)]
+    return "\n".join([*lines, *_subprocess_hints(archive, trials)])
+
+
+def _subprocess_hints(archive: FunctionArchive, trials: TrialPair) -> list[str]:
+    """Return advice for failures that may originate in a subprocess or in C code."""
+    lines = []
     if archive.requirements.starts_program:
         if printed := trials.remote.output.report(0).stderr.strip():
             lines.append(
                 f"There, its stderr ends with: {excerpt_line(redact(printed.splitlines()[-1]))}"
             )
-        lines.append(
-            "It starts a program or copies the environment, which is not sent: hosts need that "
-            "program installed, and get only the variables that you name with --send-env"
-        )
+        lines.append(_SUBPROCESS_ADVICE)
     if not system.CAN_WATCH_FILES and trials.remote.output.exceptions:
-        lines.append(
-            "This system cannot see which files C code or a subprocess opens: name any that it "
-            "needs with include=[...]"
-        )
-    return "\n".join(lines)
+        lines.append(_UNOBSERVED_FILES_ADVICE)
+    return lines
 
 
 def _absolute_paths(function: RemoteFunction, trials: TrialPair) -> Iterator[str]:
-    """Describe the paths of this computer that a call uses here, if the sandbox has hidden one."""
+    """Describe the function's hard-coded absolute paths, if the sandbox blocked any of them."""
     used = trial_files.paths_used(function, trials.local)
     hidden = [path for path in trials.remote.hidden_paths if {path, os.path.realpath(path)} & used]
     if not hidden:
         return
-    # The call has stopped at the first.  The others are used here, and are written in its code.
-    written = {
+    # The sandboxed call stopped at the first blocked path.  To report all of them at once, look for
+    # string literals that the local trial used as paths.
+    literals = {
         path
         for text in function.string_constants()
         for path in (text, *paths_in(text))
         if os.path.isabs(path) and encode_users_path(path, function.program.job_directory)
     }
-    paths = {start for start in written if any(path.startswith(start) for path in used)}
+    paths = {prefix for prefix in literals if any(path.startswith(prefix) for path in used)}
     paths |= {path for path in hidden if not path.startswith(tuple(paths))}
     shown = printable_line(shorten_list(sorted(paths), _MAX_PATHS_SHOWN))
     noun = "path" if len(paths) == 1 else "paths"
@@ -94,10 +115,7 @@ def _missing_variables(function: RemoteFunction, trials: TrialPair) -> Iterator[
         is_file = isinstance(value, io.IOBase) and not value.closed
         if is_file and (is_missing or not trials.remote.output.exceptions):
             mode = ', with the mode "a" to add to it' if value.writable() else ""
-            yield (
-                f"{place} is an open file, which cannot be sent to hosts; open the file in a "
-                f"`with` block inside {function.name}(){mode}"
-            )
+            yield _OPEN_FILE.format(place=place, function=function.name, mode=mode)
         elif is_missing and (explanation := explain_unsendable({place: value}, _VARIABLE_ADVICE)):
             yield explanation
 
@@ -105,7 +123,7 @@ def _missing_variables(function: RemoteFunction, trials: TrialPair) -> Iterator[
 def missing_programs(archive: FunctionArchive, local: Trial) -> Iterator[str]:
     """Describe the programs that a *local* trial's commands name, and that no job would find."""
     names = {
-        name for each in local.output.records for name in of_kind(each.reads, ReadKind.PROGRAM)
+        name for record in local.output.records for name in of_kind(record.reads, ReadKind.PROGRAM)
     }
     return describe_missing_programs(archive.function.name, archive.requirements, names)
 
@@ -124,7 +142,4 @@ def _causes_in_files(
     if missed := reports.describe_missed_files(archive.requirements, calls, report):
         yield f"it {missed}"
     if names := sorted(trial_files.replaced_unsent(archive, calls[0], trials)):
-        yield (
-            f"a host begins without your {shorten_list(names)}; if calls "
-            "continue such files, name them with include=[...]"
-        )
+        yield _UNSENT_FILES.format(files=shorten_list(names))

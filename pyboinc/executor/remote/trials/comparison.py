@@ -1,8 +1,7 @@
-"""Runs calls here as usual and in a sandbox, and compares what they do.
+"""Runs calls both locally and in a sandbox that imitates a host, and compares the outcomes.
 
-If they do not provably do the same, the sandbox gets the user's files that the calls have read here
-or have looked for there, and runs them again.  So a program whose calls need no further file sends
-none.
+If the outcomes may differ, the sandbox is rerun with the files that the calls read locally or
+failed to find in the sandbox.  Adding files only at that point avoids sending unnecessary ones.
 """
 
 from __future__ import annotations
@@ -54,6 +53,20 @@ from pyboinc.slave.files_left import may_be_result
 
 _MAX_REPEATS = 8
 
+_HASH_ORDER_ADVICE = (
+    "; a third interpreter gives yet another result, so it depends on hash() of a "
+    "string or on the order of a set: sort the set, or use hashlib. The dates and "
+    "absolute paths of its files vary too: pass those as arguments"
+)
+_MISSING_OUTPUTS = (
+    "writes {files} here, but not there; pass it "
+    "the path as an argument, and name any files that it needs with include=[...]"
+)
+_HIDDEN_OUTPUTS = (
+    "writes {files}, but hidden files below ~ stay on hosts; if you "
+    "need them, put their directory into a global variable"
+)
+
 
 class CallComparison(NamedTuple):
     """The last *trials* of some calls, and a description of how they differ, if they do."""
@@ -96,11 +109,12 @@ class CallComparer:
         return stack.enter_context(start(self._bundle_of(job), job.input))
 
     def run_locally(self, calls: Sequence[RemoteCall], beside: EarlySandbox | None = None) -> Trial:
+        """Run *calls* in a fork of this process, with the sandbox *beside* running in parallel."""
         named = self.function.named_directories.outermost()
         run = partial(self.launcher.run_in_fork, [call.local_call for call in calls], named)
         may_overlap = _may_overlap(self.settings, self.hosts)
         trial = run(beside.start_or_restart) if beside and may_overlap else run()
-        if self._clear_way(trial):
+        if self._move_conflicting_output(trial):
             return self.run_locally(calls)
         trial = trial_files.request_files_read(
             self.function, trial, self.builder.requests.is_allowed
@@ -109,28 +123,30 @@ class CallComparer:
             self.jobs.written_by_trials.add(path)
             if self.settings.outputs:
                 self.writers.set(path, self.function.name)
-        if self.launcher.lacks_gpu and not trial.has_only_results:
-            self.builder.call_time.was_tried = True  # the time until it misses the GPU says nothing
-        elif not self.hosts.are_simulated:  # a simulation must not depend on real time
-            self.builder.call_time.record_trial(
-                len(trial.output.results), trial.seconds, trial.was_cut_short
-            )
-        # The sandbox may be to blame, if its C code has locked a file that both trials use.
+        self._record_duration(trial)
+        # Retry without the sandbox, in case its C code locked a file that both trials use.
         has_raised = trial.output.exceptions and not trial.was_cut_short
         if beside and beside.starts and has_raised and not beside.raises_like(trial):
             beside.discard()
             return self.run_locally(calls)
         return trial
 
-    def _clear_way(self, trial: Trial) -> bool:
-        """Move aside an earlier run's output that has failed *trial*; return whether any has."""
-        obstacle = conflicting_path(self.function, trial)
-        if obstacle is None or self.settings.outputs:
+    def _record_duration(self, trial: Trial) -> None:
+        call_time = self.builder.call_time
+        if self.launcher.lacks_gpu and not trial.has_only_results:
+            call_time.was_tried = True  # it failed without a GPU, so its duration is meaningless
+        elif not self.hosts.are_simulated:  # a simulation must not depend on real time
+            call_time.record_trial(len(trial.output.results), trial.seconds, trial.was_cut_short)
+
+    def _move_conflicting_output(self, trial: Trial) -> bool:
+        """If *trial* failed because an old output exists, move that aside and return True."""
+        conflict = conflicting_path(self.function, trial)
+        if conflict is None or self.settings.outputs:
             return False
         leftovers = find_leftovers(self.function, self.writers)
-        if not move_aside(self.function, obstacle, leftovers):
+        if not move_aside(self.function, conflict, leftovers):
             return False
-        self.jobs.written_by_trials |= leftovers  # the other calls must not find theirs either
+        self.jobs.written_by_trials |= leftovers  # keeps other calls' old outputs off hosts
         return True
 
     def run_in_sandbox(
@@ -166,29 +182,16 @@ class CallComparer:
         The *early* sandbox may have made one of the runs already.
         """
 
-        def run(job: PreparedJob) -> Trial:
-            return (early and early.take(archive, calls, local)) or self._run_job(job)
-
         calls[0].add_paths(trial_files.directories_written_to(self.function, local))
         job = self.jobs.for_trial(archive, calls)
         marker = _passed_trial_marker(archive.requirements, job)
-        supplied = MissingFiles.none()
         if marker is not None and marker.exists():
             trials = TrialPair(self.function.name, local, local._replace(stderr=""))
-            return CallComparison(trials, None, supplied)
-        trials = TrialPair(self.function.name, local, run(job))
-        for _ in range(_MAX_REPEATS):
-            missed = trial_files.find_missing_files(
-                archive, calls, trials, self.jobs.written_by_trials
-            )
-            if not (missed.names and self._is_needed(archive, trials, calls, missed)):
-                break
-            if (larger_job := self._job_with(archive, calls, missed)) is None:
-                break
-            trials = trials._replace(remote=run(larger_job))
-            supplied = supplied.joined(missed)
+            return CallComparison(trials, None, MissingFiles.none())
+        trials, supplied = self._run_adding_files(archive, local, calls, job, early)
         problem = self._find_problem(archive, trials, calls)
         if problem and early and early.was_taken:
+            # Confirm the problem in a regular sandbox, which runs with nothing in parallel.
             early.was_taken = False
             again = self.compare(archive, local, calls)
             return again._replace(supplied=supplied.joined(again.supplied))
@@ -199,41 +202,70 @@ class CallComparer:
             marker.mkdir(parents=True, exist_ok=True)
         return CallComparison(trials, problem, supplied)
 
-    def _is_needed(
+    def _run_adding_files(
+        self,
+        archive: FunctionArchive,
+        local: Trial,
+        calls: Sequence[RemoteCall],
+        first_job: PreparedJob,
+        early: EarlySandbox | None,
+    ) -> tuple[TrialPair, MissingFiles]:
+        """Rerun the sandbox while files are missing; return the last trials and the added files."""
+
+        def run(job: PreparedJob) -> TrialPair:
+            remote = early.take(archive, calls, local) if early else None
+            return TrialPair(self.function.name, local, remote or self._run_job(job))
+
+        supplied = MissingFiles.none()
+        trials = run(first_job)
+        for _ in range(_MAX_REPEATS):
+            missing = trial_files.find_missing_files(
+                archive, calls, trials, self.jobs.written_by_trials
+            )
+            if not (missing.names and self._should_supply(archive, trials, calls, missing)):
+                break
+            larger_job = self._job_with(archive, calls, missing)
+            if larger_job is None:
+                break
+            trials = run(larger_job)
+            supplied = supplied.joined(missing)
+        return trials, supplied
+
+    def _should_supply(
         self,
         archive: FunctionArchive,
         trials: TrialPair,
         calls: Sequence[RemoteCall],
-        missed: MissingFiles,
+        missing: MissingFiles,
     ) -> bool:
-        """Whether it may matter that the sandbox has *missed* these files."""
-        if trials.are_alike(self.function.program.job_directory) and not any(
-            self._file_differences(archive, trials)
-        ):
+        """Whether the *missing* files may have affected the outcome in the sandbox."""
+        are_alike = trials.are_alike(self.function.program.job_directory)
+        if are_alike and not any(self._file_differences(archive, trials)):
             return False
         if self.hosts.are_private:
             return True
-        # More files may stop the run, so a search or a cache that was made again is not enough.
-        made_again = trial_files.returned_by_host(self.function, trials.remote.output)
-        read = missed.names - missed.listed - set(map(self.function.program.name_of, made_again))
+        # For public hosts, extra files may stop the run with a request for `include`.  So files
+        # that were only listed, or that the sandbox recreated, count only if the trials differ.
+        recreated = trial_files.returned_by_host(self.function, trials.remote.output)
+        read = missing.names - missing.listed - set(map(self.function.program.name_of, recreated))
         return bool(read or self._find_problem(archive, trials, calls))
 
     def _job_with(
-        self, archive: FunctionArchive, calls: Sequence[RemoteCall], missed: MissingFiles
+        self, archive: FunctionArchive, calls: Sequence[RemoteCall], missing: MissingFiles
     ) -> PreparedJob | None:
-        """Return a job of *calls* with the *missed* files; None if those cannot be sent."""
-        only_listed = self.function.derived_inputs.size_of(missed.listed)
-        if only_listed > MAX_BYTES_FOR_EACH_HOST or len(missed.listed) > MAX_MEMBERS:
+        """Return a job of *calls* with the *missing* files; None if those cannot be sent."""
+        only_listed = self.function.derived_inputs.size_of(missing.listed)
+        if only_listed > MAX_BYTES_FOR_EACH_HOST or len(missing.listed) > MAX_MEMBERS:
             return None
         before = [call.extra_paths for call in calls]
-        for call, names in zip(calls, missed.by_call, strict=True):
+        for call, names in zip(calls, missing.by_call, strict=True):
             call.add_paths(map(self.function.program.path_for, names))
         try:
             return self.jobs.for_trial(archive, calls)
         except (ConfigurationError, EncodeError):  # they have a credential, or do not fit
             for call, paths in zip(calls, before, strict=True):
                 call.extra_paths = paths
-            if missed.names - missed.listed:
+            if missing.names - missing.listed:
                 raise
             return None
 
@@ -250,11 +282,7 @@ class CallComparer:
                     only_at=trials.remote.output.exceptions.keys() - raise_locally
                 )
             elif self._varies_between_interpreters(archive, calls, trials):
-                problem += (
-                    "; a third interpreter gives yet another result, so it depends on hash() of a "
-                    "string or on the order of a set: sort the set, or use hashlib. The dates and "
-                    "absolute paths of its files vary too: pass those as arguments"
-                )
+                problem += _HASH_ORDER_ADVICE
         return problem or self._compare_files(archive, trials, calls)
 
     def _find_differing_repeat(
@@ -267,7 +295,8 @@ class CallComparer:
         repeats_within_budget = int(SAMPLE_SECONDS / max(trials.local.seconds, 0.01))
         # An exception in the sandbox is seldom caused by randomness, so one repeat is enough.
         has_raised = bool(trials.remote.output.exceptions)
-        for _ in range(1 if has_raised else max(1, min(repeats_within_budget, _MAX_REPEATS))):
+        attempts = 1 if has_raised else max(1, min(repeats_within_budget, _MAX_REPEATS))
+        for _ in range(attempts):
             repeat = self.run_locally(calls)
             if trials._replace(remote=repeat).describe_difference():
                 return repeat
@@ -292,25 +321,15 @@ class CallComparer:
             missing, different = self._file_differences(archive, trials, again)
         notes = []
         if missing:
-            text = (
-                f"writes {shorten_list(missing)} here, but not there; pass it "
-                "the path as an argument, and name any files that it needs with include=[...]"
-            )
+            text = _MISSING_OUTPUTS.format(files=shorten_list(missing))
             if archive.requirements.outputs or trials.local.output.results[0] is None:
                 return f"{self.function.name}() {text}"
             notes += self.reports.of_missing_files(archive.bundle.digest, text)
         if hidden := trial_files.hidden_home_files_written(self.function, trials.local):
-            text = (
-                f"writes {shorten_list(hidden)}, but hidden files below ~ stay on hosts; if you "
-                "need them, put their directory into a global variable"
-            )
-            there = trials.remote.output
-            has_nothing_else = trials.remote.has_only_results and there.results[0] is None
-            if (
-                archive.requirements.returns_any_file
-                and has_nothing_else
-                and not there.returned_files
-            ):
+            text = _HIDDEN_OUTPUTS.format(files=shorten_list(hidden))
+            remote = trials.remote.output
+            returns_none = trials.remote.has_only_results and remote.results[0] is None
+            if archive.requirements.returns_any_file and returns_none and not remote.returned_files:
                 return f"{self.function.name}() returns None and {text}"
             notes += self.reports.of_missing_files(archive.bundle.digest, text)
         if different:
@@ -321,7 +340,10 @@ class CallComparer:
     def _file_differences(
         self, archive: FunctionArchive, trials: TrialPair, again: Trial | None = None
     ) -> FileDifferences:
-        """Compare the first call's files, as far as the local trial *again* has the same."""
+        """Compare the files that the first call wrote locally and in the sandbox.
+
+        If a second local trial *again* is given, ignore whatever differs between the local runs.
+        """
         local = trials.local.output
         remote = trials.remote.output
         are_complete = local.results and remote.results and not trials.local.was_cut_short
@@ -364,7 +386,7 @@ def _passed_trial_marker(requirements: Requirements, job: PreparedJob) -> Path |
     if simulation_hooks.passed_trials is None or not job.bundle.data:
         return None
     # Leave out the manifest and the version file, which differ in each run: they contain the names
-    # of temporary files and the state of the environment.  The archive's needs are hashed instead
+    # of temporary files and the state of the environment.  The requirements are hashed instead
     # of the manifest.
     with ZipFile(BytesIO(job.bundle.data)) as members:
         checksums = {member.filename: member.CRC for member in members.infolist()}

@@ -1,9 +1,9 @@
-"""Runs the sandboxed trial of some calls beside their local trial, to save the time of one.
+"""Saves time by running the sandboxed trial in parallel with the local trial.
 
-Only the local trial shows what the calls need, so an *early sandbox* begins with a guess.  If its
-calls fail for lack of files, it begins again with those.  It takes the place of the usual sandbox
-only if it has been given the same, and has raised only where the local trial has.  A refusal is
-always confirmed without it.
+The required files are only known after the local trial, so an *early sandbox* starts with a guess,
+and restarts with more files if its calls fail.  Its result is used only if it had the same inputs
+as the regular sandbox would, and raised the same exceptions as the local trial.  Any problem that
+it finds is confirmed in a regular sandbox before being reported.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from pyboinc.master.caller import program_arguments
 _MAX_STARTS = 8
 
 StartSandbox = Callable[[FunctionArchive, Sequence[RemoteCall], ExitStack], RunningTrial]
-"""Starts a sandbox for some calls, which the stack ends."""
+"""Starts a sandbox for some calls, and registers its cleanup on the stack."""
 
 
 @dataclass
 class EarlySandbox:
-    """A context in which *calls* may run in a sandbox, with the archive that *guess* returns."""
+    """A context manager that runs *calls* speculatively, with the archive that *guess* returns."""
 
     calls: Sequence[RemoteCall]
     guess: Callable[[], FunctionArchive]
@@ -62,7 +62,7 @@ class EarlySandbox:
         if (running and not running.has_ended()) or self._is_final:
             return
         self._is_final = True
-        # The usual sandbox meets any real fault again, and reports it.
+        # A real error will recur in the regular sandbox, which reports it.
         with suppress(PyboincError, OSError):
             if running is None or self._add_missed_files(running.wait()):
                 self.discard()
@@ -71,7 +71,7 @@ class EarlySandbox:
                 self._is_final = self.starts >= _MAX_STARTS
 
     def _add_missed_files(self, trial: Trial) -> bool:
-        """Give each failed call the files that it may have lacked; return whether to try those."""
+        """Add the files that failed calls may need; return whether a restart is worthwhile."""
         archive = self._archive
         files_before = _files_of(archive, self.calls)
         for position in trial.output.exceptions:
@@ -80,24 +80,23 @@ class EarlySandbox:
             names = self.reports.find_missed_files(
                 archive.requirements, [call], patterns, has_failed=True
             )
-            # C code does not tell which file it has missed.
+            # Lookups by C code are not reported, so fall back to the files in the arguments.
             call.add_paths([*map(archive.function.program.path_for, names)] or call.files)
         # A call may have listed a whole data set, which is too much to copy on a guess.
         new_files = _files_of(archive, self.calls) - files_before
         return bool(new_files) and sum(map(os.path.getsize, new_files)) <= MAX_ARCHIVE_BYTES
 
     def raises_like(self, local: Trial) -> bool:
-        """Wait for the sandbox; return whether its calls have raised just what the *local* have."""
+        """Wait for the sandbox; return whether it raised the same exceptions as *local*."""
         try:
             trial = self._running.wait() if self._running else None
         except PyboincError:
             return False
         if trial is None or not (trial.output.results or local.was_cut_short):
             return False
-        raised = {
-            *trial.output.exceptions,
-            *(() if local.was_cut_short else local.output.exceptions),
-        }
+        raised = set(trial.output.exceptions)
+        if not local.was_cut_short:
+            raised.update(local.output.exceptions)
         if any(position >= len(local.output.results) for position in trial.output.exceptions):
             return False
         return TrialPair("", local, trial).describe_difference(only_at=raised) is None
@@ -105,7 +104,7 @@ class EarlySandbox:
     def take(
         self, archive: FunctionArchive, calls: Sequence[RemoteCall], local: Trial
     ) -> Trial | None:
-        """Return this sandbox's trial, if it can stand for one of *calls* with *archive*."""
+        """Return the finished trial if it is equivalent to running *calls* with *archive*."""
         running = self._running
         if running is None or _inputs_of(self._archive, self.calls) != _inputs_of(archive, calls):
             return None

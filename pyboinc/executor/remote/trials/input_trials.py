@@ -1,8 +1,8 @@
-"""Decides which files all hosts get, from those that the tried calls have turned out to need.
+"""Decides which input files to send to every host, based on the files that trial calls needed.
 
 For example, two tried calls both read ``grid.txt``, and one each ``in/1.csv`` and ``in/8.csv``.
-Private hosts then get ``grid.txt`` and all that match ``in/[0-9]*.csv``.  Public hosts get no file
-on a guess, so there the user is asked to name such files with ``include``.
+Private hosts then get ``grid.txt`` and all that match ``in/[0-9]*.csv``.  Public hosts never get
+files that were only predicted, so the user is asked to name them with ``include``.
 """
 
 from __future__ import annotations
@@ -26,53 +26,67 @@ from pyboinc.messages.formatting import shorten_list
 from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.calls.output_patterns import covers
 
+_INPUTS_TOO_LARGE = (
+    "each call of {function}() reads another file, such as "
+    "{example}, and they are too many or too large to "
+    "send to every host; pass each call the path of its file as an argument"
+)
+
 
 def add_derived_inputs(
     archive: FunctionArchive, tried: Sequence[TriedCalls]
 ) -> tuple[Requirements, str | None]:
-    """Return the archive's needs with the inputs of all calls, and why it must not be sent, if so.
+    """Return the requirements extended with the inputs of all calls, and an error text or None.
 
-    What the first call has lacked may be needed by all.  If a later call has lacked other files,
-    then each call reads its own, and those are described by patterns.
+    Files missing for the first call are assumed to be common to all calls.  Files missing only for
+    later calls are assumed to be per-call inputs, and are generalized into patterns.
     """
     function = archive.function
-    program = function.program
     inputs = function.derived_inputs
     _observe_reads(function, tried)
-    first, *others = (each.comparison.supplied for each in tried)
+    first, *others = (comparison.supplied for _, comparison in tried)
     missed_by_others = {name for supplied in others for name in supplied.names}
-    patterns = inputs.patterns_for(filter(_is_file_of(function), missed_by_others))
+    patterns = inputs.patterns_for(filter(_file_predicate(function), missed_by_others))
     patterns = _widened_where_unobserved(archive, tried, patterns)
     common = {name for name in first.names if not function.derived_outputs.covers(name)}
     if not function.outgoing.are_hosts_private:
         listed = {name for supplied in (first, *others) for name in supplied.listed}
         wanted = listed | inputs.select(patterns, is_for_trial=True).sent.keys()
         if unread := wanted - function.outgoing.select(wanted).sent.keys():
-            return archive.requirements, _ask_for_include(
-                function, unread, [*patterns, *sorted(listed)]
-            )
+            problem = _ask_for_include(function, unread, [*patterns, *sorted(listed)])
+            return archive.requirements, problem
         common |= missed_by_others
     extend(inputs.patterns, patterns)
 
     requirements = _with_reads_of_outputs(archive, tried[0])
-    files = set(filter(_is_file_of(function), common))
+    requirements = _with_inputs(function, requirements, common)
+    if inputs.size_of(inputs.files()) > MAX_BYTES_FOR_EACH_HOST:
+        return requirements, send_on_demand(archive, tried)
+    return requirements, None
+
+
+def _with_inputs(
+    function: RemoteFunction, requirements: Requirements, common: set[str]
+) -> Requirements:
+    """Add the *common* files and directories, and the derived patterns, to *requirements*."""
+    program = function.program
+    files = set(filter(_file_predicate(function), common))
     reads = {program.recorded_name(program.path_for(name)): "" for name in sorted(files)}
-    requirements = replace(
+    return replace(
         requirements.with_files(reads | requirements.paths),
         output_folders=sorted({*requirements.output_folders, *(common - files)}),
-        input_patterns=list(inputs.patterns),
+        input_patterns=list(function.derived_inputs.patterns),
     )
-    is_too_much = inputs.size_of(inputs.files()) > MAX_BYTES_FOR_EACH_HOST
-    return requirements, send_on_demand(archive, tried) if is_too_much else None
 
 
 def _widened_where_unobserved(
     archive: FunctionArchive, tried: Sequence[TriedCalls], patterns: Sequence[str]
 ) -> list[str]:
-    """Widen the *patterns* where a host could not report a miss.
+    """Widen the *patterns* of files read by C code or a subprocess.
 
-    A number may then be any text, since ``chrX`` follows ``chr22``.  So may a suffix in which the
-    tried calls differ, as in ``train.de`` and ``train.en``.
+    A host cannot report such a file as missing, so it is safer to send too many.  Numbers become
+    ``*``, so that ``chr22`` also covers ``chrX``.  Suffixes that differ between calls do too:
+    ``train.de`` and ``train.en`` give ``train.*``.
     """
     unobserved = {
         name
@@ -88,10 +102,12 @@ def _widened_where_unobserved(
         with_any_words(pattern) if any(covers(pattern, name) for name in unobserved) else pattern
         for pattern in patterns
     ]
-    return [*widened, *(f"{glob.escape(stem)}.*" for stem in sorted(stems) if patterns)]
+    if patterns:
+        widened += [f"{glob.escape(stem)}.*" for stem in sorted(stems)]
+    return widened
 
 
-def _is_file_of(function: RemoteFunction) -> Callable[[str], bool]:
+def _file_predicate(function: RemoteFunction) -> Callable[[str], bool]:
     return lambda name: os.path.isfile(function.program.path_for(name))
 
 
@@ -100,11 +116,13 @@ def _observe_reads(function: RemoteFunction, tried: Sequence[TriedCalls]) -> Non
     for calls, (trials, _, supplied) in tried:
         for position, (_, missed) in enumerate(zip_longest(calls, supplied.by_call)):
             read = trial_files.data_files_read(function, trials.local, position)
-            function.derived_inputs.observe(read.union(filter(_is_file_of(function), missed or ())))
+            function.derived_inputs.observe(
+                read.union(filter(_file_predicate(function), missed or ()))
+            )
 
 
 def _with_reads_of_outputs(archive: FunctionArchive, first: TriedCalls) -> Requirements:
-    """Keep sending the files in the arguments, even if they look like derived outputs."""
+    """Set ``reads_outputs`` if the first call read a file argument that looks like an output."""
     function = archive.function
     requirements = archive.requirements
     local = first.comparison.trials.local
@@ -116,24 +134,23 @@ def _with_reads_of_outputs(archive: FunctionArchive, first: TriedCalls) -> Requi
 
 
 def send_on_demand(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> str | None:
-    """Send a derived input only to a call that misses it; return why that cannot work, if so."""
+    """Switch to sending derived inputs on request; return an error text if that cannot work."""
     function = archive.function
     function.derived_inputs.are_sent_in_advance = False
     for calls, comparison in tried[1:]:
         unobserved = trial_files.unobserved_inputs(archive, calls[0], comparison.trials.local)
         if names := sorted(unobserved & comparison.supplied.names):
-            return (
-                f"each call of {function.name}() reads another file, such as "
-                f"{function.program.display_name(names[0])}, and they are too many or too large to "
-                "send to every host; pass each call the path of its file as an argument"
+            return _INPUTS_TOO_LARGE.format(
+                function=function.name, example=function.program.display_name(names[0])
             )
     return None
 
 
 def _ask_for_include(function: RemoteFunction, unread: set[str], used: Sequence[str]) -> str:
-    """Name the *unread* files, and advise patterns for all that the calls have *used*.
+    """Return a message that lists the *unread* files and suggests an ``include`` setting.
 
-    They are wider than derived ones, because a call that misses a file is not sent it afterwards.
+    The suggested patterns are wider than the *used* ones, because a public host cannot request a
+    missing file later.
     """
     program = function.program
 

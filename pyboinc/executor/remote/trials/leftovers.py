@@ -1,7 +1,8 @@
-"""Clears a trial's way of the scratch directories that an earlier run's calls have returned.
+"""Moves aside outputs of an earlier run that would make a local trial fail.
 
-A call that copies a template to ``case_5`` can do so on a host in every run.  But that directory
-comes back unasked, and the next run's trial would fail here because it exists.
+For example, a call that copies a template to ``case_5`` always succeeds on a host, which starts
+clean.  But ``case_5`` is returned to this computer, so the next run's local trial would raise
+``FileExistsError``.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from pyboinc.messages.log import say
 
 
 def find_leftovers(function: RemoteFunction, writers: TextLog) -> set[str]:
-    """Return the paths of the files that earlier runs of *function* have returned."""
+    """Return the paths of the files that earlier runs of *function* returned."""
     paths = (path for path, writer in writers.items() if writer == function.name)
     return {path for path in paths if path not in RETURNED_PATHS}
 
@@ -35,9 +36,9 @@ def conflicting_path(function: RemoteFunction, trial: Trial) -> Path | None:
 
 
 def move_aside(function: RemoteFunction, path: Path, leftovers: set[str]) -> bool:
-    """Move *path* to the replaced files if it holds only *leftovers*; return whether it does."""
-    entries = [path, *path.rglob("*")] if path.exists() else []
-    files = {str(entry) for entry in entries if entry.is_symlink() or not entry.is_dir()}
+    """Move *path* to ``.pyboinc/replaced`` if it holds only *leftovers*; return True if moved."""
+    contents = [path, *path.rglob("*")] if path.exists() else []
+    files = {str(entry) for entry in contents if entry.is_symlink() or not entry.is_dir()}
     if not (files and files <= leftovers):
         return False
     replaced = JobPaths(Path(function.program.job_directory)).replaced_files

@@ -1,8 +1,8 @@
 """Learns from sandboxed trials which files a function's calls write, and how they share them.
 
 A sandbox shows every file that a call writes, also through C code or a subprocess.  If several
-calls write one file, a further trial begins with that file, to see what a call does to it.  Under a
-quorum, another shows which files are the same in every run.
+calls write the same file, one call is rerun with that file present, to see whether it appends or
+overwrites.  With a quorum, calls are also rerun to find files that are not reproducible.
 """
 
 from __future__ import annotations
@@ -33,6 +33,8 @@ MAX_COMMON_BYTES = 1 << 20
 
 _COARSEST_TIME_STAMP_SECONDS = 2.0  # as in a zip file
 
+# The reasons why a file stays on its host.
+_SCRATCH = ""  # not an error, so it has no message
 _UPDATED = "is updated by several calls, which hosts cannot share; give each call its own file"
 _INPUT = "is also its input, which no host may replace; write the result under another name"
 _VARYING = (
@@ -42,6 +44,8 @@ _VARYING = (
 
 
 class Written(NamedTuple):
+    """A file that a sandboxed call returned.  *kind* is a constant from ``call_format``."""
+
     content: bytes
     kind: int
 
@@ -51,7 +55,7 @@ class Written(NamedTuple):
 
 
 class SandboxedCall(NamedTuple):
-    """What a *call* has done in a sandbox."""
+    """The files and the report of one *call* in a sandbox."""
 
     call: RemoteCall
     files: Mapping[str, Written]
@@ -74,7 +78,8 @@ class OutputTrials:
 
     comparer: CallComparer
     _names_by_call: list[set[str]] = field(default_factory=list, init=False)
-    # As the names of a file in each, so that only what differs between calls becomes a wildcard.
+    # Stored as "directory/-".  With a dummy file name, numbers in the directory's name become
+    # wildcards only if they differ between calls.
     _directories_by_call: list[set[str]] = field(default_factory=list, init=False)
 
     @property
@@ -96,7 +101,7 @@ class OutputTrials:
     def learn_from_local_runs(
         self, archive: FunctionArchive, tried: Sequence[TriedCalls]
     ) -> set[str]:
-        """Learn what only the user's real files show; return those that calls have appended to."""
+        """Record how local trials changed existing files; return the files they appended to."""
         function = self.comparer.function
         unfinished_by_call = []
         appended_by_call = []
@@ -105,20 +110,14 @@ class OutputTrials:
             _, local, remote = comparison.trials
             self.learn_directories(local)
             extend(self._derived.shared_directories, own_directories_of(remote.command_paths))
-            there = list(SandboxedCall.all_of(remote, calls))
             existing = trial_files.changed_existing(function, local)
             appended = {name for name, is_append in existing.items() if is_append}
             appended_by_call.append(appended)
-            # It matters only for the files that a host would take for appends.
-            whole = {
-                name for each in there for name in each.files if not each.files[name].is_append
-            }
-            rewritten = existing.keys() - appended - whole
+            # Only files that a host could mistake for appends need to be marked as rewritten.
+            rewritten = existing.keys() - appended - _returned_whole(remote, calls)
             if local.was_cut_short:
                 rewritten.update(trial_files.removed_locally(function, local))
-                written = trial_files.written_locally(function, archive.requirements, local)
-                names = set(map(function.program.name_of, written))
-                unfinished_by_call.append(names - trial_files.updated_locally(function, local))
+                unfinished_by_call.append(self._partial_outputs(archive, local))
             rewritten_by_call.append(rewritten)
         # A quorum needs files that never vary, which an unfinished call cannot show.
         if archive.requirements.returns_any_file and not self.comparer.jobs.has_quorum:
@@ -128,8 +127,15 @@ class OutputTrials:
         self._derived.save(function.state_directory, function.version)
         return set().union(*appended_by_call)
 
+    def _partial_outputs(self, archive: FunctionArchive, local: Trial) -> set[str]:
+        """Return the files that an interrupted trial wrote, excluding inputs that it modified."""
+        function = self.comparer.function
+        written = trial_files.written_locally(function, archive.requirements, local)
+        names = set(map(function.program.name_of, written))
+        return names - trial_files.updated_locally(function, local)
+
     def _describe_update(self, local: Trial) -> str | None:
-        """Describe an input that a call updates, if that is all that the call leaves."""
+        """Return an error text if a call returns None and modifies an input file in place."""
         function = self.comparer.function
         last = len(local.output.results) - 1
         if last < 0 or local.output.result_or_error(last) is not None:
@@ -145,28 +151,28 @@ class OutputTrials:
         tried: Sequence[SandboxedCall],
         continued: Collection[str] = (),
     ) -> str | None:
-        """Learn from the *tried* calls; describe a lost file that is a call's only result.
+        """Update the derived outputs from the *tried* calls, and save them.
 
-        On this computer, they have *continued* some existing files.
+        *continued* names the existing files that the calls appended to locally.  Return an error
+        text if a call's only result is a file that hosts cannot return.
         """
         derived = self._derived
-        lost = {name: problem for each in tried for name, problem in each.report.left.items()}
-        derives = archive.requirements.returns_any_file
-        for name, problem in self._examine_common_files(archive, tried).items():
-            lost[name] = problem
-            if derives:
-                extend(derived.skipped, [name])
-        if derives:
-            self._names_by_call += (each.files.keys() - lost.keys() for each in tried)
+        lost = {name: problem for run in tried for name, problem in run.report.left.items()}
+        returns_any_file = archive.requirements.returns_any_file
+        skipped = self._examine_common_files(archive, tried)
+        lost |= skipped
+        if returns_any_file:
+            extend(derived.skipped, skipped)
+            self._names_by_call += (run.files.keys() - lost.keys() for run in tried)
             extend(derived.patterns, derive_patterns(self._names_by_call))
-            alike = (p for p in derived.patterns for name in continued if covers(p, name))
-            extend(derived.appended, alike)
-            lost |= self._find_varying(archive, tried) if self.comparer.jobs.has_quorum else {}
+            extend(derived.appended, _patterns_covering(derived.patterns, continued))
+            if self.comparer.jobs.has_quorum:
+                lost |= self._find_varying(archive, tried)
         derived.save(self.comparer.function.state_directory, self.comparer.function.version)
-        return self._describe_loss(tried, lost) if derives else None
+        return self._describe_loss(tried, lost) if returns_any_file else None
 
     def learn_directories(self, local: Trial) -> None:
-        """Note the user's directories that a *local* trial has written to."""
+        """Note the user's directories that a *local* trial wrote to."""
         function = self.comparer.function
         paths = trial_files.directories_written_to(function, local)
         self._directories_by_call.append({f"{function.program.name_of(path)}/-" for path in paths})
@@ -175,9 +181,9 @@ class OutputTrials:
 
     def _describe_loss(self, tried: Sequence[SandboxedCall], lost: Mapping[str, str]) -> str | None:
         function = self.comparer.function
-        for each in tried:
-            for name in sorted(lost.keys() & {*each.files, *each.report.left}):
-                if each.returns_none and lost[name] and may_be_result(name):
+        for run in tried:
+            for name in sorted(lost.keys() & {*run.files, *run.report.left}):
+                if run.returns_none and lost[name] and may_be_result(name):
                     shown = function.program.display_name(name)
                     return describe_loss(function.name, shown, lost[name])
         return None
@@ -185,61 +191,71 @@ class OutputTrials:
     def _examine_common_files(
         self, archive: FunctionArchive, tried: Sequence[SandboxedCall]
     ) -> dict[str, str]:
-        """Classify the files that several calls write; return why some must stay on their hosts.
-
-        The reason is "" for a scratch file.
-        """
-        writers: dict[str, list[SandboxedCall]] = defaultdict(list)
-        for each in tried:
-            for name in {*each.files, *each.report.left}:
-                writers[name].append(each)
+        """Classify the files that several calls write; return those to skip, with reasons."""
+        writers = _writers_by_file(tried)
         skipped: dict[str, str] = {}
         unclear: dict[RemoteCall, list[str]] = defaultdict(list)
         for name, (first, *others) in sorted(writers.items()):
             file = first.files.get(name)
             is_overwritten = name in first.report.overwritten
-            may_continue = file is not None and file.kind != WRITTEN
+            may_append = file is not None and file.kind != WRITTEN
             # If only one call is tried, any of its files may be common to all.  Otherwise, the
             # first call's appends show whether files like its own have a header.
-            is_sample = first is tried[0] and (may_continue or (is_overwritten and len(tried) == 1))
+            is_sample = first is tried[0] and (may_append or (is_overwritten and len(tried) == 1))
             if not (others or is_sample):
                 continue
             if file and file.is_append and name in archive.names_sent([first.call]):
-                # It had the file, so nothing shows how it would begin one.
+                # The file was sent with the call, so its header cannot be determined.
                 extend(self._derived.appended, [escape(name)])
-                continue
-            if file is None:
-                skipped |= {name: ""} if others else {}
-            elif is_overwritten and not may_continue:
+            elif file is None:
+                if others:
+                    skipped[name] = _SCRATCH
+            elif is_overwritten and not may_append:
                 extend(self._derived.overwritten, [name])
             else:
                 unclear[first.call].append(name)
         for call, names in unclear.items():
-            given = {name: _content_of(name, writers[name]) for name in names}
-            try:
-                trial = self.comparer.run_in_sandbox(archive, [call], given)
-            except (ConfigurationError, EncodeError):  # the files are too large for a job
-                skipped |= dict.fromkeys(names, _UPDATED)
-                continue
-            for again in SandboxedCall.all_of(trial, [call]):
-                for name in names:
-                    is_clear = self._classify(name, writers[name][0], again, given[name])
-                    if not is_clear and len(writers[name]) > 1:
-                        skipped[name] = _UPDATED
-                    elif name in self._derived.headers and len(writers[name]) > 1:
-                        extend(self._derived.common, [name])
+            updated = self._classify_by_rerun(
+                archive, call, {name: writers[name] for name in names}
+            )
+            skipped |= dict.fromkeys(updated, _UPDATED)
+        return skipped | dict.fromkeys(self._scratch_files(tried), _SCRATCH)
+
+    def _classify_by_rerun(
+        self,
+        archive: FunctionArchive,
+        call: RemoteCall,
+        writers: Mapping[str, Sequence[SandboxedCall]],
+    ) -> list[str]:
+        """Rerun *call* with the files in *writers* present; return those hosts cannot share."""
+        given = {name: _last_content(name, runs) for name, runs in writers.items()}
+        try:
+            trial = self.comparer.run_in_sandbox(archive, [call], given)
+        except (ConfigurationError, EncodeError):  # the files are too large for a job
+            return list(writers)
+        updated = []
+        for again in SandboxedCall.all_of(trial, [call]):
+            for name, (first, *others) in writers.items():
+                is_classified = self._classify(name, first, again, given[name])
+                if others and not is_classified:
+                    updated.append(name)
+                elif others and name in self._derived.headers:
+                    extend(self._derived.common, [name])
+        return updated
+
+    def _scratch_files(self, tried: Sequence[SandboxedCall]) -> Iterator[str]:
+        """Yield the large files that several calls overwrite."""
         for name in self._derived.overwritten:
-            sizes = [len(each.files[name].content) for each in tried if name in each.files]
+            sizes = [len(run.files[name].content) for run in tried if name in run.files]
             if len(sizes) > 1 and sizes[0] > MAX_COMMON_BYTES:
-                skipped[name] = ""
-        return skipped
+                yield name
 
     def _classify(
         self, name: str, first: SandboxedCall, again: SandboxedCall, given: bytes
     ) -> bool:
-        """Note what a call does to a file, from a trial without it and one with the *given* one.
+        """Record whether a call appends to the file *name* or overwrites it; False if neither.
 
-        Return False if it neither appends to the file nor overwrites it.
+        The call ran *first* without the file, and *again* with the *given* content in it.
         """
         alone = first.files[name]
         is_rewritten = name in again.report.overwritten
@@ -259,32 +275,50 @@ class OutputTrials:
     def _find_varying(
         self, archive: FunctionArchive, tried: Sequence[SandboxedCall]
     ) -> dict[str, str]:
-        """Run the first and the last call with files again; return those files that then differ."""
-        with_files = [each for each in tried if each.files]
+        """Rerun the first and last calls that wrote files; return the files that differ."""
+        with_files = [run for run in tried if run.files]
         if with_files:
             time.sleep(_COARSEST_TIME_STAMP_SECONDS)
         varying: set[str] = set()
-        for each in with_files[:1] + with_files[1:][-1:]:
-            trial = self.comparer.run_in_sandbox(archive, [each.call])
-            again = next(SandboxedCall.all_of(trial, [each.call]), each._replace(files={})).files
+        del with_files[1:-1]
+        for run in with_files:
+            trial = self.comparer.run_in_sandbox(archive, [run.call])
+            again = next(SandboxedCall.all_of(trial, [run.call]), run._replace(files={})).files
             varying.update(
                 name
-                for name, file in each.files.items()
+                for name, file in run.files.items()
                 # In a job of several calls, only the first has written the header.
                 if name not in again or not again[name].content.endswith(file.content)
             )
-        patterns = self._derived.patterns
-        extend(self._derived.varying, (p for p in patterns for name in varying if covers(p, name)))
+        extend(self._derived.varying, _patterns_covering(self._derived.patterns, varying))
         return dict.fromkeys(varying, _VARYING)
 
 
-def _content_of(name: str, writers: Sequence[SandboxedCall]) -> bytes:
-    """Return the file as another call than the first has written it, if there is one."""
-    return [each.files[name].content for each in writers if name in each.files][-1]
+def _patterns_covering(patterns: Sequence[str], names: Collection[str]) -> list[str]:
+    return [pattern for pattern in patterns if any(covers(pattern, name) for name in names)]
+
+
+def _returned_whole(trial: Trial, calls: Sequence[RemoteCall]) -> set[str]:
+    """Return the files that a sandbox returned in full rather than as appended data."""
+    runs = SandboxedCall.all_of(trial, calls)
+    return {name for run in runs for name, file in run.files.items() if not file.is_append}
+
+
+def _writers_by_file(tried: Sequence[SandboxedCall]) -> dict[str, list[SandboxedCall]]:
+    writers = defaultdict(list)
+    for run in tried:
+        for name in {*run.files, *run.report.left}:
+            writers[name].append(run)
+    return writers
+
+
+def _last_content(name: str, writers: Sequence[SandboxedCall]) -> bytes:
+    """Return the content of the file *name* from the last call that returned it."""
+    return [run.files[name].content for run in writers if name in run.files][-1]
 
 
 def _added_to(given: bytes, file: Written | None, is_rewritten: bool) -> bytes:
-    """Return what a call has appended to a file that had the *given* content."""
+    """Return what a call appended to a file that had the *given* content."""
     if file is None or is_rewritten:
         return b""
     if file.is_append:

@@ -1,8 +1,9 @@
-"""Reads from a pool's trials which files their calls have used, and compares them.
+"""Extracts from trial results which files the calls read and wrote.
 
-A call that lacks an input often fails without a sign, as when a shell command or a ``glob`` finds
-nothing.  Its returned value is then no evidence, but its files and its reads are.  A file's *name*
-is its path relative to the job directory.
+A missing input often causes no exception: a ``glob`` or a shell command simply finds nothing.
+Comparing return values is therefore not enough, and file accesses are compared too.
+
+In this module, a *path* is absolute and a *name* is relative to the job directory.
 """
 
 from __future__ import annotations
@@ -55,14 +56,14 @@ _SENT_KINDS = (
     ReadKind.ARGUMENTS,
     ReadKind.WORKING_DIRECTORY,
 )
-"""The kinds of a local trial's dependencies that a host's results have too."""
+"""The kinds of local dependencies that also apply to results computed on a host."""
 
 Digests = dict[str, str | None]
 """The digest of each file by its absolute path; None if the content is unknown."""
 
 
 class FileDifferences(NamedTuple):
-    """The names of the files that one trial has written, and another has not or not alike."""
+    """The output files of one trial that are missing or different in another."""
 
     missing: list[str]
     different: list[str]
@@ -79,11 +80,11 @@ class FileDifferences(NamedTuple):
 
 
 class MissingFiles(NamedTuple):
-    """The names of the user's files and directories that each of some calls has lacked."""
+    """The names of the user's files and directories that were missing in the sandbox, per call."""
 
     by_call: Sequence[Set[str]]
     listed: Set[str]
-    """Those that are only guesses, such as the matches of a call's searches."""
+    """The names that are not known to be needed, such as files that only matched a glob."""
 
     @classmethod
     def none(cls) -> MissingFiles:
@@ -95,10 +96,12 @@ class MissingFiles(NamedTuple):
 
     def joined(self, other: MissingFiles) -> MissingFiles:
         pairs = zip_longest(self.by_call, other.by_call, fillvalue=frozenset[str]())
-        return MissingFiles([{*own, *its} for own, its in pairs], {*self.listed, *other.listed})
+        return MissingFiles(
+            [{*left, *right} for left, right in pairs], {*self.listed, *other.listed}
+        )
 
 
-# What a local trial has written.
+# Files written by a local trial.
 
 
 def _changes(trial: Trial, kind: str = "file") -> Iterator[tuple[str, Change]]:
@@ -109,7 +112,7 @@ def _changes(trial: Trial, kind: str = "file") -> Iterator[tuple[str, Change]]:
 
 
 def _real_writes(function: RemoteFunction, trial: Trial) -> dict[str, str]:
-    """Return the state of each path that the trial has written outside its overlays."""
+    """Return the state of each path that the trial wrote outside its overlays."""
     return {
         function.program.path_for(name): state
         for record in trial.output.records
@@ -118,7 +121,7 @@ def _real_writes(function: RemoteFunction, trial: Trial) -> dict[str, str]:
 
 
 def lasting_writes(function: RemoteFunction, trial: Trial) -> set[str]:
-    """Return the paths of the real files and directories that a local trial has left changed."""
+    """Return the paths of the real files and directories that a local trial left changed."""
     real = _real_writes(function, trial)
     files = {path for path in real if real[path] != EXISTS} - {path for path, _ in _changes(trial)}
     new_directories = real.keys() & {path for path, _ in _changes(trial, "folder")}
@@ -126,19 +129,19 @@ def lasting_writes(function: RemoteFunction, trial: Trial) -> set[str]:
 
 
 def written_locally(function: RemoteFunction, requirements: Requirements, trial: Trial) -> Digests:
-    """Return the files that a local *trial*'s first call has written, and a host would return."""
+    """Return the files that a local *trial*'s first call wrote, and a host would return."""
     digests: Digests = {}
     for name in trial.output.real_writes(0):
         path = function.program.path_for(name)
         if os.path.isfile(path):
             digests[path] = hash_start(path, os.path.getsize(path))
-    for path, change in _changes(trial) if len(trial.output.results) == 1 else ():
-        digests.pop(path, None)
-        if _is_continued(change, path):  # a host returns only the part that it adds
-            digests[path] = None
-        # A host does not return a sent file that a copy has left as it was.
-        elif (digest := _digest_after(change, path)) != change.base_digest:
-            digests[path] = digest
+    if len(trial.output.results) == 1:  # changes are only recorded for the last call
+        for path, change in _changes(trial):
+            digests.pop(path, None)
+            if _appends_to_existing(change, path):  # a host returns only the appended part
+                digests[path] = None
+            elif (digest := _digest_after(change, path)) != change.base_digest:
+                digests[path] = digest  # a host does not return unchanged files
     return {path: digests[path] for path in digests if _is_returned(function, requirements, path)}
 
 
@@ -148,10 +151,10 @@ def _is_returned(function: RemoteFunction, requirements: Requirements, path: str
         return False
     if not requirements.returns_any_file:
         return matches_outputs(path, function.program.output_roots, requirements.outputs)
-    return _is_users_place(function, path)
+    return _is_user_location(function, path)
 
 
-def _is_users_place(function: RemoteFunction, path: str) -> bool:
+def _is_user_location(function: RemoteFunction, path: str) -> bool:
     """Whether *path* is neither a temporary file nor in a library's cache, such as ``~/.cache``."""
     if f"{path}/".startswith(tuple(f"{directory}/" for directory in function.directories())):
         return True
@@ -172,30 +175,33 @@ def _digest_after(change: Change, path: str) -> str:
 
 
 def removed_locally(function: RemoteFunction, trial: Trial) -> list[str]:
-    """Return the names of the user's files that a local *trial* has removed."""
-    paths = (path for path, _ in _changes(trial, "removed") if _is_users_place(function, path))
+    """Return the names of the user's files that a local *trial* removed."""
+    paths = (path for path, _ in _changes(trial, "removed") if _is_user_location(function, path))
     # SQLite removes these two files when it closes a database.
     removed = (path for path in paths if not path.endswith(("-wal", "-shm")))
     return sorted(map(function.program.name_of, removed))
 
 
 def _appended_locally(function: RemoteFunction, trial: Trial) -> set[str]:
-    """Return the names of the files to which the Python code of a local *trial* has appended."""
-    appends = (path for path, each in _changes(trial) if _is_append_by_python(each))
+    """Return the names of the files to which the Python code of a local *trial* appended."""
+    appends = (path for path, change in _changes(trial) if _is_append_by_python(change))
     return set(map(function.program.name_of, appends))
 
 
 def changed_existing(function: RemoteFunction, trial: Trial) -> dict[str, bool]:
-    """Return each existing file that a local *trial* has written, and whether it has appended."""
+    """Map each existing file that a local *trial* wrote to whether the write was an append."""
     return {
-        function.program.name_of(path): _is_continued(change, path)
+        function.program.name_of(path): _appends_to_existing(change, path)
         for path, change in _changes(trial)
         if os.path.isfile(path)
     }
 
 
-def _is_continued(change: Change, path: str) -> bool:
-    """A file that is removed and then created again has the offset 0 too."""
+def _appends_to_existing(change: Change, path: str) -> bool:
+    """Whether *change* appends to the existing file at *path*.
+
+    Offset 0 counts only for an empty file, since a deleted and recreated file has that offset too.
+    """
     is_empty = os.path.isfile(path) and not os.path.getsize(path)
     return _is_append_by_python(change) and (change.offset > 0 or is_empty)
 
@@ -205,7 +211,7 @@ def _is_append_by_python(change: Change) -> bool:
 
 
 def updated_locally(function: RemoteFunction, trial: Trial) -> set[str]:
-    """Return the names of the user's files that a local *trial* has read, and then rewritten."""
+    """Return the names of the user's files that a local *trial* read, and then rewrote."""
     return {
         function.program.name_of(path)
         for path, change in _changes(trial)
@@ -217,10 +223,10 @@ def updated_locally(function: RemoteFunction, trial: Trial) -> set[str]:
 
 
 def written_unread(function: RemoteFunction, trial: Trial) -> set[str]:
-    """Return the names of the files that a local trial has overwritten unread, or appended to.
+    """Return the files that a local trial appended to, or overwrote without reading them first.
 
-    They may be among its reads all the same: a library such as Pillow looks whether they exist,
-    and a call may read what its subprocess has just written.
+    They can still appear among its reads: Pillow, for example, checks whether a file exists before
+    saving, and a call may read what its subprocess just wrote.
     """
     overwritten = (path for path, change in _changes(trial) if _is_written_unread(change))
     return {*map(function.program.name_of, overwritten), *_appended_locally(function, trial)}
@@ -233,7 +239,7 @@ def _is_written_unread(change: Change) -> bool:
 
 
 def paths_written(function: RemoteFunction, trial: Trial) -> set[str]:
-    """Return the files that a local *trial* has written, and the directories it has made."""
+    """Return the files that a local *trial* wrote, and the directories it created."""
     real = {path for path, state in _real_writes(function, trial).items() if state != EXISTS}
     return real | {path for kind in ("file", "folder") for path, _ in _changes(trial, kind)}
 
@@ -253,25 +259,26 @@ def hidden_home_files_written(function: RemoteFunction, trial: Trial) -> list[st
 
 
 def directories_written_to(function: RemoteFunction, trial: Trial) -> set[str]:
-    """Return the user's directories that a local *trial* has written to, but has not created."""
+    """Return the user's directories that a local *trial* wrote to, but did not create."""
     written = paths_written(function, trial)
     existing = {os.path.dirname(path) for path in written} - written
-    return {path for path in existing if os.path.isdir(path) and _is_users_place(function, path)}
+    return {path for path in existing if os.path.isdir(path) and _is_user_location(function, path)}
 
 
 def without_own_outputs(
     function: RemoteFunction, requirements: Requirements, trial: Trial
 ) -> Reads:
-    """Return the first call's reads, except for its looks at what it has then written.
+    """Return the first call's reads, excluding accesses to its own output files.
 
-    Those would send an earlier run's outputs along, or outdate the result when its files arrive.
+    Treating those as inputs would send an earlier run's outputs to hosts, or invalidate the cached
+    result as soon as its files arrive.
     """
     program = function.program
     roots = function.program.output_roots
     written = set(map(program.name_of, paths_written(function, trial)))
     unread = written_unread(function, trial)
 
-    def is_own(dependency: Dependency) -> bool:
+    def is_own_output(dependency: Dependency) -> bool:
         kind, subject = dependency
         if kind not in (ReadKind.PATH, ReadKind.MATCHES):
             return False
@@ -279,37 +286,40 @@ def without_own_outputs(
         name = program.name_of(path)
         if kind is ReadKind.MATCHES:
             is_empty = next(glob.iglob(subject, root_dir=program.job_directory), None) is None
-            return is_empty and any(covers(name, each) for each in written)
+            return is_empty and any(covers(name, output) for output in written)
         is_returned = requirements.returns_any_file or matches_outputs(
             path, roots, requirements.outputs
         )
         return (name in unread and is_returned) or (name in written and not os.path.exists(path))
 
     reads = trial.output.records[0].reads if trial.output.records else {}
-    if trial.was_cut_short:  # it may yet create what it has found missing; a host reports the rest
+    if trial.was_cut_short:
+        # The call might have created the missing files later.  If not, a host reports them.
         reads = {read: reads[read] for read in reads if reads[read] != MISSING}
     return {
         read: state
         for read, state in reads.items()
-        if read.kind in _SENT_KINDS and not is_own(read)
+        if read.kind in _SENT_KINDS and not is_own_output(read)
     }
 
 
-# What a local trial has read.
+# Files read by a local trial.
 
 
 def names_read(trial: Trial) -> set[str]:
-    """Return the recorded names of the files and directories that a local *trial* has looked at."""
-    return {name for each in trial.output.records for name in of_kind(each.reads, ReadKind.PATH)}
+    """Return the recorded names of the files and directories that a local *trial* looked at."""
+    return {
+        name for record in trial.output.records for name in of_kind(record.reads, ReadKind.PATH)
+    }
 
 
 def request_files_read(
     function: RemoteFunction, trial: Trial, can_be_requested: Callable[[str], bool]
 ) -> Trial:
-    """Let hosts get the files that a local *trial* has read.
+    """Mark the files that a local *trial* read as wanted on hosts.
 
-    A file that a call has only examined, as with ``is_file()``, is a guess.  Return the trial
-    without those that are withheld, so that the sandbox shows whether they matter.
+    A file that was only examined, as with ``is_file()``, may not be needed.  If the send policy
+    withholds it, it is dropped from the returned trial, and the sandbox shows whether it matters.
     """
     outgoing = function.outgoing
     records = []
@@ -333,7 +343,7 @@ def request_files_read(
 
 
 def _unopened_files(reads: Reads) -> list[str]:
-    """Return the files that a call has only examined, or has only named in a command."""
+    """Return the files that a call only examined, or only named in a command."""
     named = of_kind(reads, ReadKind.UNOPENED)
     states = of_kind(reads, ReadKind.PATH)
     return [name for name, state in states.items() if name in named or state.startswith(EXAMINED)]
@@ -343,23 +353,27 @@ def _found_by_searches(function: RemoteFunction, reads: Reads, names: Set[str]) 
     """Return those *names* that a listing or a glob pattern among the *reads* covers."""
     path_for = function.program.path_for
     listed = set(map(path_for, of_kind(reads, ReadKind.PATH)))
-    patterns = [path_for(each).replace("**/", "*") for each in of_kind(reads, ReadKind.MATCHES)]
+    patterns = [
+        path_for(pattern).replace("**/", "*") for pattern in of_kind(reads, ReadKind.MATCHES)
+    ]
 
     def is_found(path: str) -> bool:
-        return os.path.dirname(path) in listed or any(fnmatchcase(path, each) for each in patterns)
+        return os.path.dirname(path) in listed or any(
+            fnmatchcase(path, pattern) for pattern in patterns
+        )
 
     return {name for name in names if is_found(path_for(name))}
 
 
 def data_files_read(function: RemoteFunction, trial: Trial, position: int) -> set[str]:
-    """Return the names of the files that a local call has read, and that may be sent."""
+    """Return the names of the files that a local call read, and that may be sent."""
     records = trial.output.records[position : position + 1]
     reads = (name for record in records for name in of_kind(record.reads, ReadKind.PATH))
     return set(files_to_send(function, reads).sent)
 
 
 def paths_used(function: RemoteFunction, trial: Trial) -> set[str]:
-    """Return the paths that a local *trial* has read or written, with their directories."""
+    """Return the paths that a local *trial* read or written, with their directories."""
     reads = (read for record in trial.output.records for read in record.reads)
     paths = {
         function.program.path_for(name)
@@ -370,7 +384,7 @@ def paths_used(function: RemoteFunction, trial: Trial) -> set[str]:
 
 
 def uses_files(function: RemoteFunction, trial: Trial) -> bool:
-    """Whether the first call of a local *trial* has written files, or has looked for any."""
+    """Whether the first call of a local *trial* wrote files, or looked for any."""
     kinds = ReadKind.PATH, ReadKind.MATCHES
     reads = (read for record in trial.output.records[:1] for read in record.reads)
     looks = any(kind in kinds and not subject.endswith(".py") for kind, subject in reads)
@@ -378,7 +392,7 @@ def uses_files(function: RemoteFunction, trial: Trial) -> bool:
 
 
 def unobserved_inputs(archive: FunctionArchive, call: RemoteCall, trial: Trial) -> set[str]:
-    """Return the data files that only C code or a subprocess has read in a trial's first *call*.
+    """Return the data files that only C code or a subprocess read in a trial's first *call*.
 
     Files that the user has named, in the arguments of *call* or in ``include``, are left out.
     """
@@ -391,11 +405,11 @@ def unobserved_inputs(archive: FunctionArchive, call: RemoteCall, trial: Trial) 
     return {name for name, path in paths.items() if not is_program(path)}
 
 
-# What a sandbox has done.
+# Files used in a sandbox.
 
 
 def returned_by_host(function: RemoteFunction, output: JobOutput) -> Digests:
-    """Return the files that the first call in a sandbox's *output* has returned."""
+    """Return the files that the first call in a sandbox's *output* returned."""
     program = function.program
     return {
         program.path_for(name): (
@@ -408,7 +422,7 @@ def returned_by_host(function: RemoteFunction, output: JobOutput) -> Digests:
 
 
 def replaced_unsent(archive: FunctionArchive, call: RemoteCall, trials: TrialPair) -> set[str]:
-    """Return the user's files that *call* may continue here, but has recreated in the sandbox."""
+    """Return the existing files that *call* may update locally but recreated in the sandbox."""
     function = archive.function
     paths = filter(os.path.isfile, returned_by_host(function, trials.remote.output))
     names = set(map(function.program.name_of, paths))
@@ -421,34 +435,52 @@ def find_missing_files(
     trials: TrialPair,
     written_by_trials: Set[str],
 ) -> MissingFiles:
-    """Return the user's files that *calls* have read here, or have looked for in the sandbox."""
+    """Return the unsent files that *calls* read locally or looked for in the sandbox."""
     function = archive.function
-    program = function.program
+    name_of = function.program.name_of
     remote = trials.remote.output
-    sent = archive.names_sent(calls) | set(map(program.name_of, written_by_trials))
-    own = written_unread(function, trials.local)
-
-    def find(patterns: Iterable[str]) -> list[str]:
-        return find_missed_files((program.job_directory, os.sep), patterns, sent, is_users_file)
-
-    def for_sandbox(found: Sequence[str]) -> set[str]:
-        may_send = files_to_send(function, found, is_for_trial=True).sent
-        return {name for name in found if name in may_send or os.path.isdir(program.path_for(name))}
+    sent = archive.names_sent(calls) | set(map(name_of, written_by_trials))
+    outputs = written_unread(function, trials.local)
 
     by_call = []
     needed: set[str] = set()
     for position, call in enumerate(calls):
-        patterns = remote.report(position).looked_for
-        asked_for = find(each for each in patterns if not glob.has_magic(each))
-        has_failed_to_open = isinstance(remote.exceptions.get(position), FileNotFoundError)
-        if function.outgoing.are_hosts_private or (has_failed_to_open and len(asked_for) == 1):
-            function.outgoing.request(asked_for, RequestedBy.CALL)
-        names = for_sandbox(asked_for) | (data_files_read(function, trials.local, position) - sent)
+        names = _request_exact_lookups(function, remote, position, sent)
+        names |= data_files_read(function, trials.local, position) - sent
         needed |= names - files_to_send(function, names).withheld.keys()
-        names |= for_sandbox(find(filter(glob.has_magic, patterns)))
+
+        globs = filter(glob.has_magic, remote.report(position).looked_for)
+        names |= _allowed_in_sandbox(function, _find_unsent(function, globs, sent))
         if position not in remote.exceptions:
-            names -= own
+            names -= outputs
         if len(calls) == 1 and not archive.requirements.sends_named_files:
-            names -= set(map(program.name_of, call.files))  # the archive's needs decide on these
+            names -= set(map(name_of, call.files))  # `sends_named_files` controls these
         by_call.append(names)
-    return MissingFiles(by_call, set(chain.from_iterable(by_call)) - needed)
+    return MissingFiles(by_call, listed=set(chain.from_iterable(by_call)) - needed)
+
+
+def _request_exact_lookups(
+    function: RemoteFunction, output: JobOutput, position: int, sent: set[str]
+) -> set[str]:
+    """Request and return the unsent files that a sandboxed call looked up by exact name.
+
+    For public hosts, a file is requested only if it is the one that the call failed to open.
+    """
+    exact = (name for name in output.report(position).looked_for if not glob.has_magic(name))
+    names = _find_unsent(function, exact, sent)
+    failed_to_open = isinstance(output.exceptions.get(position), FileNotFoundError)
+    if function.outgoing.are_hosts_private or (failed_to_open and len(names) == 1):
+        function.outgoing.request(names, RequestedBy.CALL)
+    return _allowed_in_sandbox(function, names)
+
+
+def _find_unsent(function: RemoteFunction, patterns: Iterable[str], sent: set[str]) -> list[str]:
+    directories = (function.program.job_directory, os.sep)
+    return find_missed_files(directories, patterns, sent, is_users_file)
+
+
+def _allowed_in_sandbox(function: RemoteFunction, names: Sequence[str]) -> set[str]:
+    """Return the directories among *names*, and the files that the send policy allows."""
+    allowed = files_to_send(function, names, is_for_trial=True).sent
+    path_for = function.program.path_for
+    return {name for name in names if name in allowed or os.path.isdir(path_for(name))}

@@ -1,12 +1,12 @@
-"""Hides the user's files from a local trial job, so that it runs as on a volunteer's computer.
+"""Hides the user's files from a local trial job, so that it runs as it would on a host.
 
 The fork server of that job imports this module, which installs an audit hook (see
 ``sys.addaudithook``).  The job can then open only those of the user's files that were sent with it.
 The hook also records hashes of the variables that the function uses.  If the result differs from
 that of the same call in the user's program, they help to explain why.
 
-A job that runs beside the local trial must not share anything with it.  So it exits before it would
-start a program, listen on a port, or use a file that the local trial may be writing.
+A job that runs in parallel with the local trial must not interfere with it.  So it exits rather
+than start a program, listen on a port, or use a file that the local trial may be writing.
 """
 
 from __future__ import annotations
@@ -66,17 +66,14 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
         add_lazy_imports(_import_listing, slot)
     elif event == "pyboinc.variables":
         record_imported_variables(slot, *arguments)
-    elif event == "pyboinc.imported":  # before the pool's initializer can replace any
+    elif event == "pyboinc.imported":  # before the pool's initializer can patch functions
         if _IS_IMPORT_ONLY:
             os._exit(0)
         _import_listing.update(write_import_listing(slot))
-        HIDDEN_PATHS.clear(slot)  # the program's variables replace what the import has missed
+        # Files missing during the import are harmless: the sent variables replace their data.
+        HIDDEN_PATHS.clear(slot)
     elif event in _UNOBSERVABLE_EVENTS:
-        if _IS_BESIDE_LOCAL:
-            os._exit(1)
-        for path in paths_in(command_in(event, arguments)):
-            if not path.startswith(_own_directories(slot)):
-                COMMAND_PATHS.add(slot, path)
+        _check_unobservable_event(event, arguments, slot)
     elif file_event := file_events.decode(event, arguments):
         _check_file_event(file_event, slot)
 
@@ -85,7 +82,17 @@ def _own_directories(slot: str) -> tuple[str, str]:
     return os.path.dirname(slot), os.environ.get("TMPDIR", slot)
 
 
+def _check_unobservable_event(event: str, arguments: tuple[Any, ...], slot: str) -> None:
+    """Record the outside paths in a command, or exit if it could disturb the local trial."""
+    if _IS_BESIDE_LOCAL:
+        os._exit(1)
+    for path in paths_in(command_in(event, arguments)):
+        if not path.startswith(_own_directories(slot)):
+            COMMAND_PATHS.add(slot, path)
+
+
 def _check_file_event(event: file_events.FileEvent, slot: str) -> None:
+    """Block access to a file that hosts lack, and exit on a conflict with the local trial."""
     own_directories = _own_directories(slot)
     outside = [
         path for path in (event.path, event.target) if path and not path.startswith(own_directories)
@@ -102,11 +109,10 @@ def _check_file_event(event: file_events.FileEvent, slot: str) -> None:
 
 
 def _is_missing_on_hosts(path: str) -> bool:
-    """Whether opening *path* would fail on a volunteer's computer.
+    """Whether opening *path* would fail on a host.
 
-    That is the case for a file of the user's that is older than the trial.  Creating a new file
-    fails too if its directory is one of the user's, which the volunteer lacks, rather than one that
-    every computer has, such as ``/tmp``.
+    This is true for a user's file that predates the trial.  It is also true for a new file in one
+    of the user's directories, as opposed to a directory that every host has, such as ``/tmp``.
     """
     if not is_users_file(path):
         return False
