@@ -8,25 +8,31 @@ has a *call log* instead of an output, with the results of the calls that it had
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import cache, cached_property
 from hashlib import sha256
+from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 from zipfile import ZipFile
 
 from pyboinc import codec
+from pyboinc.analysis.file_digests import file_digest
 from pyboinc.archive.job_kind import JobKind
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.call_reads import Reads, reads_in
+from pyboinc.executor.inherited_files import list_open_files
 from pyboinc.executor.job_output import JobOutput, Unpack, output_from_records
 from pyboinc.executor.local.finished_calls import CallLogs, longest_log
 from pyboinc.executor.local.function_snapshot import IMPORTS_FILE
 from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobdir.spool import SpooledCall
+from pyboinc.jobdir.text_log import TextLog
 from pyboinc.slave.call_format import (
     CALLS_BUDGET,
+    WRITTEN,
     calls_and_attachments,
     results_budget,
     split_keys,
@@ -197,18 +203,34 @@ class StoredJobs:
         return digests
 
     def _outputs_among(self, names: Sequence[str], job: SpooledCall) -> set[str]:
-        """Return those *names* that are logs, or that *job* writes, and that it has not read."""
+        """Return those *names* that *job* has not read, and that only the run itself changes."""
         if not names:
             return set()
-        outputs = set(filter(is_log_file, names))
+        paths = {name: absolute_path(name, str(self.directory.path)) for name in names}
+        logs = {name for name in names if is_log_file(name) and _is_open_for_writing(paths[name])}
         output = self.read_output(job.sequence)
         if output is None:  # it is still running, so only the function's other calls can tell
             function = self.archive_of(job).manifest["name"]
-            paths = {name: absolute_path(name, str(self.directory.path)) for name in names}
-            return outputs | {n for n in names if self.directory.writers.get(paths[n]) == function}
-        outputs.update(name for files in output.returned_files.values() for _, name, _ in files)
+            return logs | {n for n in names if self.directory.writers.get(paths[n]) == function}
+        # A subprocess may have read the file before it replaced it, so the user's edits count.
+        returned = {
+            name
+            for kind, name, _ in chain.from_iterable(output.returned_files.values())
+            if name in paths and (kind != WRITTEN or not self._is_edited(paths[name]))
+        }
         read = {name for report in output.reports.values() for name in report.read}
-        return outputs.intersection(names) - read
+        return (logs | returned) - read
+
+    def _is_edited(self, path: str) -> bool:
+        return os.path.isfile(path) and file_digest(path) != self._returned_digests.get(path)
+
+    @cached_property
+    def _returned_digests(self) -> TextLog:
+        return TextLog(self.directory.paths.returned_files)
+
+
+def _is_open_for_writing(path: str) -> bool:
+    return any(file.path == os.path.realpath(path) for file in list_open_files(os.O_WRONLY))
 
 
 def read_attachments(directory: JobDirectory, job: SpooledCall) -> Mapping[str, bytes]:

@@ -12,6 +12,7 @@ import secrets
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from subprocess import CompletedProcess
 from typing import Any
 
 from pyboinc.backends.finding import backend_name
@@ -123,6 +124,7 @@ class PoolBatch(MasterBatch):
         directory.close()  # it is open if only the settings are new
         self.open()
         self.is_open = True
+        self.calls.classes.add_installed([CompletedProcess])  # see Definitions.classes
         previous_results = None if previous is None else previous.earlier
         earlier = EarlierResults(directory, self.unpack, self.settings.reuse, previous_results)
         if self.phase == 1:

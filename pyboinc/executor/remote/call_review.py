@@ -17,11 +17,12 @@ from __future__ import annotations
 
 import glob
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import cached_property
 
+from pyboinc.analysis.missed_files import with_directories
 from pyboinc.errors import SlaveError
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.remote import notes
@@ -37,6 +38,7 @@ from pyboinc.executor.remote.results.placement_policy import reason_to_need_patt
 from pyboinc.executor.remote.work_directories import name_below
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.reuse.os_hooks import variable_names
+from pyboinc.slave.call_format import BEGUN
 from pyboinc.slave.calls.call_report import CallReport
 from pyboinc.slave.calls.output_patterns import matches_outputs
 from pyboinc.slave.files_left import may_be_result
@@ -114,6 +116,8 @@ class CallReview:
         doubts = {}
         if names := self._named_by_host(returned):
             doubts["lacked"] = notes.refused_request(self.function, names)
+        elif directories := self._unsent_directories(returned):
+            doubts["lacked"] = notes.unsent_directories(self.function, directories)
         if report.programs and not returned.requirements.starts_program:
             doubts["unobserved"] = notes.unobserved_program(report.programs[0])
         if report.programs and _has_left_nothing(returned):
@@ -123,13 +127,32 @@ class CallReview:
         for warning in self.reports.store(archive, doubts):
             self.warn(warning)
 
+    def _unsent_directories(self, returned: ReturnedCall) -> list[str]:
+        """Return those in the call's commands that have files here, but had none on its host."""
+        program = self.function.program
+        sent = filter(os.path.isfile, map(program.path_for, returned.requirements.paths))
+        named = [*filter(os.path.isdir, map(program.path_for, returned.report.missed[:_MAX_NAMES]))]
+        if not named:
+            return []
+        used = with_directories(
+            [*sent, *map(program.path_for, [*returned.files, *program.sources])]
+        )
+        walk = self.requests.directories.walk
+        return [
+            path for path in named if path not in used and any(map(os.path.isfile, walk([path])))
+        ]
+
     # Inputs.
 
     def grant_missed_files(self, returned: ReturnedCall) -> bool:
         """Give the call the missed files that its host may get; return whether there are any."""
         patterns = returned.report.looked_for[:_MAX_NAMES]
         exact = [pattern for pattern in patterns if not glob.has_magic(pattern)]
-        names = [*self._named_by_host(returned), *self._unsent_matches(returned, exact)]
+        names = [
+            *self._begun_without_users_copy(returned),
+            *self._named_by_host(returned),
+            *self._unsent_matches(returned, exact),
+        ]
         listed = self._unsent_matches(returned, list(filter(glob.has_magic, patterns)))
         # A search matches files that the call may never open.  If a trial can show whether they
         # matter, they are not sent on a guess.
@@ -137,16 +160,35 @@ class CallReview:
             listed = list(filter(self.function.derived_inputs.allows_request, listed))
         return self.requests.grant(returned.call, [*names, *listed], returned.has_file_error)
 
+    def _begun_without_users_copy(self, returned: ReturnedCall) -> Iterator[str]:
+        """Yield the user's files that the call found missing, and then appended to.
+
+        Had it found one, it might have continued it or removed it.  Unless a trial has shown which,
+        or several calls share the file, only another attempt can tell.
+        """
+        requirements = returned.requirements
+        if not (requirements.is_trial_incomplete and requirements.are_hosts_private):
+            return
+        derived = self.function.derived_outputs
+        for kind, name, _ in returned.output.returned_files.get(returned.position, ()):
+            if kind != BEGUN or derived.is_appended(name) or derived.is_rewritten(name):
+                continue
+            path = self.function.program.path_for(name)
+            is_shared = self.requests.is_shared_table(returned.call, path)
+            if not is_shared and os.path.isfile(path) and not self._was_sent(returned, path):
+                yield name
+
+    def _was_sent(self, returned: ReturnedCall, path: str) -> bool:
+        name = self.function.program.recorded_name(path)
+        return path in returned.call.extra_paths or name in returned.requirements.paths
+
     def _named_by_host(self, returned: ReturnedCall) -> list[str]:
         """Return the user's files that the call has stopped for, or has named in a command."""
         program = self.function.program
         call = returned.call
 
         def is_unsent_input(path: str) -> bool:
-            if (
-                path in call.extra_paths
-                or program.recorded_name(path) in returned.requirements.paths
-            ):
+            if self._was_sent(returned, path):
                 return False
             if path in RETURNED_PATHS:
                 return RETURNED_PATHS.is_among_first(call.returned_before, path)

@@ -100,6 +100,14 @@ def refused_request(function: RemoteFunction, names: Sequence[str]) -> str:
     )
 
 
+def unsent_directories(function: RemoteFunction, paths: Sequence[str]) -> str:
+    shown = [function.program.name_for_include(path) for path in paths[:_MAX_PATTERNS_SHOWN]]
+    return (
+        f"has given a program the directory {shorten_list(shown)}, whose files were not sent, so "
+        f"its results may be wrong; if it reads them, give the pool include={shown!r}"
+    )
+
+
 def unobserved_program(program: str) -> str:
     return (
         f"starts {program}, which no trial has observed; if that reads files which its command "
@@ -116,8 +124,9 @@ def no_result(program: str) -> str:
 
 def unset_variables(names: Sequence[str]) -> str:
     return (
-        f"uses a library that reads the environment variable {shorten_list(names)}, which is unset "
-        f"on hosts; if that matters, give the pool send_env={names!r}, and set PYBOINC_FRESH=1 once"
+        f"uses a library or a command that reads the environment variable {shorten_list(names)}, "
+        f"which is unset on hosts; if that matters, give the pool send_env={names!r}, and set "
+        "PYBOINC_FRESH=1 once"
     )
 
 

@@ -177,9 +177,13 @@ class DeclaredFiles(CallFiles):
                 f"the files of this call have {size:,} bytes, more than max_output allows; write "
                 f"less, or give --max-output {2 * size // 10**6 + 1}MB"
             )
+        if len(paths) > MAX_FILES:
+            raise EncodeError(
+                f"this call has more than {MAX_FILES:,} files; put them into a zip file"
+            )
         if not self._has_room_for(len(paths), size):
             self._discard()
-            return self._file_count == 0  # a new job only helps if earlier calls used up the room
+            return False
         for path in paths:
             self._take(index, path, self._is_append(path))
         self._appended.update(set(paths).difference(whole))
@@ -202,6 +206,7 @@ class DeclaredFiles(CallFiles):
             else:
                 self._writes.begun.discard(path)
                 os.unlink(path)
+                self.must_end_job |= path in self._program.given_files
 
     def names_left(self) -> list[str]:
         appended = {relative_name(path, self._working_directory) for path in self._appended}

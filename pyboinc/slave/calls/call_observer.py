@@ -62,6 +62,7 @@ class CallObserver:
     def watching_initializer(self) -> Iterator[None]:
         is_untried = self._options.is_trial_incomplete
         variables = self._variables.watching() if is_untried else nullcontext()
+        self._variables.watch_command_line()  # the import has set it
         self.writes.begin_initializer()
         with self.unsent.checking(), variables:
             yield
@@ -82,6 +83,10 @@ class CallObserver:
         self._missed.on_command(command)
         self._programs.add(command.program)
         self.writes.has_started_program = True
+        self._variables.on_command(command)
+        for pattern in command.possible_inputs:
+            if "*" in pattern and os.path.basename(pattern) != "*":  # a lone one may multiply
+                self.unsent.add_search(pattern)
         # A command that names a file may have emptied or removed it.
         self._named_in_commands.update(command.possible_inputs, command.overwritten)
         for path in set(command.appended) - self._named_in_commands:

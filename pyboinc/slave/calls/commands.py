@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from typing import Any, Callable, NamedTuple, Sequence
 
@@ -18,6 +19,7 @@ class Command(NamedTuple):
     possible_inputs: list[str]
     overwritten: list[str]
     appended: list[str]
+    variables: list[str]
 
     @classmethod
     def parse(cls, words: Sequence[str], directory: str) -> Command:
@@ -26,7 +28,8 @@ class Command(NamedTuple):
         >>> Command.parse(["./solve", "--mesh=a.msh", ">", "a.out"], "/job").possible_inputs
         ['/job/solve', '/job/a.msh']
         """
-        command = cls(os.path.basename(words[0]) if words else "", [], [], [])
+        variables = re.findall(r"\$\{?(\w+)", " ".join(words))
+        command = cls(os.path.basename(words[0]) if words else "", [], [], [], variables)
         for previous, word in zip(["", *words], words):
             path = _path_in(directory, word)
             if previous == "cd":

@@ -56,6 +56,7 @@ class MissedFiles:
         self._available = split_hashes(program.manifest["available_files"])
         self._looked_for: set[str] = set()  # the available paths, in the current call
         self._mentioned: set[str] = set()  # any paths in its commands or its error
+        self._directories: set[str] = set()  # in its commands; they may lack their files here
         self._timer: Timer | None = None
         self._watched_process: int | None = None  # None between calls
         self._stopped_for: list[str] = []
@@ -82,6 +83,7 @@ class MissedFiles:
         """Raise ``SlaveError`` if the call in the ``with`` block is stopped."""
         self._looked_for.clear()
         self._mentioned.clear()
+        self._directories.clear()
         self._stopped_for = []
         self._watched_process = os.getpid()
         try:
@@ -100,9 +102,10 @@ class MissedFiles:
             raise SlaveError(describe_unsent_file(name))
 
     def names(self) -> list[str]:
-        """Return what the last call was stopped for, or else the missing files that it named."""
+        """Return what the last call was stopped for, or else what it named and may lack."""
         mentioned = self._mentioned if self._options.reports else ()
-        paths = self._stopped_for or sorted(filter(self._is_missing, mentioned))
+        directories = self._directories if self._options.reports else ()
+        paths = self._stopped_for or sorted({*filter(self._is_missing, mentioned), *directories})
         return [self._name_of(path) for path in paths[:_MAX_NAMES]]
 
     def on_command(self, command: Command) -> None:
@@ -110,6 +113,8 @@ class MissedFiles:
             return
         missing = set(filter(self._is_missing, command.possible_inputs))
         self._mentioned |= missing
+        own = filter(self._is_in_job, command.possible_inputs)
+        self._directories.update(filter(os.path.isdir, filter(path_exists, own)))
         self._looked_for.update(filter(self._is_available, missing))
         self._stop_if_missing()
 
@@ -153,10 +158,13 @@ class MissedFiles:
 
     def _is_missing(self, path: str) -> bool:
         """Whether this host has never had the user's file *path*."""
-        if not path.startswith(os.path.join(self._program.root, "")):
+        if not self._is_in_job(path):
             return False
         has_had_it = path in self._program.given_files or self._unsent.was_created(path)
         return not (has_had_it or path_exists(path))
+
+    def _is_in_job(self, path: str) -> bool:
+        return path.startswith(os.path.join(self._program.root, ""))
 
     def _is_available(self, path: str) -> bool:
         is_listed = hash_of_name(self._name_of(path)) in self._available

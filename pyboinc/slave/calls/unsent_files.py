@@ -152,6 +152,10 @@ class UnsentFiles:
         """Whether the current call has found *path* missing."""
         return path in self._missed or path in self._absent_in_call
 
+    def add_search(self, pattern: str) -> None:
+        """Report an absolute glob *pattern* that a shell expands."""
+        self._searches.on_file_event(file_events.FileEvent(file_events.MATCH, pattern))
+
     def was_created(self, path: str) -> bool:
         return path in self._created
 

@@ -2,7 +2,7 @@
 
 The call would silently use a default instead.  A value may be a secret, so no host gets it on
 request.  If the user's own code reads the variable, the call fails at once.  Libraries read many
-that do not affect results, so those are only reported.
+that do not affect results, so those are only reported.  ``sys.argv`` counts as such a variable.
 """
 
 from __future__ import annotations
@@ -10,20 +10,48 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import contextmanager
-from typing import Any, Iterator
+from typing import Any, Callable, Iterator, List
 
 from pyboinc.errors import SlaveError
 
+from .commands import Command
 from .unsent_files import hash_of_name, split_hashes
 
 UNSENT_VARIABLES_ATTACHMENT = "unsent variables"
 """The attachment of a job with the hashes of those variables' names."""
 
-_MAPPING_MODULES = (__name__, "os", "collections.abc", "_collections_abc", "posixpath", "ntpath")
+COMMAND_LINE = "sys.argv"
+
+_ACCESSOR_MODULES = (__name__, "os", "collections.abc", "posixpath", "ntpath", "argparse")
+"""These read a variable on behalf of their caller."""
 
 
 class _CallStopped(BaseException):
     """Not an ``Exception``, which the call might catch."""
+
+
+class _WatchedArguments(List[str]):
+    """A ``sys.argv`` that reports any look beyond the name of the script."""
+
+    def __init__(self, arguments: list[str], on_read: Callable[[], None]) -> None:
+        super().__init__(arguments)
+        self._on_read = on_read
+
+    def __getitem__(self, index: Any) -> Any:
+        if index != 0:
+            self._on_read()
+        return super().__getitem__(index)
+
+    def __len__(self) -> int:
+        self._on_read()
+        return super().__len__()
+
+    def __contains__(self, item: object) -> bool:
+        self._on_read()
+        return super().__contains__(item)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return list, (self.copy(),)  # multiprocessing sends it to its workers
 
 
 class UnsentVariables:
@@ -50,6 +78,15 @@ class UnsentVariables:
         if self._hashes:
             environ_class.__getitem__ = observed_get_item
 
+    def watch_command_line(self) -> None:
+        if hash_of_name(COMMAND_LINE) in self._hashes:
+            sys.argv = _WatchedArguments(sys.argv, lambda: self._on_unset(COMMAND_LINE))
+
+    def on_command(self, command: Command) -> None:
+        """The command may set a variable itself, so its reads are only reported."""
+        unsent = (name for name in command.variables if hash_of_name(name) in self._hashes)
+        self.read_by_libraries.update(unsent)
+
     @contextmanager
     def watching(self) -> Iterator[None]:
         """Raise ``SlaveError`` if the user's code in the ``with`` block reads such a variable."""
@@ -61,10 +98,7 @@ class UnsentVariables:
         finally:
             self._is_watching = False
             if name := self._read_by_user:  # even if the call has caught the exception
-                raise SlaveError(
-                    f"the call reads the environment variable {name}, which is set on your "
-                    f"computer but was not sent: give the pool send_env=[{name!r}]"
-                ) from None
+                raise SlaveError(_describe(name)) from None
 
     def _on_unset(self, name: str) -> None:
         if not (self._is_watching and hash_of_name(name) in self._hashes):
@@ -76,7 +110,16 @@ class UnsentVariables:
 
     def _is_called_by_user(self) -> bool:
         frame = sys._getframe()
-        while frame.f_back and frame.f_globals.get("__name__") in _MAPPING_MODULES:
+        while frame.f_back and frame.f_globals.get("__name__") in _ACCESSOR_MODULES:
             frame = frame.f_back
         file = frame.f_globals.get("__file__")  # a notebook's code has none
         return file is None or str(file).startswith(self._root)
+
+
+def _describe(name: str) -> str:
+    if name == COMMAND_LINE:
+        return "the call reads sys.argv, which was not sent: read it in the main program instead"
+    return (
+        f"the call reads the environment variable {name}, which is set on your computer but was "
+        f"not sent: give the pool send_env=[{name!r}]"
+    )

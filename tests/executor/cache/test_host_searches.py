@@ -85,6 +85,6 @@ def test_files_in_arguments_are_sent_even_if_that_of_the_first_call_is_missing(t
     assert run(program(tmp_path, READS_IN_C, "bc"), "fit.py").stdout == "[False, True, True]\n"
 
 
-def test_run_says_once_that_files_in_arguments_are_not_sent(tmp_path):
+def test_summary_lists_files_in_arguments_even_if_no_call_reads_them(tmp_path):
     stderr = run(program(tmp_path, "path.stem", "abc"), "fit.py").stderr
-    assert stderr.count("does not get the files that its arguments name") == 1
+    assert stderr.count("the files that it names") == 1

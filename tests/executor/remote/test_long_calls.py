@@ -146,6 +146,51 @@ def test_call_stops_at_a_variable_that_was_not_sent(tmp_path):
     assert ran.stdout == "['red']\n"
 
 
+def test_call_stops_at_a_command_line_that_was_not_sent(tmp_path):
+    workdir = project(tmp_path, "return '--fast' in sys.argv", rounds=[[0]])
+    assert "reads sys.argv" in run(workdir, "fit.py", "--fast", code=1, **NO_TRIAL).stderr
+
+
+def test_existing_table_is_continued_or_replaced_as_it_would_be_locally(tmp_path):
+    body = """
+        path = f"{argument}.csv"
+        if os.path.exists(path) and argument == "fresh":
+            os.remove(path)
+        with open(path, "a") as file:
+            file.write("new\\n")
+    """
+    files = dict.fromkeys(["fresh.csv", "continued.csv"], "old\n")
+    workdir = project(tmp_path, body, files, [["fresh", "continued"]])
+    run(workdir, "fit.py", **NO_TRIAL)
+    assert [(workdir / name).read_text() for name in files] == ["new\n", "old\nnew\n"]
+
+
+def test_edited_file_that_a_solver_updates_in_place_is_computed_again(tmp_path):
+    body = "return subprocess.run(['sort', '-o', argument, argument])"
+    workdir = project(tmp_path, body, rounds=[["a.log"]])
+    for lines in ("21", "43"):
+        (workdir / "a.log").write_text("\n".join(lines))
+        assert "returncode=0" in run(workdir, "fit.py", **NO_TRIAL).stdout
+        assert (workdir / "a.log").read_text().split() == sorted(lines)
+
+
+def test_command_gets_the_matches_of_its_glob_and_the_run_names_what_else_it_lacks(tmp_path):
+    body = "return subprocess.getoutput('cat parts/*.txt; ls data $COLOUR')"
+    workdir = project(tmp_path, body, {"parts/a.txt": "a", "data/b.txt": ""}, [[0]])
+    ran = run(workdir, "fit.py", COLOUR="red", **NO_TRIAL)
+    assert ran.stdout == "['a']\n"
+    assert "include=['data']" in ran.stderr
+    assert "send_env=['COLOUR']" in ran.stderr
+
+
+def test_public_host_gets_an_unread_argument_unless_it_may_be_secret(tmp_path):
+    files = dict.fromkeys(["a.csv", "token.json", ".private"], "")
+    body = "return os.system(f'test -e {argument}') == 0"
+    workdir = project(tmp_path, body, files, [list(files)])
+    ran = run(workdir, "fit.py", PYBOINC_PUBLIC_HOSTS="1", **NO_TRIAL)
+    assert ran.stdout == "[True, False, False]\n"
+
+
 def test_function_is_tried_once_in_a_run(tmp_path):
     body = """
         if argument and place() != "host":
@@ -177,7 +222,7 @@ def test_first_jobs_are_replaced_if_the_trial_finds_another_input(tmp_path):
     body = """
         if place() != "host":
             wait_for_host()
-        return subprocess.getoutput("cat table.*")
+        return subprocess.getoutput("cat table.tx?")
     """
     ran = run(project(tmp_path, body, {"table.txt": "7"}, [[0]], cut_off=60), "fit.py")
     assert ran.stdout == "['7']\n"

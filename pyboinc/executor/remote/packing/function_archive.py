@@ -24,7 +24,7 @@ from dataclasses import dataclass, field, fields, replace
 from fnmatch import fnmatchcase
 from functools import cached_property
 from hashlib import sha256
-from itertools import islice
+from itertools import filterfalse, islice
 from pathlib import Path
 from typing import Any, NamedTuple
 from zipfile import ZipFile
@@ -38,7 +38,12 @@ from pyboinc.analysis.job_files import (
     read_to_send,
     size_of,
 )
-from pyboinc.analysis.send_policy import RequestedBy, Withheld, reason_not_to_send
+from pyboinc.analysis.send_policy import (
+    RequestedBy,
+    Withheld,
+    may_name_a_secret,
+    reason_not_to_send,
+)
 from pyboinc.app_versions import slave_half
 from pyboinc.archive import large_files
 from pyboinc.archive.bundle import Bundle
@@ -84,6 +89,7 @@ from pyboinc.slave.calls.unsent_files import (
     hash_of_directory,
     hash_of_name,
 )
+from pyboinc.slave.files_left import is_hidden
 from pyboinc.slave.portable_paths import absolute_path, relative_name
 from pyboinc.worker.directory_watcher import walk_directories
 
@@ -301,27 +307,34 @@ class FunctionArchive:
 
         In ``convert("a.tif", "a.png")``, for example, the second may be left from an earlier run.
         """
-        function = self.function
-        program = function.program
-        roots = program.output_roots
-        paths = {path for call in calls for path in call.files}
-        if paths:
-            with_named_files = replace(self.requirements, sends_named_files=True)
-            paths = {path for path in paths if with_named_files.sends_named_file(path, roots)}
-        unneeded = {path for path in paths if not self.requirements.sends_named_file(path, roots)}
-        uncertain: set[str] = set()
+        program = self.function.program
+        names = set(self._unread_arguments(calls))
         if self.requirements.is_trial_incomplete and self.requirements.are_hosts_private:
-            paths.update(
-                map(program.path_for, self.added_files), *(call.extra_paths for call in calls)
-            )
-            is_input = function.derived_inputs.resembles_input
-            uncertain = {path for path in paths if not is_input(program.name_of(path))}
-        names = (
-            program.name_of(path)
-            for path in filter(os.path.isfile, unneeded | uncertain)
-            if path not in RETURNED_PATHS and program.recorded_name(path) not in self.files
-        )
-        return sorted(name for name in names if name not in program.sources)
+            extra = (path for call in calls for path in call.extra_paths)
+            paths = map(program.path_for, [*self.named_files(calls), *self.added_files, *extra])
+            resembles_input = self.function.derived_inputs.resembles_input
+            names.update(filterfalse(resembles_input, map(program.name_of, paths)))
+        return sorted(filter(self._is_old_file_outside_archive, names))
+
+    def _unread_arguments(self, calls: Sequence[RemoteCall]) -> Iterator[str]:
+        """Yield the files that arguments name, if no trial saw a call read such a file."""
+        program = self.function.program
+        paths = {path for call in calls for path in call.files}
+        if self.requirements.sends_named_files or not paths:
+            return
+        as_if_read = replace(self.requirements, sends_named_files=True)
+        for path in paths:
+            file_name = os.path.basename(path)
+            is_sensitive = is_hidden(program.name_of(path)) or may_name_a_secret(file_name)
+            is_withheld = is_sensitive and not self.requirements.are_hosts_private
+            if as_if_read.sends_named_file(path, program.output_roots) and not is_withheld:
+                yield program.name_of(path)
+
+    def _is_old_file_outside_archive(self, name: str) -> bool:
+        program = self.function.program
+        path = program.path_for(name)
+        is_in_archive = name in program.sources or program.recorded_name(path) in self.files
+        return os.path.isfile(path) and not is_in_archive and path not in RETURNED_PATHS
 
     def names_sent(self, calls: Sequence[RemoteCall]) -> set[str]:
         """Return the names that the files and directories of a job of *calls* have on a host."""

@@ -29,13 +29,14 @@ from pyboinc.executor.remote.work_directories import WorkDirectories
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.text_log import TextLog
+from pyboinc.master.caller import program_arguments
 from pyboinc.reuse.os_hooks import all_variable_names
 from pyboinc.slave.calls.call_files import directory_attachments, limit_attachments
 from pyboinc.slave.calls.call_runner import FILE_PREFIX
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.overrun_watch import overrun_attachments
 from pyboinc.slave.calls.unsent_files import MAX_LOCAL_FILES, hash_of_name
-from pyboinc.slave.calls.unsent_variables import UNSENT_VARIABLES_ATTACHMENT
+from pyboinc.slave.calls.unsent_variables import COMMAND_LINE, UNSENT_VARIABLES_ATTACHMENT
 
 _MAX_HEADERS = 100
 _MAX_EXISTING = 2_000
@@ -79,7 +80,7 @@ class JobInputs:
         """Return a job that stops early if its calls take far more than *seconds_per_call*."""
         options = self._options_for_hosts(archive, calls)
         seconds = overrun_seconds(self.settings, self.hosts, calls, seconds_per_call)
-        attachments = {**overrun_attachments(seconds), **self._variable_names}
+        attachments = {**overrun_attachments(seconds), **_unsent_variables(archive)}
         possible_outputs = archive.possible_outputs(calls) or ()
         try:
             with_all_files = options._replace(possible_outputs=possible_outputs)
@@ -123,12 +124,6 @@ class JobInputs:
         if requirements.is_trial_incomplete and self.hosts.are_private and not derived.is_disputed:
             return None  # the server finds out on which files the hosts agree
         return [pattern for pattern in derived.patterns if pattern not in derived.varying]
-
-    @cached_property
-    def _variable_names(self) -> dict[str, bytes]:
-        """The attachment that lets a host notice an environment variable that it lacks."""
-        names = (name for name in all_variable_names() if not name.startswith("PYBOINC_"))
-        return {UNSENT_VARIABLES_ATTACHMENT: b"".join(sorted(map(hash_of_name, names)))}
 
     def for_trial(
         self,
@@ -214,6 +209,19 @@ class JobInputs:
         return OutputDirectories(
             function.program.output_roots, outputs, function.derived_outputs, function.directories
         )
+
+
+def _unsent_variables(archive: FunctionArchive) -> dict[str, bytes]:
+    """Return the attachment that lets a host notice a variable that it lacks."""
+    requirements = archive.requirements
+    names = [name for name in all_variable_names() if not name.startswith("PYBOINC_")]
+    if (
+        requirements.is_trial_incomplete
+        and not requirements.sends_arguments
+        and program_arguments()
+    ):
+        names.append(COMMAND_LINE)
+    return {UNSENT_VARIABLES_ATTACHMENT: b"".join(sorted(map(hash_of_name, names)))}
 
 
 def _is_directory(entry: os.DirEntry[str]) -> bool:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
+from subprocess import CompletedProcess
 from threading import Lock
 from types import FunctionType
 from typing import Any
@@ -67,7 +68,9 @@ class Definitions:
 
     def classes(self) -> list[type]:
         """Return the classes that occur in the calls' arguments, or in the result of the trial."""
-        return [*self._encoder.classes(), *self._result_classes]
+        # A solver's wrapper often ends with `return subprocess.run(...)`, which no trial may reach.
+        usual = [CompletedProcess] if "subprocess" in self._live.dependencies.modules else []
+        return list(dict.fromkeys([*self._encoder.classes(), *self._result_classes, *usual]))
 
     def add_package_settings(self, names: Iterable[VariableName]) -> bool:
         """Also send these variables of installed packages; return whether any of them is new."""
@@ -87,7 +90,11 @@ class Definitions:
 
     def installed_result_classes(self) -> list[str]:
         """Return the names of the classes that hosts may return only because a trial has."""
-        names = ((cls.__module__, cls.__qualname__) for cls in self._result_classes)
+        names = (
+            (cls.__module__, cls.__qualname__)
+            for cls in self._result_classes
+            if cls is not CompletedProcess
+        )
         return sorted(
             f"{module}.{name}"
             for module, name in names

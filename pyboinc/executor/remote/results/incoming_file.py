@@ -119,8 +119,10 @@ class IncomingFile:
             return self.kind == APPENDED or not self.is_scratch
         if any(each.is_rewritten(self.name) for each in self.derived):
             return False
-        # Where no trial could tell, keeping the earlier rows is what loses nothing.
-        return self.kind == APPENDED or self.job.requirements.is_trial_incomplete
+        # For these jobs, the review has made sure that calls share the file.
+        requirements = self.job.requirements
+        is_reviewed = requirements.is_trial_incomplete and requirements.are_hosts_private
+        return self.kind == APPENDED or bool(is_reviewed)
 
     @property
     def is_scratch(self) -> bool:

@@ -221,7 +221,7 @@ def _are_equal(first: Any, second: Any) -> bool:
             codec.encode(item, "a result", classes, _UNLIMITED_BUDGET) for item in (first, second)
         ]
         return codec.same_value(data[0], data[1], classes, _UNLIMITED_BUDGET)
-    except (EncodeError, PyboincError, RejectedResult):
+    except (EncodeError, RejectedResult):
         return False
 
 
