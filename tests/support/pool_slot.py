@@ -30,6 +30,7 @@ MANIFEST = {
     "generator_states": {},
     "executable": [],
     "local_files": b"",
+    "available_files": b"",
     "imports": {},
     "output_folders": ["notes"],
 }

@@ -302,6 +302,7 @@ class PendingJobs:
     def follow_trials(self, queue: RemoteCallQueue) -> None:
         """Continue the trials of *queue*, and release the jobs that need not wait any longer."""
         has_news = queue.advance_trials()
+        has_news |= queue.review.shared_files.stop_waiting(lambda: self.count_of(queue) > 0)
         if not queue.trials.is_running and (jobs := self._provisional_jobs_of(queue)):
             self._hosts.decide_on(queue, jobs)
             self._replace_rejected(jobs)

@@ -5,6 +5,7 @@ Nothing here runs a call.  The first row that applies gives the :class:`Verdict`
 =====================================================================  =========
 The call                                                               Verdict
 =====================================================================  =========
+has appended to a file, and another call may show that it is shared    hold
 has missed a file that its host may get                                resend
 has run before its function's trial has ended                          hold
 has evidently lacked a program on its host                             an error
@@ -18,7 +19,7 @@ from __future__ import annotations
 import glob
 import os
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import cached_property
 
@@ -35,6 +36,7 @@ from pyboinc.executor.remote.program.remote_function import (
 )
 from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.executor.remote.results.placement_policy import reason_to_need_pattern
+from pyboinc.executor.remote.shared_files import SharedFiles
 from pyboinc.executor.remote.work_directories import name_below
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.reuse.os_hooks import variable_names
@@ -94,9 +96,13 @@ class CallReview:
     reports: HostReports
     outputs: Sequence[str]
     warn: Callable[[str], None]
+    shared_files: SharedFiles = field(default_factory=SharedFiles, init=False)
 
     def decide(self, returned: ReturnedCall, awaits_trial: bool) -> Verdict:
         """Return the verdict; raise ``SlaveError`` if the call's host lacks a program."""
+        unclear_files = list(self._begun_without_users_copy(returned))
+        if unclear_files and (awaits_trial or self.shared_files.start_waiting(returned.call)):
+            return Verdict.HOLD
         if self.grant_missed_files(returned):
             return Verdict.RESEND
         if awaits_trial:
@@ -137,10 +143,15 @@ class CallReview:
         used = with_directories(
             [*sent, *map(program.path_for, [*returned.files, *program.sources])]
         )
+
+        def is_input(entry: os.DirEntry[str]) -> bool:
+            return (
+                os.path.isfile(entry)
+                and self.requests.writers.get(entry.path) != self.function.name
+            )
+
         walk = self.requests.directories.walk
-        return [
-            path for path in named if path not in used and any(map(os.path.isfile, walk([path])))
-        ]
+        return [path for path in named if path not in used and any(map(is_input, walk([path])))]
 
     # Inputs.
 
@@ -161,11 +172,7 @@ class CallReview:
         return self.requests.grant(returned.call, [*names, *listed], returned.has_file_error)
 
     def _begun_without_users_copy(self, returned: ReturnedCall) -> Iterator[str]:
-        """Yield the user's files that the call found missing, and then appended to.
-
-        Had it found one, it might have continued it or removed it.  Unless a trial has shown which,
-        or several calls share the file, only another attempt can tell.
-        """
+        """Yield the user's files that the call may have meant either to continue or to replace."""
         requirements = returned.requirements
         if not (requirements.is_trial_incomplete and requirements.are_hosts_private):
             return
@@ -174,7 +181,8 @@ class CallReview:
             if kind != BEGUN or derived.is_appended(name) or derived.is_rewritten(name):
                 continue
             path = self.function.program.path_for(name)
-            is_shared = self.requests.is_shared_table(returned.call, path)
+            self.shared_files.record(returned.call, path)
+            is_shared = path in self.shared_files
             if not is_shared and os.path.isfile(path) and not self._was_sent(returned, path):
                 yield name
 

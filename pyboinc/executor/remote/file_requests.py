@@ -47,7 +47,6 @@ class FileRequests:
     writers: TextLog
     granted: Counter[str] = field(default_factory=Counter, init=False)
     """For each file, how many calls have got it on request."""
-    _last_to_begin: dict[str, RemoteCall] = field(default_factory=dict, init=False)  # by path
 
     def list_available(self, requirements: Requirements) -> Iterator[str]:
         """Yield the files for which a call stops at once, because a request would succeed."""
@@ -68,17 +67,6 @@ class FileRequests:
         if writer := self.writers.get(path):
             return writer == self.function.name
         return matches_outputs(path, self.function.program.output_roots, requirements.outputs)
-
-    def is_shared_table(self, call: RemoteCall, path: str) -> bool:
-        """Record that *call* has begun *path*; return whether two concurrent calls ever have."""
-        key = f"shared {path}"
-        other = self._last_to_begin.get(path, call)
-        self._last_to_begin[path] = call
-        is_of_earlier_round = RETURNED_PATHS.is_among_first(call.returned_before, path)
-        are_concurrent = other.returned_before == call.returned_before or not is_of_earlier_round
-        if other is not call and are_concurrent:
-            self.writers.set(key, "several calls")
-        return bool(self.writers.get(key))
 
     def is_allowed(self, name: str) -> bool:
         function = self.function

@@ -85,7 +85,7 @@ class CallObserver:
         self.writes.has_started_program = True
         self._variables.on_command(command)
         for pattern in command.possible_inputs:
-            if "*" in pattern and os.path.basename(pattern) != "*":  # a lone one may multiply
+            if "*" in pattern or "?" in pattern:
                 self.unsent.add_search(pattern)
         # A command that names a file may have emptied or removed it.
         self._named_in_commands.update(command.possible_inputs, command.overwritten)

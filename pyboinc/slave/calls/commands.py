@@ -38,7 +38,7 @@ class Command(NamedTuple):
                 command.appended.append(path)
             elif previous in _OUTPUT_REDIRECTIONS:
                 command.overwritten.append(path)
-            elif word.strip("<>&|;()"):
+            elif word.strip("<>&|;()*?"):  # not an operator
                 if not word.startswith("-"):
                     command.possible_inputs.append(path)
                 if "=" in word:

@@ -37,9 +37,6 @@ _GRACE_SECONDS = 1.0
 
 _MAX_NAMES = 200
 
-_STOP_SIGNAL = getattr(signal, "SIGURG", None)
-"""A signal that programs leave alone.  On Windows, which lacks it, a call runs on."""
-
 
 class _CallStopped(BaseException):
     """Not an ``Exception``, which the call might catch."""
@@ -140,9 +137,10 @@ class MissedFiles:
         import threading
 
         self._cancel_timer()
-        if _STOP_SIGNAL is not None and threading.current_thread() is threading.main_thread():
-            signal.signal(_STOP_SIGNAL, self._on_signal)
-            arguments = threading.get_ident(), _STOP_SIGNAL
+        # Programs leave this signal alone.  On Windows, which lacks it, the call runs on.
+        if sys.platform != "win32" and threading.current_thread() is threading.main_thread():
+            signal.signal(signal.SIGURG, self._on_signal)
+            arguments = threading.get_ident(), signal.SIGURG
             self._timer = threading.Timer(_GRACE_SECONDS, signal.pthread_kill, arguments)
             self._timer.start()
 

@@ -46,6 +46,13 @@ class _WatchedArguments(List[str]):
         self._on_read()
         return super().__len__()
 
+    def __bool__(self) -> bool:
+        return True
+
+    def __iter__(self) -> Iterator[str]:
+        self._on_read()
+        return super().__iter__()
+
     def __contains__(self, item: object) -> bool:
         self._on_read()
         return super().__contains__(item)

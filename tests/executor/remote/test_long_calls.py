@@ -165,6 +165,18 @@ def test_existing_table_is_continued_or_replaced_as_it_would_be_locally(tmp_path
     assert [(workdir / name).read_text() for name in files] == ["new\n", "old\nnew\n"]
 
 
+def test_calls_that_share_an_existing_table_are_not_sent_again(tmp_path):
+    body = """
+        is_new = not os.path.exists("all.csv")
+        with open("all.csv", "a") as file:
+            file.write("n\\n" * is_new + f"{argument}\\n")
+    """
+    workdir = project(tmp_path, body, {"all.csv": "n\n9\n"})
+    run(workdir, "fit.py", **NO_TRIAL)
+    assert sorted((workdir / "all.csv").read_text().split()) == ["0", "1", "9", "n"]
+    assert job_count(workdir) == 2
+
+
 def test_edited_file_that_a_solver_updates_in_place_is_computed_again(tmp_path):
     body = "return subprocess.run(['sort', '-o', argument, argument])"
     workdir = project(tmp_path, body, rounds=[["a.log"]])
@@ -175,7 +187,7 @@ def test_edited_file_that_a_solver_updates_in_place_is_computed_again(tmp_path):
 
 
 def test_command_gets_the_matches_of_its_glob_and_the_run_names_what_else_it_lacks(tmp_path):
-    body = "return subprocess.getoutput('cat parts/*.txt; ls data $COLOUR')"
+    body = "return subprocess.getoutput('cat parts/*; ls data $COLOUR')"
     workdir = project(tmp_path, body, {"parts/a.txt": "a", "data/b.txt": ""}, [[0]])
     ran = run(workdir, "fit.py", COLOUR="red", **NO_TRIAL)
     assert ran.stdout == "['a']\n"
@@ -222,7 +234,7 @@ def test_first_jobs_are_replaced_if_the_trial_finds_another_input(tmp_path):
     body = """
         if place() != "host":
             wait_for_host()
-        return subprocess.getoutput("cat table.tx?")
+        return subprocess.getoutput("cat table$(echo .txt)")
     """
     ran = run(project(tmp_path, body, {"table.txt": "7"}, [[0]], cut_off=60), "fit.py")
     assert ran.stdout == "['7']\n"

@@ -11,7 +11,7 @@ cannot hold a random generator, and may lack the ``__name__`` that ``update_wrap
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from subprocess import CompletedProcess
 from threading import Lock
@@ -34,11 +34,17 @@ from pyboinc.slave.program import names_in
 
 
 class Definitions:
-    """The definitions that *encoder* has found so far in the calls of the function *live*.
+    """The definitions that *encoder* has found so far in the calls of the function *live*."""
 
-    ``pickled`` holds them, together with the ``sent_variables`` that they use.  Variables that
-    cannot be pickled are in ``unsent_variables``.  ``revision`` counts the pickled definitions.
-    """
+    pickled: bytes
+    """The definitions, together with the ``sent_variables`` that they use."""
+    revision: int
+    """How many definitions are pickled."""
+    functions: Collection[FunctionType]
+    """The functions that they refer to, directly or not."""
+    sent_variables: dict[VariableName, Any]
+    unsent_variables: dict[VariableName, Any]
+    """The user's variables that they use, but that cannot be pickled."""
 
     def __init__(self, live: LiveFunction, encoder: CallEncoder) -> None:
         self._live = live

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
+import re
 import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -98,4 +99,5 @@ def _pattern_for(file: IncomingFile) -> str:
     for _ in range(rest.count("/") - 1):
         if not directory.is_dir():
             directory = directory.parent
-    return glob.escape(os.path.relpath(directory, file.function.working_directory)) + "/"
+    parent, last = os.path.split(os.path.relpath(directory, file.function.working_directory))
+    return os.path.join(glob.escape(parent), re.sub("[0-9]+", "[0-9]*", glob.escape(last)), "")

@@ -119,7 +119,7 @@ class IncomingFile:
             return self.kind == APPENDED or not self.is_scratch
         if any(each.is_rewritten(self.name) for each in self.derived):
             return False
-        # For these jobs, the review has made sure that calls share the file.
+        # The review sends such a call again with the file, if that is allowed and in doubt.
         requirements = self.job.requirements
         is_reviewed = requirements.is_trial_incomplete and requirements.are_hosts_private
         return self.kind == APPENDED or bool(is_reviewed)

@@ -1,7 +1,8 @@
 """Tries calls on this computer, to learn what they need on hosts.
 
 A trial has a *local* run, in a fork of the program, and a *sandboxed* run, which has only what a
-host would get.  If only the latter fails for lack of ``grid.txt``, it runs again with that file.
+host would get.  For example, if only the latter fails for lack of ``grid.txt``, it runs again
+with that file.
 
 ``coordinator.py`` decides when a function is tried, and ``function_trial.py`` has the steps.
 """
