@@ -18,7 +18,7 @@ from pyboinc.executor.cache.spot_checks import SpotChecks
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot, LiveFunction
 from pyboinc.executor.local.local_runner import LocalRunner
 from pyboinc.executor.pickles import dumps, loads
-from pyboinc.executor.remote.packing import function_archive
+from pyboinc.executor.remote.packing import requirements
 from pyboinc.executor.remote.packing.summary import describe_variables
 from pyboinc.executor.remote.program import imported_files
 from pyboinc.executor.remote.program.call_encoder import CallEncoder
@@ -88,7 +88,7 @@ def test_a_time_zone_without_a_name_keeps_its_minutes(
     with monkeypatch.context() as patch:
         patch.setattr(os.path, "realpath", str)
         patch.setattr(time, "timezone", seconds_west)
-        zone = function_archive._time_zone()
+        zone = requirements._time_zone()
     assert zone == f"<{time.tzname[0]}>{offset}"
 
 

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from masters import Workdir
 
 from pyboinc.executor.job_output import unpack_output
-from pyboinc.executor.remote.packing.function_archive import Requirements
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.results.incoming_file import IncomingFile
 from pyboinc.executor.remote.results.returned_files import ReturnedFiles

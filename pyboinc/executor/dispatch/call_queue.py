@@ -15,7 +15,7 @@ from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.pickles import dumps, save_pickle
 from pyboinc.executor.program_calls import SHARED_FUNCTION, PoolCall, encode_job_input
-from pyboinc.executor.remote.packing.function_archive import Requirements
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.results.host_reports import stored_warnings
 from pyboinc.jobdir.spool import SpooledCall

@@ -23,20 +23,18 @@ from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.archive_updates import ArchiveUpdates
 from pyboinc.executor.remote.file_requests import FileRequests
-from pyboinc.executor.remote.packing.function_archive import (
-    FunctionArchive,
-    PreparedJob,
-    Requirements,
+from pyboinc.executor.remote.logical_clock import next_moment
+from pyboinc.executor.remote.packing.bundles import (
     find_credentials,
     load_bundle,
     names_in_archive,
     pack_bundle,
-    variables_matching,
 )
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive, PreparedJob
 from pyboinc.executor.remote.packing.include_matches import IncludeMatches
 from pyboinc.executor.remote.packing.job_inputs import JobInputs
+from pyboinc.executor.remote.packing.requirements import Requirements, variables_matching
 from pyboinc.executor.remote.patterns.derived_outputs import extend
-from pyboinc.executor.remote.patterns.output_directories import next_moment
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
 from pyboinc.executor.remote.program.remote_function import (
     RemoteCall,

@@ -17,9 +17,10 @@ from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.cache.earlier_results import EarlierResults
 from pyboinc.executor.call_reads import first_change, state_of, without_kind
-from pyboinc.executor.remote.packing.function_archive import FunctionArchive, Requirements
+from pyboinc.executor.remote.logical_clock import next_moment
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.packing.include_matches import IncludeMatches
-from pyboinc.executor.remote.patterns.output_directories import next_moment
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs
 from pyboinc.executor.remote.program.remote_function import (
     RemoteCall,

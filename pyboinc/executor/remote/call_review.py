@@ -29,7 +29,7 @@ from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.file_requests import FileRequests
 from pyboinc.executor.remote.missing_programs import describe_missing_programs, not_found_by_shell
-from pyboinc.executor.remote.packing.function_archive import Requirements
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.program.remote_function import (
     RemoteCall,
     RemoteFunction,

@@ -20,10 +20,10 @@ from pathlib import Path
 from pyboinc.analysis.imports import top_level_imports
 from pyboinc.analysis.job_files import MAX_MEMBERS
 from pyboinc.analysis.send_policy import has_suspicious_name, is_hidden
-from pyboinc.executor.remote.packing.function_archive import Requirements
+from pyboinc.executor.remote.logical_clock import next_moment
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.patterns.derived_inputs import MAX_BYTES_FOR_EACH_HOST
 from pyboinc.executor.remote.patterns.derived_outputs import extend
-from pyboinc.executor.remote.patterns.output_directories import next_moment
 from pyboinc.executor.remote.program.remote_function import (
     RemoteCall,
     RemoteFunction,

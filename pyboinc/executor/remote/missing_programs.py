@@ -8,7 +8,7 @@ import shutil
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from pyboinc.executor.remote.packing.function_archive import Requirements, environment_of
+from pyboinc.executor.remote.packing.requirements import Requirements, environment_of
 from pyboinc.slave.job_environment import COMMANDS
 from pyboinc.worker.processes import slave_environment
 

@@ -21,7 +21,7 @@ from pyboinc.slave.output_files import find_written, require_closed
 from pyboinc.slave.portable_paths import absolute_path, relative_name
 
 from .file_writes import FileWrites, Stamp
-from .output_patterns import JOB_DIRECTORY_ROOT, places_of
+from .output_patterns import JOB_DIRECTORY_ROOT, patterns_by_directory
 
 if TYPE_CHECKING:
     from .script import ImportedProgram
@@ -146,7 +146,7 @@ class DeclaredFiles(CallFiles):
         self, program: ImportedProgram, writes: FileWrites, attachments: Mapping[str, bytes]
     ) -> None:
         super().__init__(program, writes, attachments)
-        self._patterns_by_directory = places_of(program.output_roots, program.outputs)
+        self._patterns_by_directory = patterns_by_directory(program.output_roots, program.outputs)
         self._working_directory = os.getcwd()
         self._written = WrittenFiles(os.path.realpath(program.root), self._working_directory)
         self._appended: set[str] = set()

@@ -28,7 +28,7 @@ def split_parents(name: str) -> tuple[int, str]:
     return levels, name
 
 
-def places_of(roots: Sequence[str], outputs: Iterable[str]) -> dict[str, list[str]]:
+def patterns_by_directory(roots: Sequence[str], outputs: Iterable[str]) -> dict[str, list[str]]:
     """Return the directories in which *outputs* apply, each with its patterns."""
     places: dict[str, list[str]] = {}
     for pattern in outputs:
@@ -41,11 +41,11 @@ def places_of(roots: Sequence[str], outputs: Iterable[str]) -> dict[str, list[st
     return places
 
 
-def declared_as(
+def matching_patterns(
     path: str, roots: Sequence[str], outputs: Iterable[str]
 ) -> Iterator[tuple[str, str]]:
     """Yield each pattern that matches the absolute *path*, with the name that it matches."""
-    for directory, patterns in places_of(roots, outputs).items():
+    for directory, patterns in patterns_by_directory(roots, outputs).items():
         name = relative_name(path, directory)
         if name.startswith("../"):
             continue
@@ -56,7 +56,7 @@ def declared_as(
 
 def matches_outputs(path: str, roots: Sequence[str], outputs: Collection[str]) -> bool:
     """Whether the setting *outputs* matches the absolute *path*."""
-    return any(declared_as(path, roots, outputs))
+    return any(matching_patterns(path, roots, outputs))
 
 
 def covers(pattern: str, name: str) -> bool:

@@ -17,7 +17,7 @@ from pyboinc.errors import RejectedResult
 from pyboinc.executor.job_output import unpack_output
 from pyboinc.executor.remote.file_requests import FileRequests
 from pyboinc.executor.remote.outgoing_files import OutgoingFiles
-from pyboinc.executor.remote.packing.function_archive import Requirements
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.patterns.derived_inputs import DerivedInputs
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.results.messages import show_messages

@@ -15,10 +15,10 @@ from pathlib import Path
 from pyboinc.analysis.include_patterns import IncludeSearch
 from pyboinc.analysis.send_policy import RequestedBy
 from pyboinc.config import Settings
-from pyboinc.executor.remote.patterns.output_directories import next_moment
+from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
-from pyboinc.slave.calls.output_patterns import places_of
+from pyboinc.slave.calls.output_patterns import patterns_by_directory
 from pyboinc.slave.portable_paths import absolute_path, relative_name
 
 
@@ -35,7 +35,7 @@ class IncludeMatches:
         self._outgoing = function.outgoing
         root = program.include_root
         declared = declared_outputs(settings, program.job_directory)
-        outputs = places_of(program.output_roots, declared)
+        outputs = patterns_by_directory(program.output_roots, declared)
         self._searches = [
             IncludeSearch(Path(directory), patterns, outputs.get(directory, ()), directory == root)
             for directory, patterns in _by_directory(root, settings.include).items()

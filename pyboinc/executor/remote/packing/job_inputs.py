@@ -14,12 +14,9 @@ from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError, EncodeError
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.executor.remote import notes
+from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive, PreparedJob
-from pyboinc.executor.remote.patterns.output_directories import (
-    MAX_DIRECTORIES,
-    OutputDirectories,
-    next_moment,
-)
+from pyboinc.executor.remote.patterns.output_directories import MAX_DIRECTORIES, OutputDirectories
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs
 from pyboinc.executor.remote.program.remote_function import (
     RemoteCall,

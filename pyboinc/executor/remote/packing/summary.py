@@ -11,14 +11,26 @@ Each variable is described just enough to be recognized, and a credential's valu
 
 from __future__ import annotations
 
+import glob
+import os
 from collections.abc import Collection, Iterable, Mapping
 from itertools import islice
 from textwrap import TextWrapper, shorten
 from types import ModuleType
 from typing import Any
 
+from pyboinc.config.limits import format_size
 from pyboinc.credentials import hide_environment, kind_of_named_value, redact
-from pyboinc.executor.remote.program.remote_function import shown_name
+from pyboinc.executor.remote.packing.requirements import (
+    Requirements,
+)
+from pyboinc.executor.remote.program.remote_function import (
+    RemoteFunction,
+    shown_name,
+)
+from pyboinc.messages.formatting import pluralize, shell_quote
+from pyboinc.messages.log import replace_in_log
+from pyboinc.slave.calls.output_patterns import covers
 
 _MAX_CHARACTERS_SHOWN = 30
 _MAX_LIST_WIDTH = 60
@@ -27,6 +39,75 @@ _INDENT = 16
 
 _NO_BREAK = "\0"
 """Temporarily replaces spaces at which a line must not be wrapped."""
+
+
+def summarize(
+    function: RemoteFunction,
+    requirements: Requirements,
+    manifest: Mapping[str, Any],
+    sizes: Mapping[str, int],
+    destination: str,
+) -> str:
+    """Return the summary, and register a version without values for the log file."""
+    variables = _describe_sent_variables(function, requirements)
+    sections = {
+        "files": _describe_files(function, requirements, sizes),
+        "variables": [name + description for name, description in variables.items()],
+        "arguments": [redact(shell_quote(*manifest["arguments"]))],
+        "environment": list(manifest["environment"]),
+        "each call": _describe_per_call_files(function, requirements),
+        "they need": function.packages(requirements.paths),
+    }
+    without_values = {
+        "variables": list(variables),
+        "arguments": ["..."] if manifest["arguments"] else [],
+    }
+    headline = f"{function.name}() takes this to {destination}"
+    summary = format_summary(headline, sections)
+    replace_in_log(summary, format_summary(headline, sections | without_values))
+    return summary
+
+
+def _describe_sent_variables(
+    function: RemoteFunction, requirements: Requirements
+) -> dict[str, str]:
+    # Captured values and initializer arguments may be passwords, so only their types are shown.
+    bound = function.bound_values()
+    descriptions = {name: f" ({type(value).__name__})" for name, value in bound.items()}
+    sent = function.sent_variables()
+    descriptions |= describe_variables(sent)
+    imported_names = requirements.imported_variables or ()
+    imported = {name: value for name, value in sent.items() if ".".join(name) in imported_names}
+    for name, text in describe_variables(imported).items():
+        descriptions[name] = f"{text} (hosts compute their own)"
+    return descriptions
+
+
+def _describe_per_call_files(function: RemoteFunction, requirements: Requirements) -> list[str]:
+    entries = []
+    has_file_arguments = any(map(os.path.isabs, list(function.encoder.use_counts)))
+    if requirements.sends_named_files or has_file_arguments:
+        entries.append("the files that it names")
+    if not function.derived_inputs.are_sent_in_advance:
+        patterns = map(function.program.display_name, requirements.input_patterns)
+        entries += [f"what it reads of {pattern}" for pattern in patterns]
+    return entries
+
+
+def _describe_files(
+    function: RemoteFunction, requirements: Requirements, sizes: Mapping[str, int]
+) -> list[str]:
+    """Return an entry of the summary for each derived pattern, and for each other file."""
+    entries = {}
+    others = dict(sizes)
+    for pattern in filter(glob.has_magic, requirements.input_patterns):
+        if matches := {name for name in others if covers(pattern, name)}:
+            total = sum(sizes[name] for name in matches)
+            entries[pattern] = f"{pluralize(len(matches), 'file')}, {format_size(total)}"
+            others = {name: size for name, size in others.items() if name not in matches}
+    entries |= {name: format_size(size) for name, size in others.items()}
+    shown = {function.program.display_name(name): text for name, text in entries.items()}
+    return [f"{name} ({shown[name]})" for name in sorted(shown)]
 
 
 def format_summary(headline: str, sections: Mapping[str, Iterable[str]]) -> str:

@@ -11,23 +11,21 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
-from itertools import chain, count, islice
+from itertools import chain, islice
 
+from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.patterns.derived_inputs import find_matches
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES
 from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.slave.calls.output_patterns import JOB_DIRECTORY_ROOT, places_of
+from pyboinc.slave.calls.output_patterns import JOB_DIRECTORY_ROOT, patterns_by_directory
 from pyboinc.slave.files_left import walk_files
 from pyboinc.slave.output_files import parts_of
 from pyboinc.slave.portable_paths import absolute_path
 
 MAX_DIRECTORIES = 100  # a host searches them all for files after each call
 _MAX_UNDECLARED_DIRECTORIES = 2_000
-
-next_moment = count(1).__next__
-"""A logical clock, used to tell whether a call was submitted before or after a search."""
 
 
 class OutputDirectories:
@@ -98,7 +96,7 @@ def find_output_directories(roots: Sequence[str], patterns: Sequence[str]) -> It
     # A leading ** would show hosts the names of all the user's directories.
     pending = deque(
         (directory, parts)
-        for directory, local_patterns in places_of(roots, patterns).items()
+        for directory, local_patterns in patterns_by_directory(roots, patterns).items()
         for parts in map(parts_of, local_patterns)
         if parts and parts[0] != "**"
     )

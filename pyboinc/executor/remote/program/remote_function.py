@@ -38,10 +38,10 @@ from pyboinc.executor.program_calls import (
     placeholder_count,
     split_callable,
 )
+from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.outgoing_files import OutgoingFiles
 from pyboinc.executor.remote.patterns.derived_inputs import DerivedInputs
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
-from pyboinc.executor.remote.patterns.output_directories import next_moment
 from pyboinc.executor.remote.program.call_encoder import CallEncoder, LargeValue, arguments_by_place
 from pyboinc.executor.remote.program.definitions import Definitions
 from pyboinc.executor.remote.program.imported_files import ImportedFiles

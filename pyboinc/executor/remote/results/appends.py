@@ -56,7 +56,7 @@ class Appends:
         self._positions.set(key, _START)
         self._used_offsets[path].add(0)
 
-    def is_still_start(self, key: str, path: Path, content: bytes) -> bool:
+    def claim_start(self, key: str, path: Path, content: bytes) -> bool:
         """Whether an earlier run created the file from this append, and it still starts with it."""
         if self._positions.get(key) != _START or 0 in self._used_offsets[path]:
             return False

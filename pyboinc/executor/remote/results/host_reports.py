@@ -25,7 +25,7 @@ from pathlib import Path
 from pyboinc.analysis.missed_files import find_missed_files
 from pyboinc.analysis.send_policy import may_name_a_secret
 from pyboinc.executor.job_output import JobOutput
-from pyboinc.executor.remote.packing.function_archive import Requirements
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.program.remote_function import (
     RemoteCall,
     RemoteFunction,

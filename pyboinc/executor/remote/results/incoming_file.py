@@ -15,7 +15,7 @@ from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.slave.call_format import APPENDED, BEGUN, ReturnedFile
 from pyboinc.slave.calls.call_files import path_of
 from pyboinc.slave.calls.call_report import CallReport
-from pyboinc.slave.calls.output_patterns import covers, declared_as, split_parents
+from pyboinc.slave.calls.output_patterns import covers, matching_patterns, split_parents
 from pyboinc.slave.host_paths import restore_in_bytes
 from pyboinc.slave.portable_paths import absolute_path, relative_name
 
@@ -90,7 +90,7 @@ class IncomingFile:
     def match(self) -> PatternMatch:
         requirements = self.job.requirements
         outputs = self.outputs if requirements.returns_any_file else requirements.outputs
-        if declared := list(declared_as(str(self.path), self._roots, outputs)):
+        if declared := list(matching_patterns(str(self.path), self._roots, outputs)):
             _, name = declared[0]
             return PatternMatch([pattern for pattern, other in declared if other == name], name)
         derived = {pattern for each in self.derived for pattern in each.patterns}

@@ -101,7 +101,7 @@ class ReturnedFiles:
         self._record_new_entries(file)
         key = f"{self._directory.run_record.token[:8]} {file.job.sequence} {position} {file.name}"
         may_continue = file.kind in (APPENDED, BEGUN)
-        if may_continue and self._appends.is_still_start(key, path, file.content):
+        if may_continue and self._appends.claim_start(key, path, file.content):
             pass  # what other calls have appended since must stay
         elif file.is_append or (may_continue and self._appends.has_logged(key)):
             self._append(key, file, is_new)

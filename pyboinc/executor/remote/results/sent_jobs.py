@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 
 from pyboinc.executor.cache.stored_jobs import digests_of_files, read_archive, read_attachments
-from pyboinc.executor.remote.packing.function_archive import Requirements
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.jobdir import JobDirectory
 from pyboinc.slave.calls.call_files import attached_directories

@@ -9,7 +9,7 @@ from dataclasses import replace
 from pyboinc.executor.call_reads import ARGUMENTS, Dependency
 from pyboinc.executor.inherited_files import list_open_files
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
-from pyboinc.executor.remote.packing.function_archive import Requirements
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.program.remote_function import (
     RemoteCall,
     RemoteFunction,

@@ -15,11 +15,8 @@ from pyboinc.credentials import redact
 from pyboinc.executor.call_reads import of_kind
 from pyboinc.executor.paths_in_text import paths_in
 from pyboinc.executor.remote.missing_programs import describe_missing_programs
-from pyboinc.executor.remote.packing.function_archive import (
-    FunctionArchive,
-    describe_withheld,
-    files_to_send,
-)
+from pyboinc.executor.remote.packing.data_files import describe_withheld, files_to_send
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.program.remote_function import (
     RemoteFunction,
     shown_name,

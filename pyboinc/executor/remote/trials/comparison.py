@@ -29,9 +29,9 @@ from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.packing.function_archive import (
     FunctionArchive,
     PreparedJob,
-    Requirements,
     read_bundle,
 )
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.patterns.derived_inputs import MAX_BYTES_FOR_EACH_HOST
 from pyboinc.executor.remote.program.remote_function import (
     RemoteCall,

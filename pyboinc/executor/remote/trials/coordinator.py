@@ -14,7 +14,8 @@ from typing import NamedTuple
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
-from pyboinc.executor.remote.packing.function_archive import FunctionArchive, Requirements
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.trials import trial_notes
 from pyboinc.executor.remote.trials.background import BackgroundTask

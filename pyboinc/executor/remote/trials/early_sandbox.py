@@ -17,7 +17,8 @@ from typing import Self
 
 from pyboinc.analysis.job_files import MAX_ARCHIVE_BYTES
 from pyboinc.errors import PyboincError
-from pyboinc.executor.remote.packing.function_archive import FunctionArchive, environment_of
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive
+from pyboinc.executor.remote.packing.requirements import environment_of
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.executor.remote.trials.launcher import RunningTrial, Trial, TrialPair

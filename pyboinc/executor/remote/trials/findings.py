@@ -17,7 +17,8 @@ from pyboinc.analysis.send_policy import RequestedBy, is_program
 from pyboinc.executor.call_reads import Dependency
 from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.local.dependency_hashes import hash_process_settings, package_variables
-from pyboinc.executor.remote.packing.function_archive import FunctionArchive, files_to_send
+from pyboinc.executor.remote.packing.data_files import files_to_send
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.patterns.derived_outputs import extend
 from pyboinc.executor.remote.program.remote_function import (
     RemoteCall,

@@ -21,7 +21,8 @@ from pyboinc.analysis.job_files import ArchiveTooLarge
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
-from pyboinc.executor.remote.packing.function_archive import FunctionArchive, Requirements
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.program.remote_function import (
     RemoteCall,
     RemoteFunction,

@@ -15,7 +15,8 @@ from dataclasses import replace
 from itertools import zip_longest
 
 from pyboinc.executor.call_reads import of_kind
-from pyboinc.executor.remote.packing.function_archive import FunctionArchive, Requirements
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.patterns.derived_inputs import MAX_BYTES_FOR_EACH_HOST
 from pyboinc.executor.remote.patterns.derived_outputs import extend
 from pyboinc.executor.remote.patterns.file_patterns import with_any_stem, with_any_words

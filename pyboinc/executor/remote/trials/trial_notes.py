@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from pyboinc.executor.remote.packing.function_archive import (
-    FunctionArchive,
-    variables_matching,
-)
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive
+from pyboinc.executor.remote.packing.requirements import variables_matching
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.program.unsendable_objects import explain_shared_object
 from pyboinc.executor.remote.trials import trial_files

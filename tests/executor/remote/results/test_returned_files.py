@@ -16,7 +16,7 @@ import pyboinc
 from pyboinc import codec
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.job_output import unpack_output
-from pyboinc.executor.remote.packing.function_archive import Requirements
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.record import ReadKind

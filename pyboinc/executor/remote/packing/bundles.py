@@ -1,0 +1,254 @@
+"""Packs the zip archive that lets hosts call a function of the user's program.
+
+The archive contains the script, the user's imported modules, the variables that the function uses,
+the files that its first call read, and the part of PyBOINC that executes calls.  Nothing else
+leaves the user's computer.
+
+These terms are used below:
+
+* A ``Bundle`` is the bytes of an archive together with a description of its contents.
+* The *summary* is a text that shows the user what is sent.
+* The *manifest* is a file in the archive that tells the host how to set up the program.
+* *Definitions* are the functions and classes that calls refer to.
+* *Shared values* are large arguments that many calls use.  They are stored once in the archive
+  instead of in each job's input.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from hashlib import sha256
+from itertools import islice
+from pathlib import Path
+from typing import Any
+from zipfile import ZipFile
+
+from pyboinc import codec
+from pyboinc.analysis.job_files import (
+    check_size,
+)
+from pyboinc.app_versions import slave_half
+from pyboinc.archive import large_files
+from pyboinc.archive.bundle import Bundle
+from pyboinc.archive.credential_guard import CredentialSearch, FoundCredential
+from pyboinc.archive.job_kind import JobKind
+from pyboinc.archive.zip_writer import uncompressed_zip
+from pyboinc.executor.paths_in_text import home_directory
+from pyboinc.executor.remote.packing.data_files import (
+    describe_large_files,
+    files_to_send,
+    read_data_files,
+    withheld_notes,
+)
+from pyboinc.executor.remote.packing.requirements import (
+    Requirements,
+    environment_of,
+)
+from pyboinc.executor.remote.packing.summary import summarize
+from pyboinc.executor.remote.program.remote_function import (
+    RemoteFunction,
+)
+from pyboinc.jobdir.archive_store import ListedFiles
+from pyboinc.master.caller import program_arguments
+from pyboinc.messages.formatting import Remark, shell_quote
+from pyboinc.slave import calls as layout
+from pyboinc.slave.calls.unsent_files import (
+    MAX_LOCAL_FILES,
+    hash_of_directory,
+    hash_of_name,
+)
+from pyboinc.slave.portable_paths import absolute_path, relative_name
+from pyboinc.worker.directory_watcher import walk_directories
+
+_MAX_DIRECTORIES = 5_000
+_SHARED_PREFIX = f"{layout.SHARED_VALUES_DIRECTORY}/"
+_TOO_MANY_FILES = (
+    "there are more than {limit:,} files near the script: a call that misses "
+    "one on another computer may not be noticed, so name those it needs with include"
+)
+
+
+def pack_bundle(
+    function: RemoteFunction,
+    requirements: Requirements,
+    shared_values: Mapping[str, bytes],
+    destination: str,
+    available_files: Iterable[str],
+) -> Bundle:
+    """Pack the archive for *function*.
+
+    *destination* is how the summary refers to the receivers, such as "the lab's computers".
+    They may request the *available_files*.
+    """
+    selection = files_to_send(function, requirements.paths)
+    data_files = read_data_files(function, selection)
+    files = data_files._replace(small=function.program.sources | data_files.small)
+    local_files = list(islice(function.program.local_files(), MAX_LOCAL_FILES))
+
+    manifest = _manifest(function, requirements, data_files.small)
+    manifest["local_files"] = _hash_local_names(function, local_files)
+    manifest["available_files"] = b"".join(map(hash_of_name, available_files))
+    manifest["data_files"] = sorted(selection.sent)
+
+    notes = withheld_notes(function, requirements, selection)
+    if len(local_files) == MAX_LOCAL_FILES:
+        notes.append(_TOO_MANY_FILES.format(limit=MAX_LOCAL_FILES))
+    summary = summarize(function, requirements, manifest, files.sizes(), destination)
+
+    members = _program_members(function, files.small, manifest, summary)
+    _check_member_sizes(function, members)
+    members |= _support_members(function, shared_values)
+    large = describe_large_files(function, files.large)
+    data = uncompressed_zip(members | large_files.as_members(large))
+    bundle = _make_bundle(function, requirements, data, shared_values, Remark(summary), *notes)
+    return replace(bundle, large=large)
+
+
+def _program_members(
+    function: RemoteFunction, files: Mapping[str, bytes], manifest: dict[str, Any], summary: str
+) -> dict[str, bytes]:
+    """Return the archive members that hold the user's code and data."""
+    program = function.program
+    return {
+        **{f"{layout.FILES_DIRECTORY}/{program.archive_path(name)}": files[name] for name in files},
+        layout.MANIFEST_FILE: codec.encode(manifest, "the manifest", codec.Registry({})),
+        layout.VARIABLES_FILE: function.pickled_variables,
+        layout.DEFINITIONS_FILE: function.definitions.pickled,
+        layout.FUNCTION_VERSION_FILE: function.version.encode(),
+        layout.SUMMARY_FILE: summary.encode("utf-8", "replace"),
+    }
+
+
+def _check_member_sizes(function: RemoteFunction, members: Mapping[str, bytes]) -> None:
+    member_sizes = {name: len(content) for name, content in members.items()}
+    variables_label = "the global variables (open a large file inside the function instead)"
+    member_sizes[variables_label] = member_sizes.pop(layout.VARIABLES_FILE)
+    check_size(f"{function.name}()", member_sizes)
+
+
+def _support_members(
+    function: RemoteFunction, shared_values: Mapping[str, bytes]
+) -> dict[str, bytes]:
+    """Return the members that are exempt from the archive's size limit.
+
+    These are PyBOINC's host-side code, and the shared values, which have their own limit.
+    """
+    members = {}
+    for name, content in slave_half.source_files().items():
+        members[f"{layout.LIBRARY_DIRECTORY}/{name}"] = content
+    for name, content in shared_values.items():
+        members[_SHARED_PREFIX + name] = content
+    members[_entry_script_name(function)] = Path(layout.__file__).with_name("begin.py").read_bytes()
+    return members
+
+
+def _hash_local_names(function: RemoteFunction, local_files: Iterable[str]) -> bytes:
+    """Return the names of the files and directories near the script, hashed for privacy.
+
+    A host uses them to detect that a call looks for a file that was not sent, and to create a
+    directory when a call writes to it.
+    """
+    paths = islice(walk_directories(function.directories()), _MAX_DIRECTORIES)
+    directories = sorted(set(map(function.program.name_of, paths)))
+    return b"".join([*map(hash_of_name, local_files), *map(hash_of_directory, directories)])
+
+
+def find_credentials(
+    function: RemoteFunction, requirements: Requirements
+) -> Iterator[FoundCredential]:
+    """Yield the credentials that the archive for *function* would contain."""
+    data_files = read_data_files(function, files_to_send(function, requirements.paths))
+    yield from data_files._replace(small=function.program.sources | data_files.small).credentials()
+    yield from function.credentials_in_variables()
+    search = CredentialSearch()
+    for name, value in environment_of(requirements).items():
+        yield from search.in_value(name, f"the environment variable {name}", value, name)
+    if requirements.sends_arguments:
+        command_line = shell_quote(*program_arguments())
+        yield from search.in_value("argv", "the program's command line", command_line)
+
+
+def load_bundle(function: RemoteFunction, requirements: Requirements, path: Path) -> Bundle | None:
+    """Load the archive of an earlier run from *path*; None if its definitions are out of date."""
+    with ZipFile(path) as archive:
+        if archive.read(layout.DEFINITIONS_FILE) != function.definitions.pickled:
+            return None
+        shared = [name for name in archive.namelist() if name.startswith(_SHARED_PREFIX)]
+    return _make_bundle(function, requirements, path.read_bytes(), map(os.path.basename, shared))
+
+
+def names_in_archive(function: RemoteFunction, requirements: Requirements, path: Path) -> list[str]:
+    """Return those of the needed files that the stored archive at *path* has, or lists as large."""
+    with ZipFile(path) as archive:
+        members = {*archive.namelist(), *(file.name for file in ListedFiles.of(path).large)}
+    in_archive = function.program.archive_path
+    return [
+        name
+        for name in requirements.paths
+        if f"{layout.FILES_DIRECTORY}/{in_archive(name)}" in members
+    ]
+
+
+def _make_bundle(
+    function: RemoteFunction,
+    requirements: Requirements,
+    data: bytes,
+    shared_values: Iterable[str],
+    *notes: str,
+) -> Bundle:
+    return replace(
+        function.local_archive,
+        digest=sha256(data).hexdigest(),
+        data=data,
+        slave=_entry_script_name(function),
+        modules=tuple(sorted(function.program.modules)),
+        external=tuple(function.packages(requirements.paths)),
+        preload=function.program.modules_to_preload(),
+        notes=notes,
+        parts=frozenset(shared_values),
+    )
+
+
+def _entry_script_name(function: RemoteFunction) -> str:
+    """Return the name of the slave, the script in the archive that a host starts."""
+    script = Path(function.program.script or "notebook").stem
+    return JobKind.REMOTE_CALLS.slave_name(f"{script}.{function.name}")
+
+
+def _manifest(
+    function: RemoteFunction, requirements: Requirements, data_files: Iterable[str]
+) -> dict[str, Any]:
+    program = function.program
+    return program.manifest() | {
+        "name": function.name,
+        "imports": function.definitions.imports,
+        "arguments": program_arguments() if requirements.sends_arguments else [],
+        "environment": environment_of(requirements),
+        "generator_states": dict(function.live.runner.random_streams.digests),
+        # Mainly for later runs, which may reuse the archive.
+        "needs": requirements.as_stored(),
+        # The variables of installed packages that the program has changed.
+        "package_settings": list(function.definitions.package_settings),
+        "imported_variables": requirements.imported_variables,
+        "result_classes": function.definitions.installed_result_classes(),
+        "output_folders": requirements.output_folders,
+        "own_entries_of_home": own_entries_of_home(function),
+        "executable": [
+            program.archive_path(name)
+            for name in data_files
+            if os.access(absolute_path(name, program.job_directory), os.X_OK)
+        ],
+    }
+
+
+def own_entries_of_home(function: RemoteFunction) -> list[str]:
+    """Return the hidden entries of the home directory that the program uses, such as ``.data``.
+
+    The list includes "." if the program works in the home directory itself.
+    """
+    home = home_directory()
+    paths = *function.directories(), *(function.named_directories.paths - {home})
+    entries = {relative_name(path, home).partition("/")[0] for path in paths}
+    return sorted(entry for entry in entries if entry.startswith(".") and entry != os.pardir)

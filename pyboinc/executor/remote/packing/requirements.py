@@ -1,0 +1,139 @@
+"""Describes what a function's calls need on a host, besides the program's code and variables.
+
+Each archive stores its requirements, by which later runs judge the results of its jobs.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, fields, replace
+from fnmatch import fnmatchcase
+from functools import cached_property
+from typing import Any
+
+from pyboinc.credentials import environment
+from pyboinc.executor.call_reads import (
+    Dependency,
+    Reads,
+    as_record,
+    of_kind,
+    reads_in,
+    with_kind,
+)
+from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
+from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.reuse.os_hooks import ALL_VARIABLES
+from pyboinc.reuse.record import ReadKind
+from pyboinc.slave.calls.output_patterns import JOB_DIRECTORY_ROOT, matches_outputs
+from pyboinc.slave.portable_paths import relative_name
+
+
+@dataclass(frozen=True)
+class Requirements:
+    """What calls of a function need besides the program's code and variables."""
+
+    reads: Reads = field(default_factory=dict)
+    """The files and environment variables that the first call read, with digests."""
+    included_files: list[str] = field(default_factory=list)
+    """The files that the setting ``include`` names."""
+    output_folders: list[str] = field(default_factory=list)
+    """Directories that must exist because calls write to them."""
+    sends_named_files: bool = False
+    """Whether calls are known to need the files that their arguments name.
+
+    Hosts get those files in any case, but a sandbox only if this is set.
+    """
+    sends_arguments: bool = False
+    """Whether the program's command-line arguments are sent, because results depend on them."""
+    named_variables: list[str] = field(default_factory=list)
+    """The environment variables that the setting ``send_env`` names."""
+    outputs: list[str] = field(default_factory=list)
+    """The patterns of the files that calls return."""
+    reads_outputs: bool = False
+    """Whether the first call read a file that its arguments name, and that matches ``outputs``.
+
+    Otherwise, such files are treated as outputs of an earlier run, and are not sent.
+    """
+    returns_any_file: bool = False
+    """Whether calls return whatever they write, because the setting ``outputs`` is not given."""
+    input_patterns: list[str] = field(default_factory=list)
+    """The derived patterns, whose matches are among the *included_files* if there is room."""
+    imported_variables: list[str] | None = None
+    """The variables that a GPU job computes by importing the script; None for other jobs."""
+    home: str = ""
+    """The name of the user's home directory, if ``~`` is to lead to its copy on a host."""
+    are_hosts_private: bool | None = None
+    """Whether the files were selected for private hosts; None in archives of earlier releases."""
+    is_tested: bool = False
+    """Whether the archive passed a trial, so that a later run may send it again."""
+    is_trial_incomplete: bool = False
+    """Whether the trial was skipped, or was stopped before its calls finished."""
+    awaits_trial: bool = False
+    """Whether the archive is provisional: its jobs were sent while the trial was still running."""
+    derived: DerivedOutputs = field(default_factory=DerivedOutputs, repr=False)
+    """The outputs observed in trials.  Stored separately, because they change after packing."""
+
+    @classmethod
+    def from_stored(cls, stored: Mapping[str, Any], derived: DerivedOutputs) -> Requirements:
+        return replace(cls(**stored), reads=reads_in(stored["reads"]), derived=derived)
+
+    def as_stored(self) -> dict[str, Any]:
+        """Return the form for an archive's manifest."""
+        stored = {attribute.name: getattr(self, attribute.name) for attribute in fields(self)}
+        del stored["derived"]
+        return stored | {"reads": as_record(self.reads)}
+
+    @cached_property
+    def paths(self) -> dict[str, str]:
+        """The states of the files and directories among the ``reads``, by name."""
+        return of_kind(self.reads, ReadKind.PATH)
+
+    def with_files(self, states: Mapping[str, str]) -> Requirements:
+        """Return a copy that also reads these files.  Packing recomputes their *states*."""
+        return replace(self, reads=self.reads | with_kind(ReadKind.PATH, states))
+
+    def is_output(self, path: str, roots: Sequence[str]) -> bool:
+        """Whether calls may return the file *path*; *roots* are those of ``outputs``."""
+        if self.returns_any_file and self.derived.patterns:
+            return self.derived.covers(relative_name(path, roots[JOB_DIRECTORY_ROOT]))
+        return matches_outputs(path, roots, self.outputs)
+
+    @property
+    def starts_program(self) -> bool:
+        """Whether the first call used the whole environment, as starting a subprocess does."""
+        return Dependency(ReadKind.INHERITED_VARIABLE, ALL_VARIABLES) in self.reads
+
+    def sends_named_file(self, path: str, roots: Sequence[str]) -> bool:
+        """Whether a file goes with the calls that name it; *roots* are those of ``outputs``."""
+        headers = self.derived.headers
+        if headers and relative_name(path, roots[JOB_DIRECTORY_ROOT]) in headers:
+            return False  # calls only append to it
+        is_input = self.reads_outputs or not self.is_output(path, roots)
+        return (self.sends_named_files and is_input) or path in RETURNED_PATHS
+
+
+def variables_matching(patterns: Sequence[str]) -> list[str]:
+    """Return the names of the environment variables that match one of the *patterns*."""
+    return sorted(
+        name for name in environment() if any(fnmatchcase(name, pattern) for pattern in patterns)
+    )
+
+
+def environment_of(requirements: Requirements) -> dict[str, str]:
+    """Return the environment variables to send: those that the call read by name, and ``TZ``."""
+    names = of_kind(requirements.reads, ReadKind.ENVIRONMENT)
+    if "HOME" not in requirements.named_variables:  # a host translates it
+        names.pop("HOME", None)
+    variables = {name: os.environ[name] for name in names if name in os.environ}
+    return variables | {"TZ": os.environ.get("TZ") or _time_zone()}
+
+
+def _time_zone() -> str:
+    """Return a ``TZ`` value for this computer: the zone's name, or else its standard offset."""
+    _, _, name = os.path.realpath("/etc/localtime").partition("zoneinfo/")
+    sign = "-" if time.timezone < 0 else "+"
+    hours, minutes = divmod(abs(time.timezone) // 60, 60)
+    offset = f"{sign}{hours}:{minutes:02}" if minutes else f"{sign}{hours}"
+    return name or f"<{time.tzname[0]}>{offset}"
