@@ -10,7 +10,7 @@ from masters import Workdir
 from pyboinc.executor.job_output import unpack_output
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
-from pyboinc.executor.remote.results.incoming_file import IncomingFile
+from pyboinc.executor.remote.results.received_file import ReceivedFile
 from pyboinc.executor.remote.results.returned_files import ReturnedFiles
 from pyboinc.executor.remote.results.sent_jobs import SentJob
 from pyboinc.executor.returned_paths import RETURNED_PATHS
@@ -68,5 +68,5 @@ class Landing:
         job = replace(self.job, sequence=sequence)
         self.files.check(job, self.function, output)
         [returned] = output.returned_files[0]
-        file = IncomingFile(returned, job, self.function, CallReport(**report), self.outputs)
+        file = ReceivedFile(returned, job, self.function, CallReport(**report), self.outputs)
         return self.files.put_in_place([file], 0, is_new)

@@ -21,7 +21,7 @@ from pyboinc.executor.program_calls import PoolCall
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.refusals import copy_error
-from pyboinc.executor.remote.trials.findings import Findings
+from pyboinc.executor.remote.trials.findings import TrialFindings
 from pyboinc.executor.remote.trials.launcher import TrialLauncher
 
 _ACTIVE_HOST_SECONDS = 3_600.0
@@ -48,7 +48,7 @@ class CallGrouper:
         self.sizes = self._choose_sizes()
         self.queues: dict[FunctionSnapshot, CallQueue] = {}
         self.functions_of_phase: set[FunctionSnapshot] = set()
-        self._findings: dict[Hashable, Findings] = {}
+        self._findings: dict[Hashable, TrialFindings] = {}
         self._listing = None if system.CAN_WATCH_FILES else FolderListing(str(batch.directory.path))
 
     def set_workers(self, workers: int | None) -> None:

@@ -23,11 +23,11 @@ from pyboinc.executor.dispatch.provisional_jobs import JobStatus, ProvisionalJob
 from pyboinc.executor.dispatch.remote_queue import RemoteCallQueue
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.program_calls import PoolCall
-from pyboinc.executor.remote.call_review import ReturnedCall, Verdict
+from pyboinc.executor.remote.call_review import CallVerdict, ReturnedCall
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.results.host_reports import stored_warnings
-from pyboinc.executor.remote.results.incoming_file import IncomingFile
+from pyboinc.executor.remote.results.received_file import ReceivedFile
 from pyboinc.executor.remote.results.returned_files import ReturnedFiles
 from pyboinc.executor.remote.results.sent_jobs import SentJob, SentJobs
 from pyboinc.jobdir.text_log import TextLog
@@ -90,7 +90,7 @@ class HostResults:
 
     # Reviewing calls.
 
-    def review(self, job: PendingJob, output: JobOutput, position: int) -> Verdict:
+    def review(self, job: PendingJob, output: JobOutput, position: int) -> CallVerdict:
         """Return ``ACCEPT``, ``RESEND`` or ``HOLD`` for the call at *position* in *job*.
 
         Raise ``SlaveError`` if sending it again would not help.  A final verdict is logged, because
@@ -102,24 +102,24 @@ class HostResults:
         sent = self._sent_jobs.get(job.sequence) if not queue.jobs_need_copy else None
         if sent is None or not isinstance(queue, RemoteCallQueue):
             # A local run must not reuse what a run on hosts has rejected.
-            return Verdict.RESEND if logged == _RESENT else Verdict.ACCEPT
+            return CallVerdict.RESEND if logged == _RESENT else CallVerdict.ACCEPT
         awaits_trial = self._provisional.status(sent) is JobStatus.PROVISIONAL
         if logged == _KEPT or not (logged or _needs_review(job, sent, output, position)):
-            return Verdict.HOLD if awaits_trial else Verdict.ACCEPT
+            return CallVerdict.HOLD if awaits_trial else CallVerdict.ACCEPT
         call = cast(RemoteCall, job.calls[position])
         returned = ReturnedCall(call, sent.full_requirements, output, position)
         if logged == _RESENT or (job.is_cached and returned.error):
             queue.review.grant_missed_files(returned)  # its next job may not have been made
             call.has_raised_before |= logged != _RESENT
-            return Verdict.RESEND
+            return CallVerdict.RESEND
         try:
             verdict = queue.verdict_on(returned, awaits_trial)
         except SlaveError:
             self._reviews.set(key, _RESENT)  # by the next run, the hosts may have been fixed
             raise
-        if verdict is Verdict.RESEND:
+        if verdict is CallVerdict.RESEND:
             self._reviews.set(key, _RESENT)
-        elif verdict is Verdict.ACCEPT:
+        elif verdict is CallVerdict.ACCEPT:
             queue.review.warn_of_doubts(returned, sent.archive)
             if returned.error is None:
                 self._reviews.set(key, _KEPT)
@@ -155,7 +155,7 @@ class HostResults:
         assert sent is not None
         outputs = declared_outputs(self._batch.settings, sent.job_directory)
         files = [
-            IncomingFile(file, sent, job.queue, output.report(position), outputs)
+            ReceivedFile(file, sent, job.queue, output.report(position), outputs)
             for file in output.returned_files[position]
         ]
         lost = self._returned_files.put_in_place(files, position, is_new=not job.is_cached)

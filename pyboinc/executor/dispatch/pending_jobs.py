@@ -31,7 +31,7 @@ from pyboinc.executor.exceptions import JobsFailed
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.local.finished_calls import CallLogs
 from pyboinc.executor.program_calls import PoolCall
-from pyboinc.executor.remote.call_review import Verdict
+from pyboinc.executor.remote.call_review import CallVerdict
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.failures_text import group_by_cause
@@ -240,8 +240,8 @@ class PendingJobs:
     def _review_and_deliver(self, job: PendingJob, output: JobOutput) -> bool:
         """Deliver, resend or hold each call of *job*; return whether all are delivered."""
         verdicts = {position: self._review(job, output, position) for position in job.calls}
-        held = {n: job.calls.pop(n) for n in verdicts if verdicts[n] is Verdict.HOLD}
-        resent = [job.calls.pop(n) for n in verdicts if verdicts[n] is Verdict.RESEND]
+        held = {n: job.calls.pop(n) for n in verdicts if verdicts[n] is CallVerdict.HOLD}
+        resent = [job.calls.pop(n) for n in verdicts if verdicts[n] is CallVerdict.RESEND]
         for position, error in verdicts.items():
             if isinstance(error, SlaveError):
                 call = job.calls.pop(position)
@@ -256,13 +256,15 @@ class PendingJobs:
             self._retry(job.queue, call)
         return is_whole
 
-    def _review(self, job: PendingJob, output: JobOutput, position: int) -> Verdict | SlaveError:
+    def _review(
+        self, job: PendingJob, output: JobOutput, position: int
+    ) -> CallVerdict | SlaveError:
         if job.queue.jobs_need_copy and not job.is_cached:
-            return Verdict.ACCEPT
+            return CallVerdict.ACCEPT
         try:
             return self._hosts.review(job, output, position)
         except SlaveError as error:
-            return Verdict.RESEND if job.is_cached else error
+            return CallVerdict.RESEND if job.is_cached else error
 
     def _deliver_output(self, sequence: int, output: JobOutput) -> None:
         """Put the job's files in place, and then deliver or retry each of its calls."""
@@ -302,7 +304,7 @@ class PendingJobs:
     def follow_trials(self, queue: RemoteCallQueue) -> None:
         """Continue the trials of *queue*, and release the jobs that need not wait any longer."""
         has_news = queue.advance_trials()
-        has_news |= queue.review.shared_files.stop_waiting(lambda: self.count_of(queue) > 0)
+        has_news |= queue.review.shared_appends.stop_waiting(lambda: self.count_of(queue) > 0)
         if not queue.trials.is_running and (jobs := self._provisional_jobs_of(queue)):
             self._hosts.decide_on(queue, jobs)
             self._replace_rejected(jobs)

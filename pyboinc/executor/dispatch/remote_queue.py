@@ -21,14 +21,14 @@ from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
-from pyboinc.executor.remote.call_review import CallReview, ReturnedCall, Verdict
+from pyboinc.executor.remote.call_review import CallReview, CallVerdict, ReturnedCall
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.trials.comparison import CallComparer
 from pyboinc.executor.remote.trials.coordinator import TrialCoordinator
-from pyboinc.executor.remote.trials.findings import Findings
+from pyboinc.executor.remote.trials.findings import TrialFindings
 from pyboinc.executor.remote.trials.follow_up import FollowUpTrials
 from pyboinc.executor.remote.trials.launcher import TrialLauncher
 from pyboinc.executor.remote.trials.output_trials import OutputTrials
@@ -50,7 +50,7 @@ class RemoteCallQueue(CallQueue):
         builder: ArchiveBuilder,
         launcher: TrialLauncher,
         earlier: EarlierResults,
-        findings: dict[Hashable, Findings],
+        findings: dict[Hashable, TrialFindings],
         batch: MasterBatch,
     ) -> None:
         super().__init__(builder.function, earlier)
@@ -97,12 +97,12 @@ class RemoteCallQueue(CallQueue):
         has_no_timing = self.builder.settings.skip_trial and self.call_time.seconds is None
         return self.trials.is_running or has_no_timing
 
-    def verdict_on(self, returned: ReturnedCall, awaits_trial: bool) -> Verdict:
+    def verdict_on(self, returned: ReturnedCall, awaits_trial: bool) -> CallVerdict:
         """Review a call, and hold it for a follow-up trial if it needs one."""
         if self.follow_ups.take_resend(returned.call):
-            return Verdict.RESEND
+            return CallVerdict.RESEND
         verdict = self.review.decide(returned, awaits_trial)
-        return self.follow_ups.decide(returned) if verdict is Verdict.FOLLOW_UP else verdict
+        return self.follow_ups.decide(returned) if verdict is CallVerdict.FOLLOW_UP else verdict
 
     def advance_trials(self) -> bool:
         """Continue the trials in the background; return whether one of them has ended."""

@@ -1,6 +1,6 @@
 """Decides what becomes of a call that has come back from a host.
 
-Nothing here runs a call.  The first row that applies gives the :class:`Verdict`:
+Nothing here runs a call.  The first row that applies gives the :class:`CallVerdict`:
 
 =====================================================================  =========
 The call                                                               Verdict
@@ -36,7 +36,7 @@ from pyboinc.executor.remote.program.remote_function import (
 )
 from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.executor.remote.results.placement_policy import reason_to_need_pattern
-from pyboinc.executor.remote.shared_files import SharedFiles
+from pyboinc.executor.remote.shared_appends import SharedAppends
 from pyboinc.executor.remote.work_directories import name_below
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.reuse.os_hooks import variable_names
@@ -48,7 +48,7 @@ from pyboinc.slave.files_left import may_be_result
 _MAX_NAMES = 200  # of one call; each costs a search
 
 
-class Verdict(Enum):
+class CallVerdict(Enum):
     ACCEPT = auto()
     RESEND = auto()
     HOLD = auto()
@@ -96,17 +96,17 @@ class CallReview:
     reports: HostReports
     outputs: Sequence[str]
     warn: Callable[[str], None]
-    shared_files: SharedFiles = field(default_factory=SharedFiles, init=False)
+    shared_appends: SharedAppends = field(default_factory=SharedAppends, init=False)
 
-    def decide(self, returned: ReturnedCall, awaits_trial: bool) -> Verdict:
+    def decide(self, returned: ReturnedCall, awaits_trial: bool) -> CallVerdict:
         """Return the verdict; raise ``SlaveError`` if the call's host lacks a program."""
         unclear_files = list(self._begun_without_users_copy(returned))
-        if unclear_files and (awaits_trial or self.shared_files.start_waiting(returned.call)):
-            return Verdict.HOLD
+        if unclear_files and (awaits_trial or self.shared_appends.start_waiting(returned.call)):
+            return CallVerdict.HOLD
         if self.grant_missed_files(returned):
-            return Verdict.RESEND
+            return CallVerdict.RESEND
         if awaits_trial:
-            return Verdict.HOLD
+            return CallVerdict.HOLD
         if returned.error is None:
             self._check_programs(returned)
         needs_follow_up = (
@@ -114,7 +114,7 @@ class CallReview:
             or self.needs_pattern(returned)
             or self.lacks_expected_files(returned)
         )
-        return Verdict.FOLLOW_UP if needs_follow_up else Verdict.ACCEPT
+        return CallVerdict.FOLLOW_UP if needs_follow_up else CallVerdict.ACCEPT
 
     def warn_of_doubts(self, returned: ReturnedCall, archive: str) -> None:
         """Say what is uncertain about an accepted call, whose job has used *archive*."""
@@ -181,8 +181,8 @@ class CallReview:
             if kind != BEGUN or derived.is_appended(name) or derived.is_rewritten(name):
                 continue
             path = self.function.program.path_for(name)
-            self.shared_files.record(returned.call, path)
-            is_shared = path in self.shared_files
+            self.shared_appends.record(returned.call, path)
+            is_shared = path in self.shared_appends
             if not is_shared and os.path.isfile(path) and not self._was_sent(returned, path):
                 yield name
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Iterable, Iterator, Mapping
 from pyboinc.slave.portable_paths import relative_name
 
 from .call_report import CallReport
-from .commands import Command, observe_commands
+from .commands import ParsedCommand, observe_commands
 from .file_writes import FileWrites, Stamp
 from .job_options import JobOptions
 from .missed_files import MissedFiles
@@ -79,7 +79,7 @@ class CallObserver:
             with self._variables.watching(), self._missed.watching():
                 yield
 
-    def _on_command(self, command: Command) -> None:
+    def _on_command(self, command: ParsedCommand) -> None:
         self._missed.on_command(command)
         self._programs.add(command.program)
         self.writes.has_started_program = True

@@ -12,7 +12,7 @@ _OUTPUT_REDIRECTIONS = (">", ">|", ">&", "&>")
 _APPEND_REDIRECTIONS = (">>", "&>>")
 
 
-class Command(NamedTuple):
+class ParsedCommand(NamedTuple):
     """A command that starts *program*, with the absolute paths that its words would refer to."""
 
     program: str
@@ -22,10 +22,10 @@ class Command(NamedTuple):
     variables: list[str]
 
     @classmethod
-    def parse(cls, words: Sequence[str], directory: str) -> Command:
+    def parse(cls, words: Sequence[str], directory: str) -> ParsedCommand:
         """Interpret the *words* of a command that starts in *directory*.
 
-        >>> Command.parse(["./solve", "--mesh=a.msh", ">", "a.out"], "/job").possible_inputs
+        >>> ParsedCommand.parse(["./solve", "--mesh=a.msh", ">", "a.out"], "/job").possible_inputs
         ['/job/solve', '/job/a.msh']
         """
         variables = re.findall(r"\$\{?(\w+)", " ".join(words))
@@ -46,16 +46,16 @@ class Command(NamedTuple):
         return command
 
 
-def observe_commands(callback: Callable[[Command], None]) -> None:
+def observe_commands(callback: Callable[[ParsedCommand], None]) -> None:
     """Call *callback* before each command.  If it raises, the command does not start."""
 
     def hook(event: str, arguments: tuple[Any, ...]) -> None:
         if event == "os.system":
-            callback(Command.parse(_words_of(arguments[0]), os.getcwd()))
+            callback(ParsedCommand.parse(_words_of(arguments[0]), os.getcwd()))
         elif event == "subprocess.Popen":
             _, command, directory, _ = arguments
             start = os.path.abspath(os.fsdecode(directory or os.curdir))
-            callback(Command.parse(_words_of(command), start))
+            callback(ParsedCommand.parse(_words_of(command), start))
 
     sys.addaudithook(hook)
 

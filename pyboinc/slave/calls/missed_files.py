@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Iterator, Sequence
 from pyboinc.errors import SlaveError
 from pyboinc.slave.portable_paths import relative_name
 
-from .commands import Command
+from .commands import ParsedCommand
 from .job_options import JobOptions
 from .unsent_files import UnsentFiles, describe_unsent_file, hash_of_name, path_exists, split_hashes
 
@@ -38,8 +38,8 @@ _GRACE_SECONDS = 1.0
 _MAX_NAMES = 200
 
 
-class _CallStopped(BaseException):
-    """Not an ``Exception``, which the call might catch."""
+class CallStopped(BaseException):
+    """Ends a call that lacks an input.  It is no ``Exception``, which the call might catch."""
 
 
 class MissedFiles:
@@ -105,7 +105,7 @@ class MissedFiles:
         paths = self._stopped_for or sorted({*filter(self._is_missing, mentioned), *directories})
         return [self._name_of(path) for path in paths[:_MAX_NAMES]]
 
-    def on_command(self, command: Command) -> None:
+    def on_command(self, command: ParsedCommand) -> None:
         if self._watched_process != os.getpid():
             return
         missing = set(filter(self._is_missing, command.possible_inputs))
@@ -131,17 +131,18 @@ class MissedFiles:
         self._stopped_for = self._stopped_for or sorted(self._looked_for)
         if self._stopped_for:
             self._start_timer()  # in case the call catches this
-            raise _CallStopped
+            raise CallStopped
 
     def _start_timer(self) -> None:
         import threading
 
         self._cancel_timer()
-        # Programs leave this signal alone.  On Windows, which lacks it, the call runs on.
-        if sys.platform != "win32" and threading.current_thread() is threading.main_thread():
-            signal.signal(signal.SIGURG, self._on_signal)
-            arguments = threading.get_ident(), signal.SIGURG
-            self._timer = threading.Timer(_GRACE_SECONDS, signal.pthread_kill, arguments)
+        posix_signal: Any = signal  # on Windows, which lacks these names, the call runs on
+        if hasattr(signal, "SIGURG") and threading.current_thread() is threading.main_thread():
+            # Programs leave this signal alone, unlike SIGALRM.
+            signal.signal(posix_signal.SIGURG, self._on_signal)
+            arguments = threading.get_ident(), posix_signal.SIGURG
+            self._timer = threading.Timer(_GRACE_SECONDS, posix_signal.pthread_kill, arguments)
             self._timer.start()
 
     def _cancel_timer(self) -> None:

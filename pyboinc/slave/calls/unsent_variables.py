@@ -14,7 +14,8 @@ from typing import Any, Callable, Iterator, List
 
 from pyboinc.errors import SlaveError
 
-from .commands import Command
+from .commands import ParsedCommand
+from .missed_files import CallStopped
 from .unsent_files import hash_of_name, split_hashes
 
 UNSENT_VARIABLES_ATTACHMENT = "unsent variables"
@@ -24,10 +25,6 @@ COMMAND_LINE = "sys.argv"
 
 _ACCESSOR_MODULES = (__name__, "os", "collections.abc", "posixpath", "ntpath", "argparse")
 """These read a variable on behalf of their caller."""
-
-
-class _CallStopped(BaseException):
-    """Not an ``Exception``, which the call might catch."""
 
 
 class _WatchedArguments(List[str]):
@@ -89,7 +86,7 @@ class UnsentVariables:
         if hash_of_name(COMMAND_LINE) in self._hashes:
             sys.argv = _WatchedArguments(sys.argv, lambda: self._on_unset(COMMAND_LINE))
 
-    def on_command(self, command: Command) -> None:
+    def on_command(self, command: ParsedCommand) -> None:
         """The command may set a variable itself, so its reads are only reported."""
         unsent = (name for name in command.variables if hash_of_name(name) in self._hashes)
         self.read_by_libraries.update(unsent)
@@ -112,7 +109,7 @@ class UnsentVariables:
             return
         if self._is_called_by_user():
             self._read_by_user = name
-            raise _CallStopped
+            raise CallStopped
         self.read_by_libraries.add(name)
 
     def _is_called_by_user(self) -> bool:

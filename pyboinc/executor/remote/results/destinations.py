@@ -16,12 +16,12 @@ from pathlib import Path
 from pyboinc.analysis.file_digests import file_digest
 from pyboinc.analysis.send_policy import is_program, is_pyboinc_file
 from pyboinc.codec.output_files import problem_with_name
-from pyboinc.executor.remote.results.incoming_file import IncomingFile
 from pyboinc.executor.remote.results.placement_policy import (
     Existing,
     reason_not_to_change,
     reason_to_need_pattern,
 )
+from pyboinc.executor.remote.results.received_file import ReceivedFile
 from pyboinc.executor.remote.results.sent_jobs import SentJob
 from pyboinc.filesystem import disk
 from pyboinc.jobdir import JobDirectory
@@ -45,11 +45,11 @@ class Destinations:
         paths = (absolute_path(name, job.job_directory) for name in job.requirements.paths)
         self._inputs_of_archives.update(paths)
 
-    def problem_with(self, file: IncomingFile) -> str | None:
+    def problem_with(self, file: ReceivedFile) -> str | None:
         """Return why *file* must not be put in place, or None if it may be."""
         return missing_permission(file) or _problem_with_name(file) or self._conflict(file)
 
-    def _conflict(self, file: IncomingFile) -> str | None:
+    def _conflict(self, file: ReceivedFile) -> str | None:
         obstacle = obstacle_to(file.path, file.match.name)
         if obstacle and not file.path.is_symlink():
             if not file.is_append and self._has_only_returned_files(obstacle):
@@ -62,7 +62,7 @@ class Destinations:
         is_same = existing is not Existing.SPECIAL and has_content(file.path, file.content)
         return reason_not_to_change(existing, has_same_content=is_same)
 
-    def _existing(self, file: IncomingFile) -> Existing:
+    def _existing(self, file: ReceivedFile) -> Existing:
         path = file.path
         if not os.path.lexists(path):
             return Existing.NOTHING
@@ -76,7 +76,7 @@ class Destinations:
         is_input = str(path) in self._inputs_of_archives or str(path) in read_by_program
         return Existing.INPUT if is_input or file.is_input_of_calls else Existing.OTHER
 
-    def _expects_append(self, file: IncomingFile) -> bool:
+    def _expects_append(self, file: ReceivedFile) -> bool:
         """The program may read a file that its calls extend, as to see which of them are done."""
         is_seen_in_trial = any(
             file.name in each.headers or glob.escape(file.name) in each.appended
@@ -94,7 +94,7 @@ class Destinations:
 
     # The log of returned files.
 
-    def is_protected(self, file: IncomingFile) -> bool:
+    def is_protected(self, file: ReceivedFile) -> bool:
         """Whether the user's own program or input is at the path of *file*.
 
         It must never count as returned, or a host could replace it after returning it unchanged.
@@ -102,7 +102,7 @@ class Destinations:
         is_from_calls = bool(self._writers.get(str(file.path)))
         return not is_from_calls and self._existing(file) in (Existing.PROGRAM, Existing.INPUT)
 
-    def record_write(self, file: IncomingFile) -> None:
+    def record_write(self, file: ReceivedFile) -> None:
         self._digests.set(str(file.path), sha256(file.content).hexdigest())
 
     def record_append(self, path: Path) -> None:
@@ -117,7 +117,7 @@ class Destinations:
                 return False
             return recorded == _stamp_of(path) or recorded == file_digest(str(path))
 
-    def job_had_latest_version(self, file: IncomingFile) -> bool:
+    def job_had_latest_version(self, file: ReceivedFile) -> bool:
         """Whether the job of *file* got the latest version of it that any call has returned."""
         path = file.path
         latest = self._digests.get(str(path))
@@ -126,7 +126,7 @@ class Destinations:
         return file.job.digest_of(path) == latest
 
 
-def missing_permission(file: IncomingFile) -> str | None:
+def missing_permission(file: ReceivedFile) -> str | None:
     """Return why *file* needs a further pattern in the setting ``outputs``, or None."""
     patterns, name = file.match
     if patterns:
@@ -151,7 +151,7 @@ def _problem_with_links(path: Path, levels: int) -> str | None:
     return None
 
 
-def _problem_with_name(file: IncomingFile) -> str | None:
+def _problem_with_name(file: ReceivedFile) -> str | None:
     name = file.match.name
     if problem := problem_with_name(name, allows_hidden=file.job.requirements.returns_any_file):
         return problem

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from pyboinc.executor.remote.patterns.file_patterns import with_any_stem
-from pyboinc.executor.remote.results.incoming_file import IncomingFile
+from pyboinc.executor.remote.results.received_file import ReceivedFile
 from pyboinc.messages.formatting import Alert, Remark, excerpt_line, printable_line, shell_quote
 from pyboinc.slave.calls.output_patterns import split_parents
 
@@ -24,12 +24,12 @@ class FileNotes:
         self._warn = warn
         self._told: set[tuple[str, str]] = set()
 
-    def _tell_once(self, file: IncomingFile, topic: str, message: str) -> None:
+    def _tell_once(self, file: ReceivedFile, topic: str, message: str) -> None:
         if (topic, file.function.name) not in self._told:
             self._told.add((topic, file.function.name))
             self._warn(message)
 
-    def collision(self, file: IncomingFile, copy: Path) -> None:
+    def collision(self, file: ReceivedFile, copy: Path) -> None:
         name = file.match.name
         warning = Alert(
             f"two calls have returned {name}: the file of {file.function.name}() has replaced the "
@@ -40,7 +40,7 @@ class FileNotes:
         sys.audit("pyboinc.collision", str(warning), name)  # the simulator explains this warning
         self._tell_once(file, "collision", warning)
 
-    def equal_files(self, file: IncomingFile) -> None:
+    def equal_files(self, file: ReceivedFile) -> None:
         warning = Alert(
             f"two calls have returned {file.match.name}, with the same content: if "
             f"{file.function.name}() appends to it, it has only one call's part; give each call "
@@ -48,7 +48,7 @@ class FileNotes:
         )
         self._tell_once(file, "equal files", warning)
 
-    def users_file(self, file: IncomingFile, verb: str, copy: Path) -> None:
+    def users_file(self, file: ReceivedFile, verb: str, copy: Path) -> None:
         ending = "" if file.job.digest_of(file.path) else "; the call has run without it"
         note = Remark(
             f"{file.function.name}() has {verb} your file {file.match.name}, which is kept as "
@@ -56,7 +56,7 @@ class FileNotes:
         )
         self._tell_once(file, "user's file", note)
 
-    def previous_version(self, file: IncomingFile, copy: Path) -> None:
+    def previous_version(self, file: ReceivedFile, copy: Path) -> None:
         """Nothing shows whether C code or a subprocess meant to append to the file."""
         note = Remark(
             f"{file.function.name}() has replaced {file.match.name} of an earlier run, without "
@@ -65,7 +65,7 @@ class FileNotes:
         )
         self._tell_once(file, "previous version", note)
 
-    def left_out(self, file: IncomingFile, problem: str) -> None:
+    def left_out(self, file: ReceivedFile, problem: str) -> None:
         text = (
             f"{file.function.name}() has written {excerpt_line(file.display_name)} on a host, "
             f"which is left out: it {problem}"
@@ -73,7 +73,7 @@ class FileNotes:
         self._tell_once(file, "left out", Alert(printable_line(text)))
 
 
-def advise_outputs(files: Iterable[IncomingFile]) -> str:
+def advise_outputs(files: Iterable[ReceivedFile]) -> str:
     """Name the setting that puts a call's *files* in place.
 
     It covers them all, because new jobs return nothing else once it is given.
@@ -86,7 +86,7 @@ def advise_outputs(files: Iterable[IncomingFile]) -> str:
     )
 
 
-def _pattern_for(file: IncomingFile) -> str:
+def _pattern_for(file: ReceivedFile) -> str:
     """Return a pattern for *file* that is likely to cover those of the other calls too."""
     name = file.display_name
     if file.is_append and file.path.exists():  # an input may be extended only if it is named

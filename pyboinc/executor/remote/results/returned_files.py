@@ -28,7 +28,7 @@ from pyboinc.executor.remote.results.destinations import (
     obstacle_to,
 )
 from pyboinc.executor.remote.results.file_notes import FileNotes, advise_outputs
-from pyboinc.executor.remote.results.incoming_file import FileWriter, IncomingFile
+from pyboinc.executor.remote.results.received_file import FileWriter, ReceivedFile
 from pyboinc.executor.remote.results.sent_jobs import SentJob
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.filesystem import disk
@@ -66,8 +66,8 @@ class ReturnedFiles:
         if job.requirements.returns_any_file:
             return
         for file in files:
-            incoming = IncomingFile(file, job, function, CallReport(), job.requirements.outputs)
-            if problem := self._destinations.problem_with(incoming):
+            received = ReceivedFile(file, job, function, CallReport(), job.requirements.outputs)
+            if problem := self._destinations.problem_with(received):
                 raise RejectedResult(f"its file {file[1]!r} {problem}")
 
     def keep_files_replaced_by(self, sequence: int) -> None:
@@ -75,7 +75,7 @@ class ReturnedFiles:
         self._jobs_that_extend.add(sequence)
 
     def put_in_place(
-        self, files: Sequence[IncomingFile], position: int, is_new: bool
+        self, files: Sequence[ReceivedFile], position: int, is_new: bool
     ) -> dict[str, str]:
         """Write the *files* of the call at *position* in its job, which *is_new* unless cached.
 
@@ -96,7 +96,7 @@ class ReturnedFiles:
                     self._notes.left_out(file, problem)
         return left_out
 
-    def _place(self, file: IncomingFile, position: int, is_new: bool) -> None:
+    def _place(self, file: ReceivedFile, position: int, is_new: bool) -> None:
         path = file.path
         self._record_new_entries(file)
         key = f"{self._directory.run_record.token[:8]} {file.job.sequence} {position} {file.name}"
@@ -113,13 +113,13 @@ class ReturnedFiles:
         sys.audit("pyboinc.returned", str(path))  # for the simulator, even if it is unchanged
         RETURNED_PATHS.add(str(path), file.job.sequence)
 
-    def _record_new_entries(self, file: IncomingFile) -> None:
+    def _record_new_entries(self, file: ReceivedFile) -> None:
         for entry in takewhile(lambda each: not each.exists(), [file.path, *file.path.parents]):
             self._creators.set(str(entry), str(file.job.sequence))
             if entry != file.path:
                 self._directory.writers.set(f"{entry}/", file.function.name)
 
-    def _append(self, key: str, file: IncomingFile, is_new: bool) -> None:
+    def _append(self, key: str, file: ReceivedFile, is_new: bool) -> None:
         path = file.path
         is_all_from_hosts = not path.exists() or self._destinations.is_as_returned(path)
         is_expected = is_all_from_hosts or any(each.is_appended(file.name) for each in file.derived)
@@ -131,7 +131,7 @@ class ReturnedFiles:
         if is_all_from_hosts:
             self._destinations.record_append(path)
 
-    def _write(self, file: IncomingFile, is_new: bool) -> None:
+    def _write(self, file: ReceivedFile, is_new: bool) -> None:
         if obstacle := obstacle_to(file.path, file.match.name):
             self._notes.collision(file, self._move_aside(obstacle))
         if has_content(file.path, file.content):
@@ -146,10 +146,10 @@ class ReturnedFiles:
         self._destinations.record_write(file)
         self._directory.writers.set(str(file.path), file.function.name)
 
-    def _is_collision(self, file: IncomingFile) -> bool:
+    def _is_collision(self, file: ReceivedFile) -> bool:
         return str(file.path) in RETURNED_PATHS and not self._is_meant_to_replace(file)
 
-    def _is_meant_to_replace(self, file: IncomingFile) -> bool:
+    def _is_meant_to_replace(self, file: ReceivedFile) -> bool:
         """Whether the call would have replaced another call's file on this computer too."""
         destinations = self._destinations
         is_scratch = file.job.requirements.returns_any_file and file.is_scratch
@@ -159,7 +159,7 @@ class ReturnedFiles:
 
     # Copies of what is replaced.
 
-    def _keep_existing(self, file: IncomingFile, is_new: bool) -> None:
+    def _keep_existing(self, file: ReceivedFile, is_new: bool) -> None:
         path = file.path
         if self._is_collision(file):
             self._notes.collision(file, self._keep(path))
@@ -202,7 +202,7 @@ class ReturnedFiles:
             return Path(shutil.move(path, mkdtemp(dir=self._replaced)))
 
 
-def _header_and_rows(file: IncomingFile) -> tuple[bytes, bytes]:
+def _header_and_rows(file: ReceivedFile) -> tuple[bytes, bytes]:
     """Split an append into what only an empty file gets, and the rest."""
     known = (each.header_for(file.name) for each in file.derived)
     text = next((header for header in known if header is not None), "")

@@ -20,7 +20,7 @@ from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.trials import trial_notes
 from pyboinc.executor.remote.trials.background import BackgroundTask
 from pyboinc.executor.remote.trials.comparison import CallComparer
-from pyboinc.executor.remote.trials.findings import Findings, Repeat, key_of_code
+from pyboinc.executor.remote.trials.findings import Repeat, TrialFindings, key_of_code
 from pyboinc.executor.remote.trials.function_trial import (
     MAX_WAIT_SECONDS,
     FunctionTrial,
@@ -42,7 +42,7 @@ class TrialCoordinator:
     builder: ArchiveBuilder
     comparer: CallComparer
     outputs: OutputTrials
-    findings: dict[Hashable, Findings]
+    findings: dict[Hashable, TrialFindings]
     show_note: Callable[[str], None]
     _background: _BackgroundTrial | None = field(default=None, init=False)
 
@@ -107,7 +107,7 @@ class TrialCoordinator:
         archive.add_notes([notes.trial_skipped(function.name)])
         return archive
 
-    def _from_findings(self, trial: FunctionTrial, findings: Findings) -> FunctionArchive:
+    def _from_findings(self, trial: FunctionTrial, findings: TrialFindings) -> FunctionArchive:
         findings.pass_on(trial.function, self.builder.call_time)
         trial.inherited = findings.archive.requirements
         if findings.repeat is Repeat.PROBE:
@@ -143,5 +143,5 @@ class TrialCoordinator:
     def _run_and_remember(self, trial: FunctionTrial) -> FunctionArchive:
         key = key_of_code(trial.function)  # now, since the program may submit other code meanwhile
         archive = trial.run()
-        self.findings[key] = Findings.of(trial, archive)
+        self.findings[key] = TrialFindings.of(trial, archive)
         return archive

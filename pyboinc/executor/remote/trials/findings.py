@@ -41,7 +41,7 @@ class Repeat(Enum):
 
 
 @dataclass
-class Findings:
+class TrialFindings:
     """The tested *archive* of a function, and the library *settings* that it was tested with."""
 
     archive: FunctionArchive
@@ -50,7 +50,7 @@ class Findings:
     settings: dict[Any, str]
 
     @classmethod
-    def of(cls, trial: FunctionTrial, archive: FunctionArchive) -> Findings:
+    def of(cls, trial: FunctionTrial, archive: FunctionArchive) -> TrialFindings:
         settings = _library_settings(trial.function)
         return cls(archive, trial.builder.call_time, _repeat_after(trial), settings)
 

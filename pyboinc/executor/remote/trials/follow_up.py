@@ -16,7 +16,7 @@ from functools import partial
 
 from pyboinc.errors import ConfigurationError, EncodeError, SlaveError
 from pyboinc.executor.remote import notes
-from pyboinc.executor.remote.call_review import CallReview, ReturnedCall, Verdict
+from pyboinc.executor.remote.call_review import CallReview, CallVerdict, ReturnedCall
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.patterns.derived_outputs import extend
 from pyboinc.executor.remote.program.remote_function import RemoteCall
@@ -46,7 +46,7 @@ class FollowUpTrials:
     _fruitless_trials: int = field(default=0, init=False)
     _host_error: SlaveError | None = field(default=None, init=False)
 
-    def decide(self, returned: ReturnedCall) -> Verdict:
+    def decide(self, returned: ReturnedCall) -> CallVerdict:
         """Start a trial of the call if that may help.  After ``HOLD``, ask again when it has ended.
 
         Raise ``SlaveError`` if hosts write no files where calls here do.
@@ -55,18 +55,18 @@ class FollowUpTrials:
         if self._host_error and self.review.lacks_expected_files(returned):
             raise copy_error(self._host_error)
         if self.task:
-            return Verdict.HOLD
+            return CallVerdict.HOLD
         has_given_up = self._fruitless_trials >= _MAX_FRUITLESS_TRIALS
         if call.was_tried_here or has_given_up or self.comparer.settings.skip_trial:
-            return Verdict.ACCEPT
+            return CallVerdict.ACCEPT
         call.was_tried_here = True
         try:
             archive = self.archive_for(call)
         except (ConfigurationError, EncodeError):  # the host's own result stands
-            return Verdict.ACCEPT
+            return CallVerdict.ACCEPT
         self.show_note(notes.follow_up(self.comparer.function.name, self.comparer.hosts))
         self.task = BackgroundTask(partial(self._run, archive, returned))
-        return Verdict.HOLD
+        return CallVerdict.HOLD
 
     def advance(self) -> bool:
         """Continue the running trial; return whether it has just ended."""

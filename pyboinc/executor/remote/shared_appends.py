@@ -19,7 +19,7 @@ from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 
 
-class SharedFiles:
+class SharedAppends:
     """The files that one function's calls have found missing on hosts, and then appended to."""
 
     def __init__(self) -> None:

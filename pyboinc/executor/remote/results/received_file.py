@@ -42,7 +42,7 @@ class PatternMatch(NamedTuple):
 
 
 @dataclass
-class IncomingFile:
+class ReceivedFile:
     """A *file* from a call of *function* in *job*, with that call's *report*.
 
     *outputs* is this run's setting of that name, which may have been added since the job was sent.
