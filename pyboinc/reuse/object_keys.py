@@ -521,7 +521,8 @@ class SpecialObjects:
         if (function := hidden_function(value)) is not None:
             return b"method", function, value.__self__
         if stand_ins.is_shared_memory(value):
-            self.has_shared_memory = True
+            # Functions such as cpu_count are methods of a context, which itself holds no data.
+            self.has_shared_memory |= not stand_ins.is_multiprocessing_context(value)
             return (b"shared",)
         if isinstance(value, functools._lru_cache_wrapper):
             self.may_hold_file_data |= value.cache_info().currsize > 0

@@ -121,6 +121,11 @@ def is_shared_memory(value: Any) -> bool:
     return "_wrapper" in getattr(value, "__dict__", ())  # the mark of a multiprocessing.RawArray
 
 
+def is_multiprocessing_context(value: Any) -> bool:
+    module = sys.modules.get("multiprocessing.context")
+    return module is not None and isinstance(value, module.BaseContext)
+
+
 def is_clock_reading(value: Any) -> bool:
     """Whether *value* could have been read from a clock since this process started.
 

@@ -18,7 +18,7 @@ import signal
 import sys
 from contextlib import contextmanager
 from importlib.machinery import PathFinder
-from typing import TYPE_CHECKING, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Iterator, Sequence
 
 from pyboinc.errors import SlaveError
 from pyboinc.slave.portable_paths import relative_name

@@ -465,3 +465,20 @@ with multiprocessing.Manager() as manager:
     script = Script(tmp_path, text)
     assert script.run() == script.run() == ("[11, 12]", "1 2")
     assert "memory that processes share" in script.stderr
+
+
+@pytest.mark.slow
+def test_function_that_uses_cpu_count_is_cached(tmp_path: Path) -> None:
+    text = """
+from multiprocessing import cpu_count
+
+def has_cores(number):
+    note(number)
+    return cpu_count() > 0
+
+print(run(has_cores, [1, 2, 3]))
+"""
+    script = Script(tmp_path, text)
+    script.run()
+    assert script.run()[1] != "1 2 3"
+    assert "memory that processes share" not in script.stderr
