@@ -134,5 +134,6 @@ def nothing_written(function: RemoteFunction, name: str) -> str:
     return (
         f"{function.name}() writes {function.program.display_name(name)} here, but has written "
         "nothing on a host, which may lack a program that it starts; install that on the hosts, or "
-        "put it into your project and start it by a relative path"
+        "put it into your project and start it by a relative path; `pyboinc output JOB` shows what "
+        "it has printed"
     )

@@ -255,6 +255,19 @@ def test_run_that_is_killed_during_the_trial_repeats_only_the_trial(tmp_path):
     assert job_count(workdir) == 1
 
 
+def test_solver_that_gives_up_at_once_under_a_hosts_conditions_stops_the_run(tmp_path):
+    (tmp_path / "setup.sh").touch()
+    files = {"solve.sh": "cat ../setup.sh && sleep 600"}
+    workdir = project(tmp_path / "job", "os.system('sh solve.sh')", files, [[0]], cut_off=8)
+    source = workdir / "fit.py"
+    any_time = "from pyboinc.executor.remote.trials import comparison; comparison._EARLY_SHARE = 9"
+    patched = source.read_text().replace("    launcher.MAX", f"    {any_time}\n    launcher.MAX")
+    source.write_text(patched)
+    stderr = run(workdir, "fit.py", code=2).stderr
+    assert "takes long here, but ends at once there" in stderr
+    assert "../setup.sh: No such file" in stderr
+
+
 def test_calls_are_sent_if_the_trial_runs_out_of_memory(tmp_path):
     body = "return argument if place() == 'host' else os.kill(os.getpid(), 9)"
     ran = run(project(tmp_path, body, cut_off=60), "fit.py")

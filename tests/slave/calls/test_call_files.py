@@ -81,6 +81,20 @@ def test_call_whose_files_do_not_fit_is_left_for_another_job(tmp_path, collector
     assert list(host.files.by_call) == [0]
 
 
+def test_call_with_too_many_declared_files_fails(tmp_path, monkeypatch):
+    monkeypatch.setattr("pyboinc.slave.calls.call_files.MAX_FILES", 1)
+    with pytest.raises(EncodeError, match="put them into a zip file"):
+        Host(tmp_path, DeclaredFiles).call(0, {"a.txt": b"", "b.txt": b""})
+
+
+def test_job_ends_after_a_failed_call_has_changed_a_sent_file(tmp_path):
+    host = Host(tmp_path, DeclaredFiles)
+    host.files._program.given_files[str(host.directory / "a.txt")] = b"sent"
+    (host.directory / "a.txt").write_bytes(b"changed")
+    host.files.collect_after_error(0)
+    assert host.files.must_end_job
+
+
 @either_collector
 def test_append_returns_what_a_subprocess_has_written_before_it(tmp_path, collector):
     host = Host(tmp_path, collector)

@@ -52,7 +52,12 @@ from pyboinc.slave.calls import FUNCTION_VERSION_FILE, MANIFEST_FILE
 from pyboinc.slave.files_left import may_be_result
 
 _MAX_REPEATS = 8
+_EARLY_SHARE = 0.25  # of the time after which the local run was interrupted
 
+_ENDS_EARLY = (
+    "takes long here, but ends at once there, so its program probably lacks a file; name that with "
+    "include=[...]"
+)
 _HASH_ORDER_ADVICE = (
     "; a third interpreter gives yet another result, so it depends on hash() of a "
     "string or on the order of a set: sort the set, or use hashlib. The dates and "
@@ -272,6 +277,8 @@ class CallComparer:
     def _find_problem(
         self, archive: FunctionArchive, trials: TrialPair, calls: Sequence[RemoteCall]
     ) -> str | None:
+        if self._has_given_up_early(archive, trials, calls):
+            return f"{self.function.name}() {_ENDS_EARLY}"
         problem = trials.describe_difference()
         if problem:
             if repeat := self._find_differing_repeat(trials, calls):
@@ -284,6 +291,25 @@ class CallComparer:
             elif self._varies_between_interpreters(archive, calls, trials):
                 problem += _HASH_ORDER_ADVICE
         return problem or self._compare_files(archive, trials, calls)
+
+    def _has_given_up_early(
+        self, archive: FunctionArchive, trials: TrialPair, calls: Sequence[RemoteCall]
+    ) -> bool:
+        """Whether a long call's program complains and ends at once in the sandbox, twice.
+
+        A call that ignores the exit status leaves no other sign, and has no result to compare.
+        """
+
+        def has_given_up(sandbox: Trial) -> bool:
+            is_early = sandbox.seconds < _EARLY_SHARE * trials.local.seconds
+            return is_early and sandbox.has_only_results and bool(sandbox.output.report(0).stderr)
+
+        return (
+            trials.local.was_cut_short
+            and archive.requirements.starts_program
+            and has_given_up(trials.remote)
+            and has_given_up(self.run_in_sandbox(archive, calls))
+        )
 
     def _find_differing_repeat(
         self, trials: TrialPair, calls: Sequence[RemoteCall]

@@ -30,7 +30,8 @@ def about(
     yield from _about_first_call(comparer, first)
     yield from _about_files(comparer, archive, tried)
     yield from _about_commands(archive, tried)
-    if requirements.returns_any_file and function.derived_outputs.patterns:
+    knows_all_outputs = requirements.returns_any_file and not requirements.is_trial_incomplete
+    if knows_all_outputs and function.derived_outputs.patterns:
         patterns = [*map(function.program.display_name, function.derived_outputs.patterns)]
         yield Remark(f"{function.name}() brings back {shorten_list(patterns, _MAX_PATTERNS_SHOWN)}")
     has_untried_calls = call_count > sum(len(each.calls) for each in tried)
