@@ -40,6 +40,8 @@ class JobOptions(NamedTuple):
     possible_outputs: Sequence[str] = ()
     #: whether a call stops as soon as it misses a file that it can get
     stops_at_miss: bool = False
+    #: patterns for the files that the tried calls have written, for which it does not stop
+    known_outputs: Sequence[str] = ()
     #: whether no trial has seen such calls to their end, so that the host must observe more
     is_trial_incomplete: bool = False
     has_quorum: bool = False

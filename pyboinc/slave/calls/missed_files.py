@@ -25,6 +25,7 @@ from pyboinc.slave.portable_paths import relative_name
 
 from .commands import ParsedCommand
 from .job_options import JobOptions
+from .output_patterns import covers
 from .unsent_files import UnsentFiles, describe_unsent_file, hash_of_name, path_exists, split_hashes
 
 if TYPE_CHECKING:
@@ -166,8 +167,13 @@ class MissedFiles:
         return path.startswith(os.path.join(self._program.root, ""))
 
     def _is_available(self, path: str) -> bool:
-        is_listed = hash_of_name(self._name_of(path)) in self._available
-        return self._options.stops_at_miss and (is_listed or self._unsent.was_returned(path))
+        if not self._options.stops_at_miss:
+            return False
+        name = self._name_of(path)
+        if self._unsent.was_returned(path):
+            return True
+        patterns = self._options.known_outputs
+        return hash_of_name(name) in self._available and not any(covers(p, name) for p in patterns)
 
     def _name_of(self, path: str) -> str:
         return relative_name(path, self._program.directory)

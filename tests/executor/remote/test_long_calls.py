@@ -104,6 +104,17 @@ def test_solver_replaces_the_old_output_that_its_command_names(tmp_path):
     assert [path.read_text() for path in tmp_path.glob("out/*")] == ["new\n"] * 2
 
 
+def test_fully_tried_call_replaces_an_old_output_that_it_has_tested(tmp_path):
+    body = """
+        os.path.exists("out.txt")
+        time.sleep(1.5 * (place() == "host"))  # longer than a host waits for the file's creation
+        Path("out.txt").write_text("new")
+    """
+    workdir = project(tmp_path, body, {"out.txt": "old"}, [[0]], cut_off=60)
+    run(workdir, "fit.py")
+    assert (workdir / "out.txt").read_text() == "new"
+
+
 def test_refused_file_is_placed_by_the_advised_setting_without_a_new_job(tmp_path):
     body = "Path('../elsewhere/a.txt').write_text('a'); Path('Makefile').touch()"
     (tmp_path / "elsewhere").mkdir()

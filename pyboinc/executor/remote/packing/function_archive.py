@@ -174,9 +174,10 @@ class FunctionArchive:
         """
         program = self.function.program
         names = set(self._unread_arguments(calls))
-        if self.requirements.is_trial_incomplete and self.requirements.are_hosts_private:
-            extra = (path for call in calls for path in call.extra_paths)
-            paths = map(program.path_for, [*self.named_files(calls), *self.added_files, *extra])
+        if self.requirements.are_hosts_private:
+            paths = [path for call in calls for path in call.extra_paths]
+            if self.requirements.is_trial_incomplete:
+                paths += map(program.path_for, [*self.named_files(calls), *self.added_files])
             resembles_input = self.function.derived_inputs.resembles_input
             names.update(filterfalse(resembles_input, map(program.name_of, paths)))
         return sorted(filter(self._is_old_file_outside_archive, names))

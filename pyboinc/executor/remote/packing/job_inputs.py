@@ -108,6 +108,10 @@ class JobInputs:
                 work_directories=[*map(self.function.program.name_of, directories)],
                 stops_at_miss=not self.hosts.are_simulated,  # that depends on real time
             )
+            if not requirements.is_trial_incomplete:
+                options = options._replace(
+                    known_outputs=self.function.derived_outputs.patterns or ()
+                )
         if self.returns_messages:
             options = options._replace(reports=True, loggers=self.function.loggers)
         return options

@@ -386,6 +386,9 @@ class TrialLauncher:
         preload = sandbox if is_sandboxed else []
         isolation = choose_isolation(self.settings.isolation)
         variables = {**simulation_hooks.trial_variables, **variables}
+        memory = self.settings.limits.memory
+        if BESIDE_LOCAL not in variables:  # two large calls at once might not fit
+            memory = local_memory(memory)
         with (
             self._directory_for(archive) as temporary,
             closing(Worker(isolation, preload, variables=variables)) as worker,
@@ -407,7 +410,7 @@ class TrialLauncher:
                 slave=archive.slave,
                 input=job_input,
                 time_limit=self._seconds_until_kill(is_sandboxed),
-                memory=local_memory(self.settings.limits.memory) if is_sandboxed else math.inf,
+                memory=memory if is_sandboxed else math.inf,
                 disk=local_disk(self.settings.limits.disk, os.path.dirname(directory)),
                 max_output=self.max_output,
                 cores=self.settings.cores,
