@@ -1,7 +1,7 @@
 """How a server lets a task use more memory than is reserved, and learns how much it has used.
 
 BOINC has one number for both the reservation and the limit, and a client runs fewer tasks at once
-if that is high.  So a higher limit travels as the name of a file in the slot.
+if that is high.  So a higher limit is sent as the name of a file in the slot.
 """
 
 from __future__ import annotations
