@@ -19,8 +19,9 @@ from typing import IO, NamedTuple
 
 from pyboinc.errors import DirectoryDamaged, RejectedArchive, RejectedResult
 from pyboinc.filesystem import disk
-from pyboinc.slave.files import OUTPUTS_MEMBER
+from pyboinc.slave.files import OUTPUTS_MEMBER, PROGRAMS_MEMBER
 from pyboinc.slave.large_files import LARGE_FILES_MEMBER, LargeFile, from_member
+from pyboinc.slave.needed_programs import NeededPrograms
 
 _MAX_STORED_BYTES = 128_000_000
 _MAX_LIST_BYTES = 1_000_000
@@ -49,19 +50,31 @@ class ListedFiles(NamedTuple):
     @classmethod
     def of(cls, archive: Path | IO[bytes]) -> ListedFiles:
         """Read the lists of a zip *archive*; raise ``RejectedArchive`` if one is invalid."""
-        from zipfile import BadZipFile, ZipFile
-
-        lists = {}
-        try:
-            with ZipFile(archive) as members:
-                for name in {LARGE_FILES_MEMBER, OUTPUTS_MEMBER}.intersection(members.namelist()):
-                    with members.open(name) as member:
-                        lists[name] = member.read(_MAX_LIST_BYTES)
-        except (FileNotFoundError, BadZipFile):
-            return cls()  # whoever uses the archive itself reports that
+        lists = _read_lists(archive, {LARGE_FILES_MEMBER, OUTPUTS_MEMBER})
         large = from_member(lists[LARGE_FILES_MEMBER]) if LARGE_FILES_MEMBER in lists else ()
         outputs = lists.get(OUTPUTS_MEMBER, b"").decode(errors="replace").splitlines()
         return cls(tuple(large), tuple(outputs))
+
+
+def _read_lists(archive: Path | IO[bytes], names: set[str]) -> dict[str, bytes]:
+    """Return those members of a zip *archive* that have one of the *names*."""
+    from zipfile import BadZipFile, ZipFile
+
+    lists = {}
+    try:
+        with ZipFile(archive) as members:
+            for name in names.intersection(members.namelist()):
+                with members.open(name) as member:
+                    lists[name] = member.read(_MAX_LIST_BYTES)
+    except (FileNotFoundError, BadZipFile):
+        return {}  # whoever uses the archive itself reports that
+    return lists
+
+
+def programs_in(archive: Path | IO[bytes]) -> NeededPrograms:
+    """Return the programs that a zip *archive* lists; may raise ``RejectedArchive``."""
+    data = _read_lists(archive, {PROGRAMS_MEMBER}).get(PROGRAMS_MEMBER)
+    return NeededPrograms.from_member(data) if data else NeededPrograms()
 
 
 class ArchiveStore:
@@ -73,6 +86,7 @@ class ArchiveStore:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self._listed: dict[str, ListedFiles] = {}
+        self._programs: dict[str, NeededPrograms] = {}
 
     def path_of(self, digest: str) -> Path:
         return self.directory / f"{check_digest(digest)}.zip"
@@ -121,6 +135,12 @@ class ArchiveStore:
         if is_stored:
             self._listed[digest] = listed
         return listed
+
+    def programs_of(self, digest: str) -> NeededPrograms:
+        """Return the installed programs that an archive's jobs start."""
+        if digest not in self._programs and (path := self.path_of(digest)).exists():
+            self._programs[digest] = programs_in(path)
+        return self._programs.get(digest, NeededPrograms())
 
     def imports_of(self, digest: str) -> list[str]:
         """Return the installed packages that an archive imports."""

@@ -38,6 +38,9 @@ EXECUTOR_DIRECTORY = ".parts"
 OUTPUTS_MEMBER = ".pyboinc-outputs"
 """The archive member with the patterns of the setting ``outputs``, one per line."""
 
+PROGRAMS_MEMBER = ".pyboinc-programs"
+"""The archive member that lists the programs that its jobs start (``needed_programs.py``)."""
+
 READ_BY_SLAVES = "read_by_slaves"
 """The directory in ``.pyboinc`` in which local slaves record the files that they read."""
 

@@ -16,7 +16,13 @@ from types import CodeType, ModuleType
 import pyboinc
 from pyboinc.errors import NoMasterHere
 from pyboinc.slave import ModuleRegistry, large_files
-from pyboinc.slave.files import EXECUTOR_DIRECTORY, OUTPUTS_MEMBER, copy_or_link, read_bytes
+from pyboinc.slave.files import (
+    EXECUTOR_DIRECTORY,
+    OUTPUTS_MEMBER,
+    PROGRAMS_MEMBER,
+    copy_or_link,
+    read_bytes,
+)
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
@@ -33,6 +39,7 @@ _GENERATED_MEMBERS = {
     PACKAGE_FILE,
     SEARCH_PATH_FILE,
     OUTPUTS_MEMBER,
+    PROGRAMS_MEMBER,
     large_files.LARGE_FILES_MEMBER,
 }
 
