@@ -9,6 +9,10 @@ import os
 
 from pyboinc.errors import SlaveError
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from pyboinc.slave.boinc_api import InitData
+
 DEVICES_VARIABLE = "CUDA_VISIBLE_DEVICES"
 
 NO_DEVICE = ""
@@ -21,6 +25,15 @@ NO_GPU_FILE = "no_gpu"
 
 Without it, a job that has not asked for a GPU sees whatever the client sees.
 """
+
+
+def apply_assignment(slot: str, init_data: InitData) -> None:
+    """Apply the client's assignment, which the client itself does not pass on to CUDA."""
+    ordinal = round(init_data.number("gpu_device_num"))
+    if init_data["gpu_type"] == GPU_TYPE and ordinal >= 0:
+        pin_device(device_name(ordinal, os.environ.get(DEVICES_VARIABLE)))
+    elif os.path.lexists(os.path.join(slot, NO_GPU_FILE)):
+        os.environ[DEVICES_VARIABLE] = NO_DEVICE
 
 
 def device_name(ordinal: int, visible: str | None) -> str:

@@ -54,9 +54,7 @@ def run(public_key: str) -> int:
     resolve = os.path.abspath if task is None else task.resolve
     _limit_threads(1 if task is None else _count_cores(slot, round(task.init_data.number("ncpus"))))
     if task is not None:
-        _limit_gpus(
-            slot, task.init_data["gpu_type"], round(task.init_data.number("gpu_device_num"))
-        )
+        gpus.apply_assignment(slot, task.init_data)
     path = resolve(ARCHIVE)
     fields, zipped = open_archive(_read_archive(path), public_key)
     directory = os.path.join(slot, runner.PROGRAM_DIRECTORY)
@@ -95,15 +93,6 @@ def _limit_threads(core_count: int) -> None:
     os.environ.pop(cores.CORES_VARIABLE, None)
     for name, value in cores.variables_for(1).items():
         os.environ.setdefault(name, value)
-
-
-def _limit_gpus(slot: str, gpu_type: str, ordinal: int) -> None:
-    """Apply the client's assignment, which the client itself does not pass on to CUDA."""
-    if gpu_type == gpus.GPU_TYPE and ordinal >= 0:
-        visible = os.environ.get(gpus.DEVICES_VARIABLE)
-        gpus.pin_device(gpus.device_name(ordinal, visible))
-    elif os.path.lexists(os.path.join(slot, gpus.NO_GPU_FILE)):
-        os.environ[gpus.DEVICES_VARIABLE] = gpus.NO_DEVICE
 
 
 def _read_archive(path: str) -> bytes:

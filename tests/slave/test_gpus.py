@@ -8,7 +8,8 @@ from unittest.mock import patch
 import pytest
 
 from pyboinc.errors import SlaveError
-from pyboinc.slave import gpus, volunteer
+from pyboinc.slave import gpus
+from pyboinc.slave.boinc_api import InitData
 
 
 @pytest.fixture(autouse=True)
@@ -33,7 +34,8 @@ def test_devices_that_a_job_sees(tmp_path, gpu_type, ordinal, is_hidden, before,
     if is_hidden:
         (tmp_path / gpus.NO_GPU_FILE).touch()
     with patch.dict(os.environ, {gpus.DEVICES_VARIABLE: before} if before else {}, clear=True):
-        volunteer._limit_gpus(str(tmp_path), gpu_type, ordinal)
+        text = f"<gpu_type>{gpu_type}</gpu_type><gpu_device_num>{ordinal}</gpu_device_num>"
+        gpus.apply_assignment(str(tmp_path), InitData(text))
         assert os.environ.get(gpus.DEVICES_VARIABLE) == after
 
 
