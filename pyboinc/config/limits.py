@@ -4,13 +4,16 @@ The master stores the limits with each job, and backends translate them into the
 *workunit* (job) table.  The names follow BOINC, except that ``max_errors`` is BOINC's
 ``max_error_results``.  BOINC's ``max_total_results`` and ``max_success_results`` are derived from
 it.  ``create_work`` is BOINC's program for submitting a job.
+
+:data:`REQUIREMENTS` is the table of what a job can need from its host.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from math import ceil, floor, log10
+from typing import NamedTuple
 
 from pyboinc.config.readers import Reader, positive_number, whole_number
 from pyboinc.errors import ConfigurationError
@@ -39,6 +42,67 @@ def _read_gpu_memory(value: object) -> float:
     return 0.0 if value in (0, "0") else positive_number(1e15, BYTES)(value)
 
 
+class JobRequirement(NamedTuple):
+    """Something that a host must have enough of; :mod:`pyboinc.project.fit` compares them."""
+
+    #: parses the limit of the same name; None if the requirement is not a limit
+    read: Reader | None
+    #: follows an amount in a message
+    unit: str
+    #: what to do if no host has enough
+    remedy: str
+    #: the flag by which a lab announces that it knows the limit; empty if all releases do
+    feature: str
+    #: whether amounts are bytes
+    is_size: bool = False
+    #: it counts only for a job that also has this requirement
+    only_with: str = ""
+
+
+#: A job that fits no host is explained by the first of these that leaves none.
+REQUIREMENTS = {
+    "cores": JobRequirement(
+        whole_number(1, MAX_CORES),
+        unit="cores",
+        remedy="attach a larger one, or lower the setting cores",
+        feature="files_and_cores",
+    ),
+    "memory": JobRequirement(
+        positive_number(1e15, BYTES),
+        unit="of memory",
+        remedy="attach a larger one, or lower the setting memory",
+        feature="",
+        is_size=True,
+    ),
+    "disk": JobRequirement(
+        positive_number(MAX_DISK, BYTES),
+        unit="of disk space",
+        remedy="free some space on one, or let BOINC use more of its disk",
+        feature="",
+        is_size=True,
+    ),
+    "gpus": JobRequirement(
+        _read_gpus,
+        unit="NVIDIA GPU",
+        remedy="attach a host on which BOINC may use one, or remove the setting gpus",
+        feature="gpus",
+    ),
+    "gpu_memory": JobRequirement(
+        _read_gpu_memory,
+        unit="of GPU memory",
+        remedy="attach a larger one, or lower the setting gpu_memory",
+        feature="gpus",
+        is_size=True,
+        only_with="gpus",
+    ),
+}
+
+#: The parser for each requirement that is a limit.
+RESOURCE_LIMITS = {name: row.read for name, row in REQUIREMENTS.items() if row.read}
+
+#: The feature that a server must have for each limit that earlier releases do not know.
+LIMIT_FEATURES = {name: row.feature for name, row in REQUIREMENTS.items() if row.feature}
+
 #: The parser for each limit.  The maxima are far beyond any real job; they only catch typos, and
 #: numbers that would overflow a column of BOINC's database.
 LIMIT_READERS: dict[str, Reader] = {
@@ -46,12 +110,8 @@ LIMIT_READERS: dict[str, Reader] = {
     "max_errors": whole_number(1, 1_000_000),  # BOINC's create_work refuses 0
     "quorum": whole_number(1, 1_000),
     "priority": whole_number(-(2**31), MAX_PRIORITY),
-    "memory": positive_number(1e15, BYTES),
-    "disk": positive_number(MAX_DISK, BYTES),
     "fpops": positive_number(1e24, OPERATIONS),
-    "cores": whole_number(1, MAX_CORES),
-    "gpus": _read_gpus,
-    "gpu_memory": _read_gpu_memory,
+    **RESOURCE_LIMITS,
 }
 
 _MAX_HOST_FLOPS = 1e15
@@ -123,7 +183,7 @@ class Limits:
 
     def asdict(self) -> dict[str, float | int]:
         """Return the limits as a dictionary: ``Limits(**limits.asdict()) == limits``."""
-        return without_unused_gpu({name: getattr(self, name) for name in LIMIT_READERS})
+        return omit_unneeded({field.name: getattr(self, field.name) for field in fields(self)})
 
     def workunit(self) -> dict[str, float | int]:
         """Return the columns of BOINC's workunit table that these limits set.
@@ -147,9 +207,9 @@ class Limits:
         }
 
 
-def without_unused_gpu(limits: Mapping[str, float]) -> dict[str, float]:
-    """Leave out the limits of the GPU that are 0, because older servers would refuse them."""
-    return {name: value for name, value in limits.items() if value or name not in GPU_LIMITS}
+def omit_unneeded(limits: Mapping[str, float]) -> dict[str, float]:
+    """Leave out the requirements that are 0, because older servers may not know them."""
+    return {name: value for name, value in limits.items() if value or name not in REQUIREMENTS}
 
 
 def max_instances(quorum: int, max_errors: int) -> int:

@@ -33,6 +33,7 @@ from aiohttp import web
 from pyboinc.backends.boinc.archives import NotSigned
 from pyboinc.backends.lab import OWN_FUNCTION, PROTOCOL
 from pyboinc.backends.lab.api_client import pack
+from pyboinc.config.limits import LIMIT_FEATURES
 from pyboinc.errors import (
     BackendError,
     ConfigurationError,
@@ -255,7 +256,8 @@ class MasterApi:
         if needs_computers and not await self._batches.has_computers():
             reply["note"] = _NO_COMPUTERS_NOTE
         reply |= await asyncio.to_thread(session.read_inventory, reply["bytes"], counts)
-        features = {"makes_backups": True, "files_and_cores": True, "gpus": True}
+        features = {"makes_backups": True, "files_and_cores": True}
+        features |= dict.fromkeys(LIMIT_FEATURES.values(), True)
         return pack(reply | self._capabilities() | features)
 
     async def _send_news(

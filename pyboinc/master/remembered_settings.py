@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from pyboinc.config import Settings
-from pyboinc.config.limits import GPU_LIMITS, LIMIT_READERS, without_unused_gpu
+from pyboinc.config.limits import GPU_LIMITS, LIMIT_READERS, omit_unneeded
 from pyboinc.config.soft_limits import as_given, as_hard
 from pyboinc.jobdir import RunRecord
 
@@ -27,7 +27,7 @@ def merge_settings(record: RunRecord, settings: Settings, is_pool: bool = False)
     # A GPU that one program or pool has asked for must not be reserved for the next.
     dropped = set(GPU_LIMITS).intersection(record.limits_in_program)
     kept = {name: value for name, value in record.limits.items() if name not in dropped}
-    record.limits = without_unused_gpu({**kept, **as_hard(settings.given(LIMIT_READERS))})
+    record.limits = omit_unneeded({**kept, **as_hard(settings.given(LIMIT_READERS))})
 
     # The commands that PyBOINC suggests to the user repeat the limits as flags, except for
     # those that the program itself passes as keyword arguments.

@@ -6,47 +6,33 @@ makes the same comparison itself, so there this module only explains its decisio
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection, Hashable, Mapping
 from math import inf
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from pyboinc.config.limits import format_size
+from pyboinc.config.limits import REQUIREMENTS, RESOURCE_LIMITS, format_size
 from pyboinc.messages.formatting import pluralize
 
+Resources = Mapping[str, Any]
+"""What a job needs or a host offers, by the names in ``REQUIREMENTS``.
 
-class Resources(NamedTuple):
-    """What a job needs, or what a host offers to one.  Unknown memory or disk is infinite."""
-
-    cores: float
-    memory: float
-    disk: float
-    gpus: float = 0
-    gpu_memory: float = 0
+A job's needs omit what it does not need.  A host's unknown memory or disk is infinite.
+"""
 
 
-class _Wording(NamedTuple):
-    format_amount: Callable[[float], str]
-    unit: str
-    remedy: str
+class HostComparison(NamedTuple):
+    """The *needs* of a job on the *host* of this name, and that host's *offer*."""
 
+    host: str
+    needs: Resources
+    offer: Resources
 
-_WORDINGS = {
-    "cores": _Wording("{:,.0f}".format, "cores", "attach a larger one, or lower the setting cores"),
-    "memory": _Wording(
-        format_size, "of memory", "attach a larger one, or lower the setting memory"
-    ),
-    "disk": _Wording(
-        format_size, "of disk space", "free some space on one, or let BOINC use more of its disk"
-    ),
-    "gpus": _Wording(
-        "{:,.0f}".format,
-        "NVIDIA GPU",
-        "attach a host on which BOINC may use one, or remove the setting gpus",
-    ),
-    "gpu_memory": _Wording(
-        format_size, "of GPU memory", "attach a larger one, or lower the setting gpu_memory"
-    ),
-}
+    def has_enough(self, name: str) -> bool:
+        return name not in self.needs or self.needs[name] <= self.offer[name]
+
+    @property
+    def fits(self) -> bool:
+        return all(map(self.has_enough, self.needs))
 
 
 class Shortage(NamedTuple):
@@ -57,50 +43,55 @@ class Shortage(NamedTuple):
     remedy: str
 
 
-def offer_of(
-    cores: int, memory: float, disk: float, gpus: int = 0, gpu_memory: float = 0
-) -> Resources:
-    """Return the offer of a host, whose *memory* is 0 if it has not reported any."""
-    return Resources(cores, memory or inf, disk, gpus, gpu_memory)
+def needs_of(limits: object) -> dict[str, Any]:
+    """Return the needs of a job, given an object that has its *limits* as attributes."""
+    return {
+        name: getattr(limits, name)
+        for name in RESOURCE_LIMITS
+        if getattr(limits, REQUIREMENTS[name].only_with or name)
+    }
 
 
-def needs_of(cores: int, memory: float, disk: float, gpus: int, gpu_memory: float) -> Resources:
-    """Return the needs of a job, whose *gpu_memory* counts only if it asks for a GPU."""
-    return Resources(cores, memory, disk, gpus, gpu_memory if gpus else 0)
+def offer_of(host: object, **amounts: object) -> dict[str, Any]:
+    """Return the offer of a host: the *amounts*, and for the rest the attributes of *host*."""
+    offer = {name: getattr(host, name, 0) for name in RESOURCE_LIMITS} | amounts
+    return offer | {"memory": offer["memory"] or inf}  # 0 if the host has not reported any
 
 
-def fits(needs: Resources, offer: Resources) -> bool:
-    return all(needed <= offered for needed, offered in zip(needs, offer, strict=True))
+def queue_key(needs: Resources, sorted_by: str = "") -> Hashable:
+    """Return a key that jobs share if their *needs* differ at most in the amount *sorted_by*."""
+    return tuple(needs.get(name) for name in REQUIREMENTS if name != sorted_by)
 
 
-def find_shortage(
-    job_count: int, comparisons: Collection[tuple[Resources, Resources]]
-) -> Shortage | None:
+def find_shortage(job_count: int, comparisons: Collection[HostComparison]) -> Shortage | None:
     """Say why some jobs fit no host; None if they fit one.
 
-    *comparisons* has their needs and the offer for each host.  The needs can differ, because a host
-    may have downloaded some files already.
+    The needs in the *comparisons* can differ, because a host may have downloaded some files.
 
-    >>> needs = Resources(cores=1, memory=32e9, disk=0)
-    >>> find_shortage(12, [(needs, Resources(8, 24e9, inf)), (needs, Resources(2, 8e9, inf))])[1]
+    >>> hosts = [HostComparison("", {"memory": 32e9}, {"memory": size}) for size in (24e9, 8e9)]
+    >>> find_shortage(12, hosts).description
     '12 jobs need 32 GB of memory; the largest of 2 hosts has 24 GB'
     """
     candidates = list(comparisons)
-    others = ""
-    for index, resource in enumerate(Resources._fields if candidates else ()):
-        sufficient = [(needs, offer) for needs, offer in candidates if needs[index] <= offer[index]]
+    which = ""
+    for name in REQUIREMENTS if candidates else ():
+        sufficient = [each for each in candidates if each.has_enough(name)]
         if not sufficient:
-            needs, offer = max(candidates, key=lambda pair: pair[1][index])
-            format_amount, unit, remedy = _WORDINGS[resource]
             jobs = pluralize(job_count, "job needs", "jobs need")
-            count = len(candidates)
-            host = "the only host" if count == 1 else f"the largest of {count:,} hosts"
-            description = (
-                f"{jobs} {format_amount(needs[index])} {unit}; "
-                f"{host}{others} has {format_amount(offer[index])}"
-            )
-            return Shortage(resource, description, remedy)
+            need = _describe_amounts(name, candidates, which)
+            return Shortage(name, f"{jobs} {need}", REQUIREMENTS[name].remedy)
         if len(sufficient) < len(candidates):
-            others = " with a GPU" if resource == "gpus" else f" with enough {resource}"
+            which = " with a GPU" if name == "gpus" else f" with enough {name}"
         candidates = sufficient
     return None
+
+
+def _describe_amounts(name: str, hosts: Collection[HostComparison], which: str) -> str:
+    requirement = REQUIREMENTS[name]
+    format_amount = format_size if requirement.is_size else "{:,.0f}".format
+    largest = max(hosts, key=lambda each: each.offer[name])
+    host = "the only host" if len(hosts) == 1 else f"the largest of {len(hosts):,} hosts"
+    return (
+        f"{format_amount(largest.needs[name])} {requirement.unit}; "
+        f"{host}{which} has {format_amount(largest.offer[name])}"
+    )

@@ -109,4 +109,4 @@ def test_invalid_limit_is_rejected(limit: dict[str, Any], message: str) -> None:
 def test_limits_of_a_batch_are_checked_too() -> None:
     with pytest.raises(ConfigurationError, match="quorum: 0"):
         Limits(quorum=0)
-    assert [field.name for field in dataclasses.fields(Limits)] == list(LIMIT_READERS)
+    assert {field.name for field in dataclasses.fields(Limits)} == set(LIMIT_READERS)

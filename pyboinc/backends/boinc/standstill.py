@@ -245,21 +245,26 @@ class StandstillFinder:
     ) -> Diagnosis | None:
         """Explain that the oldest *unsent* job fits none of the *hosts*, if that is so."""
         project = self._project
-        needs = fit.Resources(read_app_cores(project), unsent.memory_bound, unsent.disk_bound)
-        offers = [fit.offer_of(host.cores, host.memory, host.free_disk) for host in hosts]
+        needs = {
+            "cores": read_app_cores(project),
+            "memory": unsent.memory_bound,
+            "disk": unsent.disk_bound,
+        }
+        offers = {host.id: fit.offer_of(host, disk=host.free_disk) for host in hosts}
         if unsent.needs_gpu:
-            needs = needs._replace(gpus=1, gpu_memory=read_gpu_memory(project) or 0)
-            gpus = read_host_gpus(self._database, [host.id for host in hosts])
-            offers = [
-                offer._replace(gpus=gpus[host.id].devices, gpu_memory=gpus[host.id].memory)
-                for host, offer in zip(hosts, offers, strict=True)
-            ]
-        shortage = fit.find_shortage(1, [(needs, offer) for offer in offers])
+            needs.update(gpus=1, gpu_memory=read_gpu_memory(project) or 0)
+            gpus = read_host_gpus(self._database, list(offers))
+            for host_id, offer in offers.items():
+                offer.update(gpus=gpus[host_id].devices, gpu_memory=gpus[host_id].memory)
+        comparisons = [
+            fit.HostComparison(f"host {host_id}", needs, offer) for host_id, offer in offers.items()
+        ]
+        shortage = fit.find_shortage(1, comparisons)
         if shortage is None:
             return None
         # Here, the cores and the GPU's memory belong to the app, and the scheduler demands all of
         # the setting disk.
-        largest_gpu = max(offer.gpu_memory for offer in offers)
+        largest_gpu = max(offer["gpu_memory"] for offer in offers.values())
         command = f"{project.setup_command} --cores {max(host.cores for host in hosts)}"
         remedies = {
             "cores": f"{shortage.remedy} and have the project's owner run: {command}",

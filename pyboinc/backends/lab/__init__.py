@@ -45,7 +45,7 @@ from pyboinc.backends.lab.package_sender import PackageSender
 from pyboinc.backends.measurements import BatchMeasurements
 from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.config import Settings
-from pyboinc.config.limits import GPU_LIMITS
+from pyboinc.config.limits import LIMIT_FEATURES, Limits
 from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError, RejectedRequest
 from pyboinc.filesystem import disk
 from pyboinc.jobdir import JobDirectory, copies
@@ -241,11 +241,7 @@ class LabBackend(Backend):
         if self._lost is not None:
             first = min(first, self._calls_at_lab)
         calls = list(spool.calls(first, last))
-        all_limits = record.limits, *(call.limits for call in calls)
-        if any(limits.get("cores", 1) > 1 for limits in all_limits):
-            self._require_files_and_cores()
-        if any(name in limits for limits in all_limits for name in GPU_LIMITS):
-            self._require_gpus()
+        limits = self._limits_for_lab(calls)
         for digest, script in {call.bundle: call.slave for call in calls}.items():
             self._upload_archive(digest, script)
         self._upload_large_files(calls)
@@ -254,7 +250,7 @@ class LabBackend(Backend):
                 "first": start,
                 "last": stop,
                 "at": spool.start_of(start),  # the offset in the spool, in bytes
-                "limits": self._limits_for_lab(),
+                "limits": limits,
                 "in_program": record.limits_in_program,
                 "max_output": record.max_output,
             }
@@ -263,11 +259,18 @@ class LabBackend(Backend):
             self._post("calls", fields, spool.records(start, stop))
             self._calls_at_lab = max(self._calls_at_lab, stop)
 
-    def _limits_for_lab(self) -> dict[str, float]:
-        """Return the batch's limits; a lab from before the limit ``cores`` would refuse that."""
+    def _limits_for_lab(self, calls: Sequence[SpooledCall]) -> dict[str, float]:
+        """Return those of the batch's limits that the lab knows; raise if a job needs another."""
         limits = dict(self._directory.job_limits)
-        if not self._ensure_session(self._token).get("files_and_cores"):
-            limits.pop("cores", None)
+        session = self._ensure_session(self._token)
+        unknown = [name for name, feature in LIMIT_FEATURES.items() if not session.get(feature)]
+        for name in unknown:
+            default = getattr(Limits(), name)
+            if limits.pop(name, default) != default or any(name in call.limits for call in calls):
+                raise ConfigurationError(
+                    f"the lab's PyBOINC is too old for the setting {name}; ask its administrator "
+                    "to upgrade it"
+                )
         return limits
 
     def use_archives(self, archives: Mapping[str, str]) -> None:
@@ -291,13 +294,6 @@ class LabBackend(Backend):
             raise ConfigurationError(
                 "the lab's PyBOINC is too old for large files, output files or several cores; ask "
                 "its administrator to upgrade it"
-            )
-
-    def _require_gpus(self) -> None:
-        if not self._ensure_session(self._token).get("gpus"):
-            raise ConfigurationError(
-                "the lab's PyBOINC is too old for the settings gpus and gpu_memory; ask its "
-                "administrator to upgrade it"
             )
 
     def _upload_archive(self, digest: str, slave: str = "") -> None:

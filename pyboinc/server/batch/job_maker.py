@@ -14,13 +14,13 @@ from itertools import islice
 from typing import NamedTuple
 
 from pyboinc import project as rules
-from pyboinc.config.limits import Limits, max_instances, without_unused_gpu
+from pyboinc.config.limits import Limits, max_instances, omit_unneeded
 from pyboinc.config.soft_limits import with_given
 from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project import ServerState
 from pyboinc.server.batch.jobs import BatchJobs
-from pyboinc.server.batch.records import WorkunitDetails, workunit_id
+from pyboinc.server.batch.records import STORED_LIMITS, WorkunitDetails, workunit_id
 from pyboinc.server.batch.store import IS_UNFINISHED, Store
 
 _CALLS_PER_CHUNK = 250
@@ -33,12 +33,7 @@ _SQL_OF_LIMITS = {
     "max_errors": "w.max_error_results - coalesce(disregarded.errors, 0)",
     "quorum": "w.min_quorum",
     "priority": "w.priority",
-    "memory": "w.memory",
-    "disk": "w.disk",
-    "fpops": "w.fpops",
-    "cores": "w.cores",
-    "gpus": "w.gpus",
-    "gpu_memory": "w.gpu_memory",
+    **{name: f"w.{name}" for name in STORED_LIMITS},
 }
 """For each field of :class:`Limits`, the SQL expression for its value in the workunit ``w``."""
 
@@ -139,7 +134,7 @@ def limits_of_unfinished_jobs(store: Store, job_ids: range) -> dict[int, dict[st
         (job_ids.start, job_ids.stop),
     )
     return {
-        job_id: without_unused_gpu(dict(zip(_SQL_OF_LIMITS, values, strict=True)))
+        job_id: omit_unneeded(dict(zip(_SQL_OF_LIMITS, values, strict=True)))
         for job_id, *values in rows
     }
 
@@ -163,15 +158,10 @@ def change_limits(jobs: BatchJobs, job_id: int, limits: Limits) -> None:
         jobs.store.stage_disregarded_counts(job_id, current)
     withdrawn = sum(map(rules.is_withdrawn, job.results[disregarded.results :]))
     uncounted = disregarded.results + job.count_backups(disregarded.results) + withdrawn
-    details = job.details
-    details.memory = limits.memory
-    details.disk = limits.disk
-    details.fpops = limits.fpops
-    details.cores = limits.cores
-    processor_changed = details.gpus != limits.gpus
+    processor_changed = job.details.gpus != limits.gpus
     jobs.has_gpu_jobs |= bool(limits.gpus)
-    details.gpus = limits.gpus
-    details.gpu_memory = limits.gpu_memory
+    for name in STORED_LIMITS:
+        setattr(job.details, name, getattr(limits, name))
     workunit, results = rules.limit(
         job.workunit,
         job.results,

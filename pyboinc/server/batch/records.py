@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from pyboinc.backends.causes import parse_stderr
 from pyboinc.backends.client_stderr import LIMITS_BY_EXIT_STATUS
-from pyboinc.config.limits import Limits, limit_message
+from pyboinc.config.limits import RESOURCE_LIMITS, Limits, limit_message
 from pyboinc.config.soft_limits import DEFAULTS
 from pyboinc.filesystem.disk import AppendLog
 from pyboinc.jobdir.spool import SpooledCall, read_input, read_input_chunks
@@ -25,6 +25,9 @@ from pyboinc.server.batch.processors import Processor
 _SEQUENCE_BITS = 40
 
 EMULATED_HOST_PREFIX = "host-"
+
+STORED_LIMITS = ("fpops", *RESOURCE_LIMITS)
+"""The limits that are fields of :class:`WorkunitDetails`, since BOINC's rules ignore them."""
 
 
 @dataclass(slots=True)
@@ -54,12 +57,7 @@ class WorkunitDetails:
             call.offset,
             call.size,
             call.crc32,
-            limits.memory,
-            limits.disk,
-            limits.fpops,
-            limits.cores,
-            gpus=limits.gpus,
-            gpu_memory=limits.gpu_memory,
+            **{name: getattr(limits, name) for name in STORED_LIMITS},
         )
 
     @property

@@ -27,7 +27,7 @@ from pyboinc.jobdir.paths import JobPaths
 from pyboinc.jobdir.text_log import TextLog
 from pyboinc.messages.formatting import pluralize
 from pyboinc.messages.log import log
-from pyboinc.project import Result, ServerState
+from pyboinc.project import Result, ServerState, fit
 from pyboinc.server.batch.jobs import BatchJobs
 from pyboinc.server.batch.records import InstanceExecution, StoredJob
 from pyboinc.server.batch.running_progress import SentInstance
@@ -114,7 +114,7 @@ class InstanceRunner:
                 if self._is_for_clients(unsent.job):
                     self._jobs.unsent.add(*unsent, for_clients_only=True)
                 elif self._gpus.must_wait(details):  # other jobs use the cores meanwhile
-                    demand = "a local GPU", details.gpu_memory, details.cores, details.memory
+                    demand = "a local GPU", fit.queue_key(fit.needs_of(details))
                     self._jobs.unsent.add_demanding(*unsent, demand, size=0)
                 elif self._workers.has_cores_for(details.cores):
                     self._send_instance(lane, *unsent)

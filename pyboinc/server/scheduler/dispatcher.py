@@ -429,8 +429,8 @@ class Dispatcher:
                 skipped.append(unsent)
         for job, result in skipped:
             self._jobs.unsent.add(job, result)
-        for job, result in too_large:
-            self._jobs.unsent.add_demanding(job, result, *self.fit.demand_of(job))
+        for unsent in too_large:
+            self.fit.set_aside(unsent)
         if skipped and not sent and not self._options.workers:
             self.eligibility.warn_of_missing_host(job for job, _ in skipped)
         self._update_tasks(host)

@@ -1,21 +1,22 @@
-"""Decides whether a job fits a host: by its cores, memory, disk and GPU, and by its faults."""
+"""Decides whether a job fits a host: by the job's requirements, and by the host's faults."""
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping
+from collections.abc import Mapping
+from typing import Any
 
 from pyboinc.backends import NOTE
 from pyboinc.config.limits import Limits, format_size
 from pyboinc.project import fit, policy
-from pyboinc.project.fit import Resources
+from pyboinc.project.fit import HostComparison
 from pyboinc.server.batch.processors import Processor
-from pyboinc.server.batch.records import StoredJob
+from pyboinc.server.batch.records import JobResult, StoredJob
 from pyboinc.server.scheduler.accounts_and_hosts import Host
 from pyboinc.server.scheduler.activity import HostActivity
 from pyboinc.server.scheduler.host_faults import HostFaults
 from pyboinc.server.scheduler.served_project import ServedProject
 
-_DEFAULT_MEMORY = Limits().memory
+_DEFAULT_NEEDS = fit.needs_of(Limits())
 
 
 class HostFit:
@@ -39,34 +40,38 @@ class HostFit:
 
     def is_demanding(self, job: StoredJob) -> bool:
         """Whether some host may be unable to run *job*.  Any host suits the other jobs."""
-        details = job.details
-        is_large = details.cores > 1 or details.gpus > 0 or details.memory > _DEFAULT_MEMORY
+        is_large = any(
+            name not in _DEFAULT_NEEDS or amount > _DEFAULT_NEEDS[name]
+            for name, amount in self._needs(job, download=0).items()
+        )
         return is_large or bool(self.faults or self._project.large_files.listed_for(job).large)
 
-    def demand_of(self, job: StoredJob) -> tuple[Hashable, int]:
-        """Return a key for the needs of *job*, and a size by which jobs with that key differ."""
-        listed = self._project.large_files.listed_for(job)
-        key = job.details.cores, job.details.gpu_memory
-        if not listed.large:
-            return key, int(job.details.memory)
-        shared_bytes = sum(file.size for file in listed.large if not file.is_of_call)
-        return (key, job.details.memory, shared_bytes), listed.large_bytes
-
-    def compare(self, host: Host, job: StoredJob) -> tuple[Resources, Resources]:
-        """Return what *job* needs on *host*, and what that offers, whether it is busy or not.
+    def _needs(self, job: StoredJob, download: int) -> dict[str, Any]:
+        """Return the needs of *job* on a host that must *download* this many bytes for it.
 
         The setting ``disk`` is only a limit, which most jobs stay far below, so it is not needed.
         """
+        return fit.needs_of(job.details) | {"disk": download}
+
+    def set_aside(self, unsent: JobResult) -> None:
+        """Queue an instance that a host cannot run with the others that have its needs."""
+        listed = self._project.large_files.listed_for(unsent.job)
+        needs = self._needs(unsent.job, listed.large_bytes)
+        sorted_by = "disk" if listed.large else "memory"
+        # A host may have the shared files already, so only jobs with the same ones are comparable.
+        shared_bytes = sum(file.size for file in listed.large if not file.is_of_call)
+        key = fit.queue_key(needs, sorted_by), sorted_by, shared_bytes
+        self._jobs.unsent.add_demanding(*unsent, key, int(needs[sorted_by]))
+
+    def compare(self, host: Host, job: StoredJob) -> HostComparison:
+        """Return what *job* needs on *host*, and what that offers, whether it is busy or not."""
         activity = self.activities[host.name]
-        details = job.details
-        disk = self._bytes_to_download(host, job)
-        needs = fit.needs_of(details.cores, details.memory, disk, details.gpus, details.gpu_memory)
-        return needs, fit.offer_of(
-            activity.usable_cpus, host.memory, activity.free_disk, host.gpus, host.gpu_memory
-        )
+        needs = self._needs(job, self._bytes_to_download(host, job))
+        offer = fit.offer_of(host, cores=activity.usable_cpus, disk=activity.free_disk)
+        return HostComparison(host.name, needs, offer)
 
     def is_large_enough(self, host: Host, job: StoredJob) -> bool:
-        return fit.fits(*self.compare(host, job))
+        return self.compare(host, job).fits
 
     def can_run(self, host: Host, job: StoredJob) -> bool:
         # A host must not wait for the cores of GPU jobs, since further ones may take them again.
@@ -88,14 +93,15 @@ class HostFit:
 
     def check(self, host: Host, job: StoredJob) -> bool:
         """Like :meth:`can_run`, but also name a host that lacks the disk for large files."""
-        needs, offer = self.compare(host, job)
+        needed = self._bytes_to_download(host, job)
+        free = self.activities[host.name].free_disk
         # A host that holds tasks may have room once those have ended.
-        if needs.disk > offer.disk and not self._held_jobs(host):
+        if needed > free and not self._held_jobs(host):
             files = "packages and large files" if job.details.gpus else "large files"
             self._jobs.first_errors.note(
                 NOTE,
-                f"{host.name} gets no job that needs {format_size(needs.disk)} of {files}, "
-                f"because BOINC may use only {format_size(offer.disk)} more of its disk; free some "
+                f"{host.name} gets no job that needs {format_size(needed)} of {files}, "
+                f"because BOINC may use only {format_size(free)} more of its disk; free some "
                 "space there, or raise its disk limit",
             )
         return self.can_run(host, job)

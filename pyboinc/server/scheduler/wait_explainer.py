@@ -189,7 +189,7 @@ class WaitExplainer:
             if any(host_fit.is_large_enough(host, first.job) for host in hosts):
                 unsent.add(*first)
                 return
-            unsent.add_demanding(*first, *host_fit.demand_of(first.job))
+            host_fit.set_aside(first)
 
     def _explain(self, group: UnsentGroup, present: Sequence[Host]) -> WaitReason:
         job = group.first

@@ -145,7 +145,7 @@ def test_older_lab_is_sent_no_gpu_job(tmp_path: Path, monkeypatch: pytest.Monkey
         directory.spool.append("app_slave.py", "a" * 64, 1, {"gpus": 1}, b"")
         with closing(LabBackend(directory, config.load(tmp_path, environ={}))) as backend:
             assert backend.host_gpus(since=0.0) == {}
-            with pytest.raises(ConfigurationError, match="too old for the settings gpus"):
+            with pytest.raises(ConfigurationError, match="too old for the setting gpus"):
                 backend.submit(0, 1)
 
 
