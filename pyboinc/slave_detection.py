@@ -18,6 +18,9 @@ if TYPE_CHECKING:  # importing typing takes longer than importing all of a slave
 IN_SLOT = "PYBOINC_SLOT"
 """The environment variable that holds a slave's slot directory; its child processes inherit it."""
 
+USERS_PATH = "PYBOINC_SLOT_USERS_PATH"
+"""The variable with the user's ``PATH``, which only jobs on the user's computer have."""
+
 
 def master_only_stub(name: str) -> Any:
     """Return a stand-in for the master-only *name*, which can be imported but raises if called."""

@@ -7,7 +7,7 @@ The archive's bytes depend only on the files' names, contents and executable bit
 identifies the version of the slave.  Besides the user's files, it holds a few generated ones.  They
 tell the host how to import the modules, and record the digests of the files that the slave uses
 from outside the job directory.  Others list the large files that are sent apart from the archive,
-and the patterns of the files that jobs return.
+the patterns of the files that jobs return, and the installed programs that they start.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from pyboinc.analysis.data_files import wildcards_matching
 from pyboinc.analysis.outside_files import find_outside_files
 from pyboinc.analysis.program_files import find_program_files
 from pyboinc.archive import large_files
+from pyboinc.archive.declared_programs import DeclaredPrograms
 from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.jobdir.archive_store import ListedFiles
 from pyboinc.slave.files import OUTPUTS_MEMBER
@@ -73,6 +74,7 @@ def pack(
     include: Sequence[str] = (),
     outputs: Sequence[str] = (),
     call_files: Collection[str] = (),
+    programs: Sequence[str] = (),
 ) -> Bundle:
     """Pack *slave*, the modules and data that it uses, and the files matched by *include*.
 
@@ -90,6 +92,7 @@ def pack(
     generated_files, outside_notes = find_outside_files(program)
     large = large_files.describe(files.root, files.unread)
     generated_files |= large_files.as_members(large)
+    generated_files |= DeclaredPrograms(programs).for_archive().as_members()
     if outputs:
         generated_files[OUTPUTS_MEMBER] = "\n".join(sorted(set(outputs))).encode()
 
@@ -128,9 +131,14 @@ class SlavePacker:
     """
 
     def __init__(
-        self, job_directory: Path, slave: str, include: Sequence[str], outputs: Sequence[str]
+        self,
+        job_directory: Path,
+        slave: str,
+        include: Sequence[str],
+        outputs: Sequence[str],
+        programs: Sequence[str] = (),
     ) -> None:
-        self._pack = partial(pack, job_directory, slave, include, outputs)
+        self._pack = partial(pack, job_directory, slave, include, outputs, programs=programs)
         self._wildcards: frozenset[str] = frozenset()
         self._bundles: dict[frozenset[str] | None, Bundle] = {}
 

@@ -154,6 +154,7 @@ class Settings:
     max_output: int
     include: tuple[str, ...]
     outputs: tuple[str, ...]
+    programs: tuple[str, ...]
     send_env: tuple[str, ...]
     public_hosts: bool
     skip_trial: bool

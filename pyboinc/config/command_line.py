@@ -137,7 +137,9 @@ def as_argv(values: Mapping[str, object]) -> list[str]:
             if value:
                 words.append(setting.flag)
         elif isinstance(value, list | tuple):
-            format_item = format_list_item if name in ("include", "outputs") else format_value
+            format_item = (
+                format_list_item if name in ("include", "outputs", "programs") else format_value
+            )
             words += [f"{setting.flag}={format_item(item)}" for item in value]
         elif value is not None:
             words.append(f"{setting.flag}={format_value(value)}")

@@ -55,6 +55,7 @@ class SettingKeywords(LimitKeywords, total=False):
     max_output: float | str | None
     include: Iterable[PurePath | str] | PurePath | None
     outputs: Iterable[PurePath | str] | PurePath | None
+    programs: Iterable[PurePath | str] | None
     send_env: Iterable[str] | None
     public_hosts: bool | str | None
     skip_trial: bool | str | None

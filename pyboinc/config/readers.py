@@ -210,6 +210,29 @@ def file_names(value: object) -> tuple[str, ...]:
     return tuple(filter(None, (str(name).strip() for name in names)))
 
 
+def programs(value: object) -> tuple[str, ...]:
+    """Read the names of programs and the specifications of packages, like :func:`file_names`."""
+    advice = 'give names, absolute paths or packages with a version, as in ["bc", "xtb=6.7"]'
+    try:
+        entries = file_names(value)
+    except ValueError:
+        raise ValueError(f"is not a list of programs; {advice}") from None
+    for entry in entries:
+        if not (package_in(entry) or re.fullmatch(r"\w[\w.+-]*|/.+", entry)):
+            raise ValueError(f"has {entry!r}, which is no installed program; {advice}")
+    return entries
+
+
+def package_in(entry: str) -> str:
+    """Return the name of the conda package that an *entry* of ``programs`` specifies, if any.
+
+    >>> package_in("xtb=6.7"), package_in("openbabel>=3,<4"), package_in("bc")
+    ('xtb', 'openbabel', '')
+    """
+    match = re.fullmatch(r"(\w[\w.-]*) *[=<>!~]=? *[\w*][\w.*+!=<>,|]*", entry, re.ASCII)
+    return match[1].lower() if match else ""
+
+
 def output_patterns(value: object) -> tuple[str, ...]:
     """Read the patterns of the files that jobs return, like :func:`file_names`."""
     patterns = file_names(value)

@@ -323,6 +323,16 @@ SETTINGS: tuple[Setting, ...] = (
         default_text="none; for a pool, what its calls write",
     ),
     Setting(
+        "programs",
+        readers.programs,
+        default=(),
+        help="installed programs that jobs start, or conda-forge packages such as xtb=6.7",
+        metavar="NAME",
+        multiple=True,
+        yields_to_program=True,
+        default_text="none; for a pool, those that its calls start",
+    ),
+    Setting(
         "send_env",
         readers.file_names,
         default=(),

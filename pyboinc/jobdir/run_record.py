@@ -66,6 +66,7 @@ class RunRecord:
     # Settings of the last run, for later commands that omit them.
     include: list[str] = field(default_factory=list)
     outputs: list[str] = field(default_factory=list)
+    programs: list[str] = field(default_factory=list)
     limits: dict[str, Any] = field(default_factory=dict)
     # The names of the limits that the program sets by keyword arguments.
     limits_in_program: list[str] = field(default_factory=list)
@@ -111,8 +112,9 @@ class RunRecord:
 
     def to_json(self) -> str:
         fields = {_JSON_KEYS.get(name, name): value for name, value in asdict(self).items()}
-        if not self.outputs:  # earlier releases, such as a project's validator, refuse this key
-            del fields["outputs"]
+        for name in "outputs", "programs":
+            if not fields[name]:  # earlier releases, such as a project's validator, refuse the key
+                del fields[name]
         return json.dumps(fields, indent=1, sort_keys=True) + "\n"
 
     def jobs_to_redo(self) -> set[int]:

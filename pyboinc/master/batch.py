@@ -124,6 +124,7 @@ class MasterBatch:
         if not is_pool:
             _require_inside_working_directory(self.settings.outputs)
         self.calls.archives.outputs = self.settings.outputs
+        self.calls.archives.programs = self.settings.programs
         self.display = Display(self.settings)
         self.directory.large_files.show_progress = self._show_transfer
         self.phase = 0

@@ -263,6 +263,7 @@ class BatchOpener:
         if not (self.is_pool and settings.include):
             archives.include = tuple(record.include)
         archives.outputs = tuple(record.outputs)
+        archives.programs = tuple(record.programs)
         self.calls.classes.add(record.modules)
         if not self.is_pool:
             accept = settings.wants_old_results

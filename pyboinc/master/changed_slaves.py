@@ -298,7 +298,7 @@ def find_slave_changes(
         if name is None:
             changes.append(DependencyChange(slave, "is gone"))
             continue
-        packer = SlavePacker(directory.path, name, record.include, record.outputs)
+        packer = SlavePacker(directory.path, name, record.include, record.outputs, record.programs)
         compared = by_phase if phase is None else {phase: by_phase[phase]}
         current = {}
         for old in chain(*compared.values()):

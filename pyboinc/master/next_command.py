@@ -209,4 +209,6 @@ def settings_to_repeat(record: RunRecord) -> dict[str, object]:
         settings["include"] = record.include
     if record.outputs:
         settings["outputs"] = record.outputs
+    if record.programs:
+        settings["programs"] = record.programs
     return settings

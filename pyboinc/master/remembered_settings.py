@@ -14,7 +14,7 @@ from pyboinc.config.limits import GPU_LIMITS, LIMIT_READERS, omit_unneeded
 from pyboinc.config.soft_limits import as_given, as_hard
 from pyboinc.jobdir import RunRecord
 
-_OWN_FIELDS = ("seed", "max_output", "include", "outputs")  # each is also the name of a setting
+_OWN_FIELDS = ("seed", "max_output", "include", "outputs", "programs")  # each is also a setting
 _PROJECT_SETTINGS = ("project_dir", "app")
 
 _REMEMBERED_SETTINGS = (*_OWN_FIELDS, *LIMIT_READERS, *_PROJECT_SETTINGS)
@@ -46,6 +46,8 @@ def merge_settings(record: RunRecord, settings: Settings, is_pool: bool = False)
         record.include = list(settings.include)
     if settings.origin("outputs") != "default" and not is_pool:
         record.outputs = list(settings.outputs)
+    if settings.origin("programs") != "default" and not is_pool:
+        record.programs = list(settings.programs)
 
 
 def _project(settings: Settings) -> dict[str, str]:
@@ -74,4 +76,5 @@ def _values(record: RunRecord) -> dict[str, Any]:
         "max_output": record.max_output,
         "include": tuple(record.include),
         "outputs": tuple(record.outputs),
+        "programs": tuple(record.programs),
     }

@@ -55,6 +55,8 @@ class SlaveArchives:
         self.include = include
         #: the patterns of the files that jobs return
         self.outputs: tuple[str, ...] = ()
+        #: the entries of the setting ``programs``
+        self.programs: tuple[str, ...] = ()
         #: whether the user knows that a slave writes files which are not returned
         self.has_warned_of_files_left = False
         #: the digests of the archives that this run has stored
@@ -95,7 +97,7 @@ class SlaveArchives:
         key = slave if isinstance(slave, str | os.PathLike) else ""
         if key not in self._packers or not key:
             self._packers[key] = SlavePacker(
-                self._directory.path, slave, self.include, self.outputs
+                self._directory.path, slave, self.include, self.outputs, self.programs
             )
         return self._packers[key]
 

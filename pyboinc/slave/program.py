@@ -128,6 +128,7 @@ class SlaveProgram:
         self.large_files = large_files.listed_in(directory)
         #: the patterns of the files that the slave returns
         self.outputs = _lines_of(directory, OUTPUTS_MEMBER)
+        self.lists_programs = os.path.exists(os.path.join(directory, PROGRAMS_MEMBER))
         self.runs_calls = os.path.isdir(os.path.join(directory, EXECUTOR_DIRECTORY))
 
     def check_large_files(self) -> None:

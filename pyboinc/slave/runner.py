@@ -51,6 +51,7 @@ def run(program: SlaveProgram) -> int:
     above = FilesAbove(instance.working_directory, program.directory)
     beside_slave: dict[str, tuple[int, int]] = {}
     try:
+        _require_programs(program, instance.slot)
         os.makedirs(instance.working_directory, exist_ok=True)  # already exists after a restart
         os.chdir(instance.working_directory)
         given = place_data(program, instance.working_directory)
@@ -93,6 +94,14 @@ def run(program: SlaveProgram) -> int:
     if instance.task is not None and status == 0:
         instance.task.finish_successfully()
     return status
+
+
+def _require_programs(program: SlaveProgram, slot: str) -> None:
+    # A pool's archive makes this check itself, because the app version may be too old for it.
+    if program.lists_programs and not program.runs_calls:
+        from pyboinc.slave.users_programs import require_programs
+
+        require_programs(program.directory, slot)
 
 
 def _observe_searches(program: SlaveProgram, working_directory: str) -> FileSearches | None:

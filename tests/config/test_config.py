@@ -68,6 +68,7 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
     "max_output": st.integers(1, 2**40),
     "include": st.lists(st.sampled_from(["a.csv", "data/**/*.txt"]), min_size=1).map(tuple),
     "outputs": st.lists(st.sampled_from(["*.h5", "plots/"]), min_size=1).map(tuple),
+    "programs": st.lists(st.sampled_from(["bc", "xtb=6.7"]), min_size=1).map(tuple),
     "send_env": st.lists(st.sampled_from(["RATE", "MODEL_*"]), min_size=1).map(tuple),
     "public_hosts": st.booleans(),
     "skip_trial": st.booleans(),

@@ -283,6 +283,7 @@ pyboinc_return_output([environment, os.getcwd(), sys.stdin.read(), len(descripto
 """
     environment, directory, text, descriptors = computer.answer(program)
     slot = str(computer.slot)
+    assert "/usr/bin" in environment.pop("PYBOINC_SLOT_USERS_PATH")
     assert environment == {
         "PATH": f"{slot}/pyboinc..bin:/usr/local/bin:/usr/bin:/bin",
         "LANG": "C.UTF-8",

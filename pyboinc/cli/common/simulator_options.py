@@ -63,7 +63,7 @@ PROGRAM_FLAGS = (
         "Give up on a job or a silent program after this. Default: an hour without progress.",
     ),
     *settings_options("failure_rate", "fault", "memory", "disk", "max_output", "include"),
-    *settings_options("outputs", "workers", "isolation"),
+    *settings_options("outputs", "programs", "workers", "isolation"),
     _option("--master-crashes K", "Kill the program K times, at random steps.", _COUNT),
     click.Option(
         ["--every-crash-point"],

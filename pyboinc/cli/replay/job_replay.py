@@ -91,7 +91,9 @@ def _choose_archive(
     ``--trust-old-results``, or if *current* is set.  Otherwise the job's original archive is used.
     """
     try:
-        packer = SlavePacker(batch.path, job.slave, batch.record.include, batch.record.outputs)
+        packer = SlavePacker(
+            batch.path, job.slave, batch.record.include, batch.record.outputs, batch.record.programs
+        )
         packed = packer.pack_like(batch.directory.archives.listed_files(job.bundle))
     except ConfigurationError:  # the current files are missing or broken
         if current:

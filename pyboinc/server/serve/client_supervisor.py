@@ -37,7 +37,7 @@ from pyboinc.config.table import count_cores
 from pyboinc.slave.gpus import DEVICES_VARIABLE
 from pyboinc.system.lifetimes import become_subreaper, signal_when_parent_dies
 from pyboinc.system.polling import wait_readable
-from pyboinc.worker.processes import kill_children
+from pyboinc.worker.processes import kill_children, users_path_variable
 
 _SHUTDOWN_SECONDS = 15.0  # a client with running tasks needs seven seconds to exit
 _POLL_SECONDS = 0.5  # between checks for dead clients
@@ -190,6 +190,7 @@ class Client:
         supervisor_pid = os.getpid()
         command = [self.program, "--dir", str(self.directory), "--gui_rpc_port", str(port)]
         environ = {"PATH": _PATH, "HOME": str(self.directory), "LANG": "C.UTF-8"}
+        environ |= users_path_variable()
         if self.uses_gpus:
             environ |= gpu_variables(os.environ)
         # The client reports here why it cannot start, before it opens its own log.

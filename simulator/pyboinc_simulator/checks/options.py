@@ -19,7 +19,7 @@ from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.copied_program import MasterProgram
 from pyboinc_simulator.campaign.scenario import Scenario
 
-MASTER_SETTINGS = (*LIMIT_READERS, "max_output", "include", "outputs")
+MASTER_SETTINGS = (*LIMIT_READERS, "max_output", "include", "outputs", "programs")
 """The settings that are passed on to the master."""
 
 SIMULATION_SETTINGS = (*MASTER_SETTINGS, "failure_rate", "fault", "workers", "isolation")

@@ -121,7 +121,7 @@ class SlaveRunner:
         )
         of_call = _as_list(call_files)
         patterns = [*settings.include, *_as_list(include), *of_call]
-        bundle = pack(directory, slave.name, patterns, settings.outputs, of_call)
+        bundle = pack(directory, slave.name, patterns, settings.outputs, of_call, settings.programs)
         archive = _store(bundle, scratch, large_files)
         self._classes = UserClasses(directory)
         self._classes.add(bundle.modules)

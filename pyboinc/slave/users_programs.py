@@ -1,0 +1,41 @@
+"""Lets a job on the user's own computer start its programs, wherever the user has installed them.
+
+Such a job has a short ``PATH``, so that a program which nobody has named is missed here rather than
+on a host.  Each named program gets a script in the job's directory of commands.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from shlex import quote
+from typing import Iterable
+
+from pyboinc.slave.files import write_atomically
+from pyboinc.slave.job_environment import COMMANDS, COMMANDS_DIRECTORY
+from pyboinc.slave.needed_programs import NeededPrograms, exit_if_missing
+from pyboinc.slave_detection import USERS_PATH
+
+
+def require_programs(archive: str, slot: str) -> None:
+    """End the job in *slot* unless it can start the programs of the unpacked *archive*."""
+    programs = NeededPrograms.listed_in(archive)
+    expose(programs.names, slot)
+    exit_if_missing(programs.required)
+
+
+def expose(names: Iterable[str], slot: str) -> None:
+    """Put the user's programs of these *names* on the job's ``PATH``; do nothing on a host."""
+    search_path = os.environ.get(USERS_PATH)
+    if not search_path:
+        return
+    for name in set(names).difference(COMMANDS):
+        path = shutil.which(name, path=search_path)
+        if path and path != shutil.which(name):
+            command = os.path.join(slot, COMMANDS_DIRECTORY, name)
+            write_atomically(command, os.fsencode(_script_for(path)))
+            os.chmod(command, 0o755)
+
+
+def _script_for(path: str) -> str:
+    return f'#!/bin/sh\nexec {quote(path)} "$@"\n'
