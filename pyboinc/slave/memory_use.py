@@ -15,11 +15,11 @@ LIMIT_FILE_PREFIX = "memory_limit_"  # followed by a number of bytes
 _USE_PATTERN = r"(?:pyboinc: peak memory|memory limit [0-9]+ MB reached \(it used) ([0-9]{1,9}) MB"
 
 
-def read_limit(slot: str) -> int:
+def read_limit(slot: str, prefix: str = LIMIT_FILE_PREFIX) -> int:
     """Return the limit that a file in *slot* states; 0 if there is none."""
     for name in os.listdir(slot):
-        number = name[len(LIMIT_FILE_PREFIX) :]
-        if name.startswith(LIMIT_FILE_PREFIX) and number.isdecimal():
+        number = name[len(prefix) :]
+        if name.startswith(prefix) and number.isdecimal():
             return int(number)
     return 0
 

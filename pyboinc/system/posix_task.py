@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
 assert sys.platform != "win32"  # otherwise mypy checks this file for Windows, too
 
+KEEPS_EMPTY_VARIABLES = True
+
 
 def parent_pid() -> int:
     """Return the id of the parent process, which changes when the parent dies."""

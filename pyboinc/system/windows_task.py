@@ -19,6 +19,8 @@ import time
 
 assert sys.platform == "win32"  # otherwise mypy checks this file for other systems, too
 
+KEEPS_EMPTY_VARIABLES = False  # assigning "" removes an environment variable
+
 _FILE_MAP_READ_WRITE = 0x6  # FILE_MAP_READ | FILE_MAP_WRITE
 _SYNCHRONIZE = 0x100000
 _QUERY_INFORMATION = 0x1000  # PROCESS_QUERY_LIMITED_INFORMATION

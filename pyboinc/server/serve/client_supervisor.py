@@ -34,7 +34,7 @@ from pathlib import Path
 
 from pyboinc import system
 from pyboinc.config.table import count_cores
-from pyboinc.slave.gpus import DEVICES_VARIABLE
+from pyboinc.slave.gpus import DEVICES_VARIABLE, ORDER_VARIABLE
 from pyboinc.system.lifetimes import become_subreaper, signal_when_parent_dies
 from pyboinc.system.polling import wait_readable
 from pyboinc.worker.processes import kill_children, users_path_variable
@@ -223,7 +223,7 @@ class Client:
 
 def gpu_variables(environ: Mapping[str, str]) -> dict[str, str]:
     """Return what a client needs of *environ* to find the same GPUs as this process."""
-    names = DEVICES_VARIABLE, "CUDA_DEVICE_ORDER"
+    names = DEVICES_VARIABLE, ORDER_VARIABLE
     variables = {name: environ[name] for name in names if name in environ}
     # The other directories could replace the client's own libraries.
     for directory in environ.get("LD_LIBRARY_PATH", "").split(os.pathsep):
