@@ -47,7 +47,7 @@ class JobRequirement(NamedTuple):
 
     #: parses the limit of the same name; None if the requirement is not a limit
     read: Reader | None
-    #: follows an amount in a message
+    #: what a message calls it, after the amount
     unit: str
     #: what to do if no host has enough
     remedy: str
@@ -94,6 +94,13 @@ REQUIREMENTS = {
         feature="gpus",
         is_size=True,
         only_with="gpus",
+    ),
+    # Its amounts are sets, and come from the job's archive.
+    "programs": JobRequirement(
+        None,
+        unit="software",
+        remedy="install what is missing, on the PATH of BOINC's client",
+        feature="",
     ),
 }
 

@@ -6,18 +6,28 @@ makes the same comparison itself, so there this module only explains its decisio
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Mapping
+from collections.abc import Collection, Hashable, Iterable, Mapping
 from math import inf
 from typing import Any, NamedTuple
 
 from pyboinc.config.limits import REQUIREMENTS, RESOURCE_LIMITS, format_size
-from pyboinc.messages.formatting import pluralize
+from pyboinc.messages.formatting import pluralize, printable, shorten_list
 
 Resources = Mapping[str, Any]
 """What a job needs or a host offers, by the names in ``REQUIREMENTS``.
 
-A job's needs omit what it does not need.  A host's unknown memory or disk is infinite.
+A job's needs omit what it does not need.  A host's unknown memory or disk is infinite.  The amount
+of ``programs`` is a frozen set of :class:`HostProgram`, for which ``<=`` means "is a subset".
 """
+
+_MAX_NAMED = 3
+
+
+class HostProgram(NamedTuple):
+    """A program, and the conda *packages* of the job that starts it, which may provide it."""
+
+    name: str
+    packages: tuple[str, ...]
 
 
 class HostComparison(NamedTuple):
@@ -78,7 +88,8 @@ def find_shortage(job_count: int, comparisons: Collection[HostComparison]) -> Sh
         sufficient = [each for each in candidates if each.has_enough(name)]
         if not sufficient:
             jobs = pluralize(job_count, "job needs", "jobs need")
-            need = _describe_amounts(name, candidates, which)
+            describe = _describe_programs if name == "programs" else _describe_amounts
+            need = describe(name, candidates, which)
             return Shortage(name, f"{jobs} {need}", REQUIREMENTS[name].remedy)
         if len(sufficient) < len(candidates):
             which = " with a GPU" if name == "gpus" else f" with enough {name}"
@@ -95,3 +106,28 @@ def _describe_amounts(name: str, hosts: Collection[HostComparison], which: str) 
         f"{format_amount(largest.needs[name])} {requirement.unit}; "
         f"{host}{which} has {format_amount(largest.offer[name])}"
     )
+
+
+def _describe_programs(name: str, hosts: Collection[HostComparison], which: str) -> str:
+    missing = {
+        host: [program.name for program in needs[name] - offer[name]]
+        for host, needs, offer in hosts
+    }
+    return f"{REQUIREMENTS[name].unit} that no host{which} has: {describe_missing(missing)}"
+
+
+def describe_missing(programs_by_host: Mapping[str, Iterable[str]]) -> str:
+    """Say which programs are missing where.
+
+    >>> describe_missing({"a": ["xtb"], "b": ["xtb", "bc"], "c": ["xtb"]})
+    'the program xtb is missing on a, c; the programs bc, xtb are missing on b'
+    """
+    hosts_by_programs: dict[tuple[str, ...], list[str]] = {}
+    for host, programs in programs_by_host.items():
+        hosts_by_programs.setdefault(tuple(sorted(set(programs))), []).append(host)
+    clauses = []
+    for programs, hosts in hosts_by_programs.items():
+        names = ", ".join(programs)
+        subject = f"program {names} is" if len(programs) == 1 else f"programs {names} are"
+        clauses.append(f"the {subject} missing on {shorten_list(hosts, _MAX_NAMED)}")
+    return printable(shorten_list(clauses, _MAX_NAMED, "; "))

@@ -15,8 +15,10 @@ from typing import Iterable, NamedTuple, NoReturn
 from pyboinc.errors import RejectedArchive
 from pyboinc.slave.files import PROGRAMS_MEMBER, read_bytes
 
+# Hosts and servers may be of different releases, so the line up to its ";" must never change.  JSON
+# keeps it in ASCII, which a client passes on unescaped.
 _REPORT_PREFIX = "pyboinc: this host lacks the programs "
-_REPORT_PATTERN = re.compile(f"^{_REPORT_PREFIX}(\\[.{{1,4000}}\\])\\s*$", re.MULTILINE)
+_REPORT_PATTERN = re.compile(f"^{_REPORT_PREFIX}(\\[.{{1,4000}}\\]);", re.MULTILINE)
 
 
 class NeededPrograms(NamedTuple):
@@ -34,6 +36,10 @@ class NeededPrograms(NamedTuple):
     @property
     def names(self) -> tuple[str, ...]:
         return (*self.required, *self.possible)
+
+    def missing_in(self, stderr: str) -> list[str]:
+        """Return those of these programs that a job's untrusted *stderr* reports as missing."""
+        return sorted(set(read_missing(stderr)).intersection(self.names))
 
     def as_members(self) -> dict[str, bytes]:
         """Return the archive's member by its name; nothing if there are no programs."""
@@ -74,8 +80,12 @@ def exit_if_missing(names: Iterable[str]) -> None:
 
 def exit_for_missing(names: Iterable[str]) -> NoReturn:
     """End the job, and tell the server that this host lacks these programs."""
-    os.write(2, f"\n{_REPORT_PREFIX}{json.dumps(sorted(names))}\n".encode())
+    os.write(2, f"\n{missing_line(names)}\n".encode())
     os._exit(1)
+
+
+def missing_line(names: Iterable[str]) -> str:
+    return f"{_REPORT_PREFIX}{json.dumps(sorted(names))}; install them, or add them to its PATH"
 
 
 def read_missing(stderr: str) -> tuple[str, ...]:

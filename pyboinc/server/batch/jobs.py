@@ -53,6 +53,7 @@ from pyboinc.server.batch.records import (
 from pyboinc.server.batch.store import Store
 from pyboinc.server.batch.unsent import UnsentQueue
 from pyboinc.server.batch.uploads import Uploads
+from pyboinc.slave.needed_programs import read_missing
 from pyboinc.validation.job_formats import format_of
 from pyboinc.validation.output_rules import Undecided, ValidatorProtocol
 
@@ -229,8 +230,17 @@ class BatchJobs:
         self.apply(job, workunit, results)
 
     def _is_hopeless(self, job: StoredJob, results: Results, instance: int) -> bool:
-        """Whether *instance* has exceeded a memory or disk limit as further ones would."""
-        if job.workunit.finished or not job.was_stopped(results[instance]):
+        """Whether *instance* has failed as further ones would: at a limit, or for a program."""
+        ended = results[instance]
+        if job.workunit.finished:
+            return False
+        if (
+            ended.is_error
+            and is_emulated(ended.host)
+            and read_missing(job.executions[instance].stderr)
+        ):
+            return True  # all emulated hosts are this computer
+        if not job.was_stopped(ended):
             return False
         counted = results[self.store.disregarded_counts(job.workunit.id).results :]
         # An instance that has outlasted this one may be on a host where the job needs less.
@@ -251,6 +261,11 @@ class BatchJobs:
         """Take an instance back from its host, without counting it as an error."""
         job = self.job(job_id)
         self.apply(job, *rules.withdraw(job.workunit, job.results, [instance], self.now()))
+
+    def take_back(self, job: StoredJob, result: Result) -> None:
+        """Withdraw *result*; its replacement does not use up one of the job's instances."""
+        workunit = job.workunit.copy(max_total_results=job.workunit.max_total_results + 1)
+        self.apply(job, *rules.withdraw(workunit, job.results, [result.instance], self.now()))
 
     def cancel(self, sequences: Collection[int] | None = None) -> set[int]:
         """Cancel the unfinished jobs among *sequences* (default: all), and return their IDs.

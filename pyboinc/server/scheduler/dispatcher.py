@@ -88,6 +88,7 @@ class Dispatcher:
     ) -> None:
         self._jobs = jobs = project.jobs
         self._held_results = project.held_results
+        self._declined = project.declined
         self._options = options
         self.processor = processor
         self._reported_seconds = 0.0
@@ -151,7 +152,7 @@ class Dispatcher:
         take_back = self._current_plan().take_back if waiting else ()
         for job, result in waiting:
             if result.name in take_back:
-                self._stragglers.take_back(job, result)
+                self._jobs.take_back(job, result)
                 self._held_results.remove(result)
                 del activity.tasks[result.name]
 
@@ -160,7 +161,7 @@ class Dispatcher:
         held = self._needed_results(host)
         for job, result in held:
             if result.server_state == ServerState.IN_PROGRESS:
-                self._stragglers.take_back(job, result)
+                self._jobs.take_back(job, result)
             self._held_results.remove(result)
         if held:
             self._jobs.first_errors.append(
@@ -456,6 +457,7 @@ class Dispatcher:
         self._jobs.send(job, result.instance, host.name, execution)
         self._held_results.add(job.results[result.instance])
         self._loads.note_sent(job)
+        self._declined.note_sent(host.name, job)
         return JobResult(job, job.results[result.instance])
 
     def count_hosts(self) -> None:

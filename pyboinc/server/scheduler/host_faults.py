@@ -9,6 +9,8 @@ each within seconds.  Two faults are recognized:
 * **A damaged large file.**  Older clients never check a file that they have downloaded.  So the
   host is told to delete the job's large files, and gets no job that needs them until it has.
 
+A host may also decline a job, which is not a failure (:mod:`.declined_jobs`).
+
 Any other fault looks like an error of the program.  But if jobs fail on only one host, it is named.
 """
 
@@ -135,7 +137,7 @@ class HostFaults:
 
     def bars(self, host: Host, job: StoredJob) -> bool:
         """Whether *job* must not be sent to *host* now."""
-        if self.has_full_disk(host):
+        if self.has_full_disk(host) or self.project.declined.has_small_card(host.name, job):
             return True
         damaged = self._damaged_files.get(host.name)
         return bool(damaged and damaged.keys() & self.project.large_files.sizes_for([job]))
@@ -155,4 +157,6 @@ class HostFaults:
             )
         if host.name in self._damaged_files:
             return f"{host.name} has a damaged copy of a large file, which it will download again"
-        return ""
+        return (
+            self.project.declined.describe(host.name) if self.project.jobs.tally.unfinished else ""
+        )

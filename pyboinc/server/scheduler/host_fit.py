@@ -51,7 +51,10 @@ class HostFit:
 
         The setting ``disk`` is only a limit, which most jobs stay far below, so it is not needed.
         """
-        return fit.needs_of(job.details) | {"disk": download}
+        needs = fit.needs_of(job.details) | {"disk": download}
+        if programs := self._project.declined.programs_of(job):
+            needs["programs"] = programs
+        return needs
 
     def set_aside(self, unsent: JobResult) -> None:
         """Queue an instance that a host cannot run with the others that have its needs."""
@@ -63,20 +66,29 @@ class HostFit:
         key = fit.queue_key(needs, sorted_by), sorted_by, shared_bytes
         self._jobs.unsent.add_demanding(*unsent, key, int(needs[sorted_by]))
 
-    def compare(self, host: Host, job: StoredJob) -> HostComparison:
-        """Return what *job* needs on *host*, and what that offers, whether it is busy or not."""
+    def compare(self, host: Host, job: StoredJob, may_probe: bool = False) -> HostComparison:
+        """Return what *job* needs on *host*, and what that offers, whether it is busy or not.
+
+        A host offers each program that it has not reported as missing.  With *may_probe*, it also
+        offers those about which it is due to be asked again.
+        """
         activity = self.activities[host.name]
         needs = self._needs(job, self._bytes_to_download(host, job))
         offer = fit.offer_of(host, cores=activity.usable_cpus, disk=activity.free_disk)
+        if programs := needs.get("programs"):
+            offer["programs"] = programs - self._project.declined.unmet_on(
+                host.name, job, may_probe
+            )
         return HostComparison(host.name, needs, offer)
 
-    def is_large_enough(self, host: Host, job: StoredJob) -> bool:
+    def meets_requirements(self, host: Host, job: StoredJob) -> bool:
         return self.compare(host, job).fits
 
     def can_run(self, host: Host, job: StoredJob) -> bool:
         # A host must not wait for the cores of GPU jobs, since further ones may take them again.
         has_cores = self._processor.count_for(job.details.cores) <= self.activities[host.name].cores
-        return has_cores and self.is_large_enough(host, job) and not self.faults.bars(host, job)
+        fits = has_cores and self.compare(host, job, may_probe=True).fits
+        return fits and not self.faults.bars(host, job)
 
     def has_free_cores(self, host: Host, job: StoredJob) -> bool:
         activity = self.activities[host.name]

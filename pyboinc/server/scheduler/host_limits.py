@@ -10,12 +10,12 @@ waits for a larger host only while that keeps making requests.
 
 from __future__ import annotations
 
+from collections import Counter
 from math import inf
 from typing import NamedTuple
 
 from pyboinc.config.limits import MAX_DISK
 from pyboinc.config.soft_limits import DEFAULTS, GROWTH, UNKNOWN_HOST, is_soft
-from pyboinc.project import is_withdrawn
 from pyboinc.project.policy import request_interval
 from pyboinc.server.batch.jobs import BatchJobs
 from pyboinc.server.batch.records import StoredJob
@@ -51,6 +51,8 @@ class HostLimits:
         # By job ID, the hosts that it has outgrown, each with the limit's name and size.  A restart
         # forgets this, which costs an attempt.
         self._outgrown: dict[int, list[tuple[str, str, float]]] = {}
+        # By job ID and the first instance since its latest rerun.
+        self._stops: Counter[tuple[int, int]] = Counter()
 
     def observe(self, host: str, request: SchedulerRequest) -> None:
         reported = {"memory": request.usable_memory or inf, "disk": request.free_disk}
@@ -85,7 +87,8 @@ class HostLimits:
         if name not in DEFAULTS or not is_soft(name, getattr(job.details, name)):
             return False
         first_counted = self._jobs.store.disregarded_counts(job.workunit.id).results
-        if sum(map(is_withdrawn, job.results[first_counted:])) >= _MAX_RESENDS:
+        self._stops[job.workunit.id, first_counted] += 1
+        if self._stops[job.workunit.id, first_counted] > _MAX_RESENDS:
             return False
         size = self.size_of(host, name)
         if name == "memory" and 0 < (used := read_use(stderr)) < size:

@@ -15,7 +15,7 @@ from xml.sax.saxutils import escape
 
 from pyboinc.config.limits import Limits
 from pyboinc.project import AbortRequest
-from pyboinc.slave.gpus import GPU_TYPE, NO_GPU_FILE
+from pyboinc.slave.gpus import GPU_MEMORY_FILE_PREFIX, GPU_TYPE, NO_GPU_FILE
 from pyboinc.slave.memory_use import LIMIT_FILE_PREFIX
 
 FLOPS = 1e9
@@ -275,6 +275,8 @@ def _workunit(assignment: Assignment) -> str:
     markers = []
     if assignment.are_gpus_reserved and not assignment.limits.gpus:
         markers.append(NO_GPU_FILE)
+    if assignment.limits.gpus and assignment.limits.gpu_memory:
+        markers.append(f"{GPU_MEMORY_FILE_PREFIX}{ceil(assignment.limits.gpu_memory)}")
     if assignment.max_memory > assignment.limits.memory:
         markers.append(f"{LIMIT_FILE_PREFIX}{ceil(assignment.max_memory)}")
     return block(

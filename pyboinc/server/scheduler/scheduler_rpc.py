@@ -164,7 +164,9 @@ class Scheduler:
         job = self._jobs.job(result.workunit)
         self._store_execution(host, job, result.instance, task)
         self._dispatcher.record_time(result, task.elapsed)
-        if self._project.host_limits.try_to_raise(host.name, job, _limit_of(task), task.stderr):
+        if _has_failed(task) and self._project.declined.note_failure(host.name, job, task.stderr):
+            self._jobs.take_back(job, result)
+        elif self._project.host_limits.try_to_raise(host.name, job, _limit_of(task), task.stderr):
             self._jobs.withdraw(result.workunit, result.instance)
         else:
             self._explain_error(host, job, result.instance, task)
@@ -180,6 +182,7 @@ class Scheduler:
         if _has_succeeded(task):
             self._dispatcher.record_success(host, result, task.elapsed)
             self._project.host_limits.note_success(host.name, job, task.stderr)
+            self._project.declined.note_success(host.name, job)
             digest = self._take_output(result.name, task)
             report = Report.success(result.instance, digest, host.name)
         else:

@@ -19,6 +19,7 @@ from pyboinc.config.limits import MIN_ESTIMATED_FPOPS, Limits
 from pyboinc.errors import RejectedArchive
 from pyboinc.filesystem import disk
 from pyboinc.filesystem.disk import AppendLog
+from pyboinc.jobdir.archive_store import ArchiveStore
 from pyboinc.jobdir.paths import JobPaths
 from pyboinc.project import Outcome, Result, ServerState
 from pyboinc.server.addresses import Address
@@ -27,6 +28,7 @@ from pyboinc.server.batch.records import StoredJob, workunit_id
 from pyboinc.server.scheduler import keys
 from pyboinc.server.scheduler.accounts_and_hosts import Host, HostRegistry
 from pyboinc.server.scheduler.catalogue import Catalogue
+from pyboinc.server.scheduler.declined_jobs import DeclinedJobs
 from pyboinc.server.scheduler.held_results import HeldResults
 from pyboinc.server.scheduler.host_limits import HostLimits
 from pyboinc.server.scheduler.large_downloads import LargeDownloads
@@ -102,6 +104,7 @@ class ServedProject:
         self.registry = HostRegistry(jobs.store, jobs.now, lab_hosts)
         self.held_results = HeldResults(jobs)
         self.host_limits = HostLimits(jobs)
+        self.declined = DeclinedJobs(jobs, ArchiveStore(JobPaths(directory).archives))
         self.large_files = LargeDownloads(jobs, directory)
         self.refused_uploads: dict[str, float] = {}
         """By result, when its output has last found no room on this computer's disk."""
@@ -205,6 +208,7 @@ class ServedProject:
                 ),
                 cores=job.details.cores,
                 gpus=job.details.gpus,
+                gpu_memory=job.details.gpu_memory,
                 fpops=max(1.0, seconds * FLOPS),
             ),
             app_version=version,

@@ -16,7 +16,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple, cast
 
-from pyboinc.project import Result, ServerState, is_withdrawn, policy, withdraw
+from pyboinc.project import Result, ServerState, is_withdrawn, policy
 from pyboinc.project.job_times import JobTimes
 from pyboinc.project.policy import HostLoad, OpenJob, Running
 from pyboinc.server.batch.jobs import BatchJobs
@@ -126,9 +126,3 @@ class Stragglers:
         store.stage_disregarded_counts(job_id, DisregardedCounts(errors + 1, results))
         self._jobs.add_backup(job)
         return JobResult(job, job.results[-1])
-
-    def take_back(self, job: StoredJob, result: Result) -> None:
-        """Withdraw *result*; its replacement does not use up one of the job's retries."""
-        workunit = job.workunit.copy(max_total_results=job.workunit.max_total_results + 1)
-        now = self._jobs.now()
-        self._jobs.apply(job, *withdraw(workunit, job.results, [result.instance], now))

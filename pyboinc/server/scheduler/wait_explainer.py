@@ -186,7 +186,7 @@ class WaitExplainer:
             first = unsent.take(for_client=False, fits=lambda job: False, processor=processor)
             if first is None:
                 return
-            if any(host_fit.is_large_enough(host, first.job) for host in hosts):
+            if any(host_fit.meets_requirements(host, first.job) for host in hosts):
                 unsent.add(*first)
                 return
             host_fit.set_aside(first)
@@ -217,7 +217,7 @@ class WaitExplainer:
             aside = self._name_other_gpus(hosts) if shortage.resource == "gpus" else ""
             text = f"{shortage.description}{aside}; {shortage.remedy}"
             return WaitReason(shortage.resource, count, text)
-        hosts = list(filter(partial(host_fit.is_large_enough, job=job), hosts))
+        hosts = list(filter(partial(host_fit.meets_requirements, job=job), hosts))
         if leaves_none(lambda host: not host_fit.faults.bars(host, job)):
             faults = shorten_list(
                 list(map(host_fit.faults.describe, hosts)), _MAX_HOSTS_NAMED, "; "

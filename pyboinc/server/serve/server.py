@@ -15,6 +15,7 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
+from pyboinc.config.limits import REQUIREMENTS
 from pyboinc.errors import ConfigurationError
 from pyboinc.filesystem import disk
 from pyboinc.jobdir import JobDirectory
@@ -107,10 +108,10 @@ class ClientFacingServer(EmulatorServer):
         self._timers.enter(1.0, 0, self._review)
 
     def _refuse_if_stuck(self) -> None:
-        """End the run if all its jobs are too large for its clients, and no other can attach."""
+        """End the run if none of its jobs fits its clients, and no other can attach."""
         lasting = self._dispatcher.explainer.lasting_reasons()
-        hardware = ("cores", "memory", "gpus", "gpu_memory")
-        stuck = [reason for reason in lasting if reason.cause in hardware]
+        permanent = REQUIREMENTS.keys() - {"disk"}
+        stuck = [reason for reason in lasting if reason.cause in permanent]
         is_all = sum(reason.jobs for reason in stuck) >= self._jobs.tally.unfinished
         if stuck and is_all and not self._options.is_open and self._options.lifeline is None:
             raise ConfigurationError(stuck[0].text)
