@@ -25,6 +25,7 @@ from pyboinc.jobdir.output_files import files_of_job
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.doubled_results import DoubledResultsCheck
 from pyboinc.master.missed_files_check import MissedFilesCheck
+from pyboinc.master.slave_reports import note_on_programs
 from pyboinc.messages.formatting import Alert, excerpt_line, pluralize
 from pyboinc.reuse.handler_log import HandlerRecorder
 from pyboinc.slave.files_left import warning_in
@@ -107,7 +108,8 @@ class OutcomeHandling:
             self.doubled_results.before_new_result()
             if file.kind == OUTPUT:
                 job = Job(0, file.job_name, self.batch.backend.describe)  # loads attempts only once
-                self._warn_of_unused_files(file, job)
+                self._warn_of_unused_files(file)
+                self._examine_stderr(file, job)
                 self._missed_files.check_new_result(file, job)
             else:
                 self._mention_files_in_quorum(outcome)
@@ -121,7 +123,7 @@ class OutcomeHandling:
                 "`pyboinc simulate --select determinism` names a file that differs"
             )
 
-    def _warn_of_unused_files(self, file: OutcomeFile, job: Job) -> None:
+    def _warn_of_unused_files(self, file: OutcomeFile) -> None:
         """Tell the user about files that jobs write, but that will not reach the handler."""
         batch = self.batch
         archives = batch.calls.archives
@@ -132,13 +134,21 @@ class OutcomeHandling:
                 "the setting outputs is given, but handle_result has no parameter `job`; add one "
                 "to get job.files, or read the files later with pyboinc.load_results()"
             )
+
+    def _examine_stderr(self, file: OutcomeFile, job: Job) -> None:
+        """Warn of files that a job has left on its host, and of programs that it has not found."""
+        batch = self.batch
+        archives = batch.calls.archives
         # Asking the project for a job's stderr takes time, so unless the program wants files back,
         # only outputs 1, 2, 4, 8, ... count.
         self._new_outputs += 1
         is_examined = archives.outputs or self._new_outputs.bit_count() == 1
-        if archives.has_warned_of_files_left or not is_examined:
+        if not is_examined:
             return
-        if warning := warning_in(stderr_of_success(job.attempts)):
+        stderr = stderr_of_success(job.attempts)
+        if note := note_on_programs(stderr):
+            batch.show_note_once(note)
+        if not archives.has_warned_of_files_left and (warning := warning_in(stderr)):
             archives.has_warned_of_files_left = True
             index = self._directory.program.call_of(file.sequence)
             # Not `warn_once`: the simulator looks at every job itself.

@@ -1,4 +1,4 @@
-"""Warns about two mistakes that only a running slave reveals, and that give wrong results.
+"""Warns about mistakes that only a running slave reveals, and that give wrong results.
 
 * The program sets ``app_types.RATE = 0.5``, but its slaves import that module from its file, and do
   not see the new value.  The first local slave reports its own values
@@ -6,11 +6,13 @@
   :mod:`pyboinc.worker.import_probe` imports the modules on this computer, as a slave would, to
   obtain the values before the first job.
 * All jobs draw from one constant seed, so their average is no better than a single result.
+* A slave ignores that a shell has not found a program.
 """
 
 from __future__ import annotations
 
 import json
+import shutil
 import sys
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
@@ -22,7 +24,8 @@ from pyboinc.errors import RejectedResult
 from pyboinc.filesystem import disk
 from pyboinc.introspection.user_code import users_file
 from pyboinc.jobdir import JobDirectory
-from pyboinc.messages.formatting import shorten_list
+from pyboinc.messages.formatting import Alert, shorten_list
+from pyboinc.messages.shell_errors import not_found_by_shell
 from pyboinc.slave.module_variables import plain_variables
 from pyboinc.worker.import_probe import variables_in_slave
 
@@ -87,6 +90,17 @@ class ModuleComparison:
             f"the program has set {shorten_list(names, _MAX_VARIABLES_SHOWN)}, and its slaves "
             "don't see that: they use the values in the file. Send what they need in their input"
         )
+
+
+def note_on_programs(stderr: str) -> Alert | None:
+    """Return a warning if a successful job has not found a program that this computer has."""
+    names = sorted(filter(shutil.which, not_found_by_shell([stderr.encode(errors="replace")])))
+    if not names:
+        return None
+    return Alert(
+        f"a job has not found the program {shorten_list(names)}, so its output may be wrong; give "
+        f"pyboinc_master programs={names!r}"
+    )
 
 
 def note_on_seeds(file: Path) -> str | None:

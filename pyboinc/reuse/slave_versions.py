@@ -22,7 +22,7 @@ from pyboinc.analysis.path_patterns import may_refer_to
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.record import DependencyChange
-from pyboinc.slave.files import OUTPUTS_MEMBER, OUTSIDE_DIRECTORY
+from pyboinc.slave.files import OUTPUTS_MEMBER, OUTSIDE_DIRECTORY, PROGRAMS_MEMBER
 from pyboinc.slave.large_files import LARGE_FILES_MEMBER, from_member
 from pyboinc.slave.program import PACKAGE_FILE, SEARCH_PATH_FILE
 
@@ -39,6 +39,7 @@ _CALL_FILES = f"{LARGE_FILES_MEMBER} of the call"
 _MEMBER_DESCRIPTIONS = {
     _CALL_FILES: "the list of a call's files",
     OUTPUTS_MEMBER: "the setting outputs",
+    PROGRAMS_MEMBER: "the list of programs and their packages",
     PACKAGE_FILE: "the name of its package",
     SEARCH_PATH_FILE: "the list of directories with its modules",
 }
@@ -110,7 +111,7 @@ class SlaveVersions:
         ]
         changes += [
             DependencyChange(_display_name(name), "is new")
-            for name in (_CALL_FILES, OUTPUTS_MEMBER)
+            for name in (_CALL_FILES, OUTPUTS_MEMBER, PROGRAMS_MEMBER)
             if name in new_members and name not in old_members
         ]
         return changes or self._newly_found_files(old, new)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import pickle
 import zipfile
+from collections.abc import Mapping
 from pathlib import Path
 
 from slot_python import PACKAGE
@@ -42,7 +43,9 @@ STATE = b"\x80\x02c__main__\narea\nN\x86" + pickle.dumps(ASSIGNED_VARIABLES, 2)[
 """A hand-written pickle of ``((area, None), ASSIGNED_VARIABLES)``; None is the initializer."""
 
 
-def write_archive(slot: Path, script: str, manifest: dict) -> None:
+def write_archive(
+    slot: Path, script: str, manifest: dict, members: Mapping[str, bytes] = {}
+) -> None:
     """Write ``archive.zip``, whose jobs call the function ``area`` of *script*."""
     parts = {
         "about": codec.encode(manifest, "it", codec.Registry({})),
@@ -59,4 +62,6 @@ def write_archive(slot: Path, script: str, manifest: dict) -> None:
     with zipfile.ZipFile(str(slot / "archive.zip"), "w") as archive:
         for name, data in parts.items():
             archive.writestr(".parts/" + name, data)
+        for name, data in members.items():
+            archive.writestr(name, data)
         archive.writestr("job.py", (PACKAGE / "slave/calls/begin.py").read_bytes())

@@ -149,7 +149,7 @@ class CallGrouper:
         return RemoteCallQueue(builder, launcher, batch.jobs.earlier, self._findings, batch)
 
     def _time_calls(self, queue: RemoteCallQueue) -> None:
-        if self._batch.settings.skip_trial:
+        if queue.builder.skips_trial:
             return
         if queue.call_time.is_unknown and self.sizes.needs_timing(len(queue.waiting)):
             self._batch.show_notes(

@@ -24,6 +24,9 @@ from pyboinc.executor.dispatch.remote_queue import RemoteCallQueue
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.executor.remote.call_review import CallVerdict, ReturnedCall
+from pyboinc.executor.remote.function_programs import (
+    programs_for_archive,
+)
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.results.host_reports import stored_warnings
@@ -34,6 +37,7 @@ from pyboinc.jobdir.text_log import TextLog
 from pyboinc.master.batch import MasterBatch
 from pyboinc.slave.file_report import FileReport
 from pyboinc.slave.files_left import describe_loss, may_be_result
+from pyboinc.slave.needed_programs import NeededPrograms
 
 # The verdicts on the calls of hosts, as they are logged.
 _KEPT = "kept"
@@ -52,6 +56,7 @@ class HostResults:
         self._sent_jobs = SentJobs(batch.directory)
         self._provisional = ProvisionalJobs(batch, self._reviews)
         self._reasons: dict[int, str | None] = {}  # by sequence
+        self._current_programs: dict[str, NeededPrograms] = {}  # by archive
 
     def check_output(self, job: PendingJob, output: JobOutput) -> None:
         """Raise ``RejectedResult`` if *output* has a file that must not be put in place."""
@@ -110,6 +115,7 @@ class HostResults:
         returned = ReturnedCall(call, sent.full_requirements, output, position)
         if logged == _RESENT or (job.is_cached and returned.error):
             queue.review.grant_missed_files(returned)  # its next job may not have been made
+            queue.review.require_missed_programs(returned)
             call.has_raised_before |= logged != _RESENT
             return CallVerdict.RESEND
         try:
@@ -165,17 +171,22 @@ class HostResults:
                 return output._replace(exceptions={**output.exceptions, position: error})
         return output
 
-    def reason_not_to_reuse(self, queue: CallQueue, sequence: int, call: PoolCall) -> str | None:
+    def reason_not_to_reuse(
+        self, queue: CallQueue, sequence: int, call: PoolCall, is_finished: bool
+    ) -> str | None:
         """Return a note unless a host's job got and returned the files that are now named."""
         if sequence not in self._reasons:
-            self._reasons[sequence] = self._find_reason(queue, sequence, call)
+            self._reasons[sequence] = self._find_reason(queue, sequence, call, is_finished)
         return self._reasons[sequence]
 
     def forget_reasons(self) -> None:
         """Call this when new calls arrive, because the program may have added files for them."""
         self._reasons.clear()
+        self._current_programs.clear()
 
-    def _find_reason(self, queue: CallQueue, sequence: int, call: PoolCall) -> str | None:
+    def _find_reason(
+        self, queue: CallQueue, sequence: int, call: PoolCall, is_finished: bool
+    ) -> str | None:
         sent = self._sent_jobs.get(sequence)
         if sent is None:
             return None
@@ -189,6 +200,8 @@ class HostResults:
             sent.requirements.with_files(sent.digests) if has_included_files else sent.requirements
         )
         job = self._directory.spool.call(sequence)
+        if self._has_other_programs(sent, is_finished):
+            return f"the programs of {queue.name}() have changed: its calls are recomputed"
         if self._may_have_left_wanted_files(sent):
             return (
                 f"the setting outputs has changed: calls of {queue.name}() that have left such "
@@ -199,6 +212,18 @@ class HostResults:
         for warning in queue.earlier_warnings(job.bundle):
             self._batch.warn_once(warning)
         return None
+
+    def _has_other_programs(self, job: SentJob, is_finished: bool) -> bool:
+        """Whether *job* has other packages than it would now, or waits for other programs."""
+        old = self._directory.archives.programs_of(job.archive)
+        if job.archive not in self._current_programs:
+            self._current_programs[job.archive] = programs_for_archive(
+                self._batch.settings.programs, job.requirements.programs
+            )
+        new = self._current_programs[job.archive]
+        if not is_finished and not set(old.required) <= set(new.required):
+            return True
+        return (old.named_packages, old.owner_packages) != (new.named_packages, new.owner_packages)
 
     def _may_have_left_wanted_files(self, job: SentJob) -> bool:
         """Whether the setting ``outputs`` now asks for files that *job* may not have returned."""

@@ -155,7 +155,10 @@ class PendingJobs:
         """Claim an earlier call that has the result of *call*, and had the right files."""
         problem = None
         while earlier := queue.matcher.claim(call, self._failed_jobs):
-            problem = self._hosts.reason_not_to_reuse(queue, earlier.call.sequence, call)
+            is_finished = earlier.result is not None
+            problem = self._hosts.reason_not_to_reuse(
+                queue, earlier.call.sequence, call, is_finished
+            )
             if problem is None:
                 return earlier
         if problem:

@@ -74,7 +74,12 @@ class RemoteCallQueue(CallQueue):
         outputs = OutputTrials(comparer)
         self.trials = TrialCoordinator(builder, comparer, outputs, findings, batch.show_note_once)
         self.review = CallReview(
-            builder.function, builder.requests, builder.reports, builder.outputs, batch.show_notes
+            builder.function,
+            builder.requests,
+            builder.reports,
+            builder.programs,
+            builder.outputs,
+            batch.show_notes,
         )
         self.follow_ups = FollowUpTrials(
             self.review,
@@ -94,7 +99,7 @@ class RemoteCallQueue(CallQueue):
 
     @property
     def is_learning(self) -> bool:
-        has_no_timing = self.builder.settings.skip_trial and self.call_time.seconds is None
+        has_no_timing = self.builder.skips_trial and self.call_time.seconds is None
         return self.trials.is_running or has_no_timing
 
     def verdict_on(self, returned: ReturnedCall, awaits_trial: bool) -> CallVerdict:
@@ -180,12 +185,31 @@ class RemoteCallQueue(CallQueue):
         self._archives = [archive for archive in self._archives if archive not in outdated]
         for archive in self._archives:
             if archive.can_serve(needed.keys()):
-                return self._with_current_files(archive, needed, calls)
+                current = self._with_current_files(archive, needed, calls)
+                return self._with_current_programs(current, needed)
         try:
-            return self._add_archive(needed, calls, outdated[0] if outdated else None, others)
+            added = self._add_archive(needed, calls, outdated[0] if outdated else None, others)
+            return self._with_current_programs(added, needed)
         except ConfigurationError as error:
             self._build_error = error
             raise
+
+    def _with_current_programs(
+        self, archive: FunctionArchive, needed: dict[str, bytes]
+    ) -> FunctionArchive:
+        """Return *archive*, or its replacement if more is known about the calls' programs now."""
+        if archive.requirements.programs == self.builder.programs.needs:
+            return archive
+        replacement = self.builder.repack(archive, archive.requirements, self._with_later(needed))
+        replacement.inherited = archive.inherited
+        replacement.returned_count = archive.returned_count
+        self._archives.remove(archive)
+        self._store(replacement)
+        return replacement
+
+    def _with_later(self, needed: dict[str, bytes]) -> dict[str, bytes]:
+        """Add the shared values of the waiting calls to the *needed* ones."""
+        return needed | self._shared_values(self._waiting_calls, _MAX_BYTES_FOR_LATER_JOBS)
 
     def _with_current_files(
         self, archive: FunctionArchive, needed: dict[str, bytes], calls: Sequence[RemoteCall]
@@ -212,7 +236,7 @@ class RemoteCallQueue(CallQueue):
     ) -> FunctionArchive:
         inherited = (replaced.inherited or replaced.requirements) if replaced else None
         archive = self._reload_archive(needed.keys()) or self.trials.new_archive(
-            needed | self._shared_values(self._waiting_calls, _MAX_BYTES_FOR_LATER_JOBS),
+            self._with_later(needed),
             calls[0],
             list(self._waiting_calls or others),
             inherited,

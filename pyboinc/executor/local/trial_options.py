@@ -17,6 +17,9 @@ from pyboinc.jobdir.archive_store import write_if_changed
 BESIDE_LOCAL = "PYBOINC_TRIAL_BESIDE_LOCAL"
 """The environment variable that is set for a sandbox while the local trial may be running too."""
 
+HIDDEN_PROGRAM = "PYBOINC_SLOT_HIDDEN_PROGRAM"
+"""The environment variable with the name of a program that a sandbox is to lack."""
+
 IMPORT_ONLY = "PYBOINC_TRIAL_IMPORT_ONLY"
 """The environment variable that makes a sandbox exit before it runs any call."""
 

@@ -23,6 +23,9 @@ from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.archive_updates import ArchiveUpdates
 from pyboinc.executor.remote.file_requests import FileRequests
+from pyboinc.executor.remote.function_programs import (
+    FunctionPrograms,
+)
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.packing.bundles import (
     find_credentials,
@@ -44,6 +47,7 @@ from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.executor.remote.work_directories import WorkDirectories
 from pyboinc.filesystem import disk
 from pyboinc.jobdir import JobDirectory
+from pyboinc.jobdir.archive_store import programs_in
 from pyboinc.jobdir.paths import JobPaths
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.messages.formatting import Alert
@@ -72,6 +76,8 @@ class ArchiveBuilder:
         self.store = store
         self.outputs = declared_outputs(settings, function.program.job_directory)
         self.call_time = CallTime()
+        self.programs = FunctionPrograms(settings.programs)
+        self.skips_trial = settings.skip_trial or bool(self.programs.missing_here)
         self.reports = HostReports(function, directory.writers)
         self.requests = FileRequests(function, work_directories, directory.writers)
         self.jobs = JobInputs(function, settings, hosts, store.guard, directory, work_directories)
@@ -148,7 +154,12 @@ class ArchiveBuilder:
         ]
         states = {read: state_of(read, self.function.program.job_directory) for read in reads}
         return replace(
-            requirements, reads=states, included_files=included, named_variables=variables
+            requirements,
+            reads=states,
+            included_files=included,
+            named_variables=variables,
+            declared_programs=self.programs.declared.entries,
+            programs=dict(sorted(self.programs.needs.items())),
         )
 
     def _included_files(self, requirements: Requirements) -> list[str]:
@@ -176,6 +187,8 @@ class ArchiveBuilder:
         requirements = Requirements.from_stored(stored.manifest["needs"], function.derived_outputs)
         if not (requirements.is_tested and self._matches_settings(requirements)):
             return None
+        if programs_in(stored.path) != requirements.needed_programs():
+            return None
         extend(function.derived_inputs.patterns, requirements.input_patterns)
         if not self._has_current_files(stored, requirements):
             return None
@@ -195,6 +208,7 @@ class ArchiveBuilder:
         bundle = load_bundle(function, requirements, stored.path)
         if bundle is None:
             return None
+        self.programs.update(requirements.programs)
         with suppress(FileNotFoundError):
             replaced = self._path_of_replaced_names(bundle).read_text("utf-8").splitlines()
             bundle = replace(bundle, notes=tuple(map(notes.replaced_definition, replaced)))
@@ -207,6 +221,7 @@ class ArchiveBuilder:
             and requirements.returns_any_file == returns_any_file(self.settings)
             and requirements.named_variables == variables_matching(self.settings.send_env)
             and requirements.are_hosts_private == self.hosts.are_private
+            and requirements.declared_programs == self.programs.declared.entries
             and is_for_gpu == bool(self.settings.gpus)
         )
 

@@ -7,8 +7,9 @@ The call                                                               Verdict
 =====================================================================  =========
 has appended to a file, and another call may show that it is shared    hold
 has missed a file that its host may get                                resend
+has missed a program that this computer has                            resend
 has run before its function's trial has ended                          hold
-has evidently lacked a program on its host                             an error
+has started a program, but has left none of its usual files            an error
 needs a file or a pattern that only a run on this computer can show    follow up
 any other                                                              accept
 =====================================================================  =========
@@ -28,7 +29,10 @@ from pyboinc.errors import SlaveError
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.file_requests import FileRequests
-from pyboinc.executor.remote.missing_programs import describe_missing_programs, not_found_by_shell
+from pyboinc.executor.remote.function_programs import (
+    FunctionPrograms,
+    ProgramNeed,
+)
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.program.remote_function import (
     RemoteCall,
@@ -39,6 +43,7 @@ from pyboinc.executor.remote.results.placement_policy import reason_to_need_patt
 from pyboinc.executor.remote.shared_appends import SharedAppends
 from pyboinc.executor.remote.work_directories import name_below
 from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.messages.shell_errors import not_found_by_shell
 from pyboinc.reuse.os_hooks import variable_names
 from pyboinc.slave.call_format import BEGUN
 from pyboinc.slave.calls.call_report import CallReport
@@ -77,6 +82,14 @@ class ReturnedCall:
         returned = self.output.returned_files.get(self.position, ())
         return {name: content for _, name, content in returned}
 
+    @cached_property
+    def programs_not_found(self) -> set[str]:
+        names = set(self.report.not_found[:_MAX_NAMES])
+        if self.requirements.starts_program or self.report.programs:
+            stderr = self.report.stderr.encode(errors="replace")
+            names |= not_found_by_shell([stderr, *self.files.values()])
+        return names
+
     @property
     def has_file_error(self) -> bool:
         """C code does not tell which file it has missed, but its library raises an OSError."""
@@ -94,9 +107,11 @@ class CallReview:
     function: RemoteFunction
     requests: FileRequests
     reports: HostReports
+    programs: FunctionPrograms
     outputs: Sequence[str]
     warn: Callable[[str], None]
     shared_appends: SharedAppends = field(default_factory=SharedAppends, init=False)
+    _announced_programs: set[str] = field(default_factory=set, init=False)
 
     def decide(self, returned: ReturnedCall, awaits_trial: bool) -> CallVerdict:
         """Return the verdict; raise ``SlaveError`` if the call's host lacks a program."""
@@ -105,10 +120,13 @@ class CallReview:
             return CallVerdict.HOLD
         if self.grant_missed_files(returned):
             return CallVerdict.RESEND
+        # A running trial may yet show that calls can do without a program, unless this one failed.
+        if (returned.error or not awaits_trial) and self.require_missed_programs(returned):
+            return CallVerdict.RESEND
         if awaits_trial:
             return CallVerdict.HOLD
         if returned.error is None:
-            self._check_programs(returned)
+            self._check_for_output(returned)
         needs_follow_up = (
             self.may_lack_file(returned)
             or self.needs_pattern(returned)
@@ -130,6 +148,8 @@ class CallReview:
             doubts["missing"] = notes.no_result(report.programs[0])
         if report.unset and (variables := set(variable_names()).intersection(report.unset)):
             doubts["unset"] = notes.unset_variables(sorted(variables))
+        if programs := self._absent_programs(returned):
+            doubts["programs"] = notes.absent_programs(programs)
         for warning in self.reports.store(archive, doubts):
             self.warn(warning)
 
@@ -152,6 +172,30 @@ class CallReview:
 
         walk = self.requests.directories.walk
         return [path for path in named if path not in used and any(map(is_input, walk([path])))]
+
+    # Programs.
+
+    def require_missed_programs(self, returned: ReturnedCall) -> bool:
+        """Make later jobs check for the programs that the call lacked; return if there are any."""
+        missed = self.programs.needed_among(
+            returned.programs_not_found, returned.report.absent, returned.error is not None
+        )
+        if not missed:
+            return False
+        unchecked = missed.difference(returned.requirements.needed_programs().required)
+        if not unchecked:  # sending it again would not help
+            return False
+        if new := sorted(unchecked - self._announced_programs):
+            self._announced_programs.update(new)
+            self.warn(notes.missed_programs(self.function.name, new))
+        self.programs.update(dict.fromkeys(unchecked, ProgramNeed.REQUIRED))
+        return True
+
+    def _absent_programs(self, returned: ReturnedCall) -> list[str]:
+        names = {*returned.programs_not_found, *returned.report.absent[:_MAX_NAMES]}
+        if self.programs.missing_here:  # any of them may belong to a declared package
+            return sorted(names)
+        return sorted(filter(self.programs.is_installed_here, names))
 
     # Inputs.
 
@@ -274,14 +318,7 @@ class CallReview:
         )
         return derived.patterns if expects_files and returned.has_written_nothing else []
 
-    def _check_programs(self, returned: ReturnedCall) -> None:
-        requirements = returned.requirements
-        if not (requirements.starts_program or returned.report.programs):
-            return
-        stderr = returned.report.stderr.encode(errors="replace")
-        names = not_found_by_shell([stderr, *returned.files.values()])
-        if problems := list(describe_missing_programs(self.function.name, requirements, names)):
-            raise SlaveError("\n".join(problems))
+    def _check_for_output(self, returned: ReturnedCall) -> None:
         expected = list(filter(may_be_result, self._expected_files(returned)))
         if expected and returned.report.programs and _has_left_nothing(returned):
             raise SlaveError(notes.nothing_written(self.function, expected[0]))

@@ -25,10 +25,11 @@ def trial_continues(function: str) -> Remark:
     return Remark(f"hosts start {function}() now, and its results wait for the end of the trial")
 
 
-def trial_skipped(function: str) -> Remark:
-    return Remark(
-        f"{function}() is sent without a trial, so nothing checks that hosts compute the same"
-    )
+def trial_skipped(function: str, missing_programs: Sequence[str]) -> Remark:
+    text = f"{function}() is sent without a trial, so nothing checks that hosts compute the same"
+    if missing_programs:
+        text += f"; a trial needs {shorten_list(missing_programs)} on this computer"
+    return Remark(text)
 
 
 def jobs_replaced(function: str, missing: Iterable[str]) -> Remark:
@@ -112,6 +113,20 @@ def unobserved_program(program: str) -> str:
     return (
         f"starts {program}, which no trial has observed; if that reads files which its command "
         "does not name, results may be wrong, so name those with include=[...]"
+    )
+
+
+def missed_programs(function: str, names: Sequence[str]) -> Remark:
+    return Remark(
+        f"{function}() has not found the program {shorten_list(names)} on a host, and is sent "
+        f"again; to spare that wait, give the pool programs={names!r}"
+    )
+
+
+def absent_programs(names: Sequence[str]) -> str:
+    return (
+        f"has run on a host without the program {shorten_list(names)}, so its results may be "
+        f"wrong; if it needs that, give the pool programs={names!r}, and set PYBOINC_FRESH=1 once"
     )
 
 

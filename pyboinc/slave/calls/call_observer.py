@@ -9,6 +9,7 @@ import os
 from contextlib import contextmanager, nullcontext
 from typing import TYPE_CHECKING, Iterable, Iterator, Mapping
 
+from pyboinc.slave.needed_programs import NeededPrograms
 from pyboinc.slave.portable_paths import relative_name
 
 from .call_report import CallReport
@@ -16,6 +17,7 @@ from .commands import ParsedCommand, observe_commands
 from .file_writes import FileWrites, Stamp
 from .job_options import JobOptions
 from .missed_files import MissedFiles
+from .missed_programs import MissedPrograms
 from .shared_directories import SharedDirectories
 from .unsent_files import UNSENT_FILES_ATTACHMENT, UnsentFiles
 from .unsent_variables import UNSENT_VARIABLES_ATTACHMENT, UnsentVariables
@@ -27,7 +29,9 @@ if TYPE_CHECKING:
 class CallObserver:
     """Observes the calls of *program*.  Create it before the user's script is imported."""
 
-    def __init__(self, program: ImportedProgram, attachments: Mapping[str, bytes]) -> None:
+    def __init__(
+        self, slot: str, program: ImportedProgram, attachments: Mapping[str, bytes]
+    ) -> None:
         options = JobOptions.of(attachments)
         self._program = program
         self._options = options
@@ -42,6 +46,8 @@ class CallObserver:
         variables = attachments.get(UNSENT_VARIABLES_ATTACHMENT, b"")
         self._variables = UnsentVariables(variables, program.root)
         self._shared = SharedDirectories(options.shared_directories)
+        listed = NeededPrograms.listed_in(program.archive).names
+        self._missed_programs = MissedPrograms(slot, program.root, listed)
         self._programs: set[str] = set()
         self._named_in_commands: set[str] = set()
 
@@ -50,8 +56,8 @@ class CallObserver:
         self.writes.install()
         self._variables.install()
         self._missed.install()
+        observe_commands(self._on_command)
         if self._options.is_trial_incomplete:
-            observe_commands(self._on_command)
             self.writes.observe_size_checks()
             self.unsent.is_begun = lambda path: path in self.writes.begun
             self.unsent.known_directories = [
@@ -64,7 +70,8 @@ class CallObserver:
         variables = self._variables.watching() if is_untried else nullcontext()
         self._variables.watch_command_line()  # the import has set it
         self.writes.begin_initializer()
-        with self.unsent.checking(), variables:
+        programs = self._missed_programs.watching(is_initializer=True)
+        with self.unsent.checking(), variables, programs:
             yield
         self.writes.end_initializer()
         paths = map(self._program.path_of, self._options.possible_outputs)
@@ -75,11 +82,17 @@ class CallObserver:
         """Raise ``SlaveError`` if the call in the ``with`` block has missed an input."""
         self._programs.clear()
         self._named_in_commands.clear()
+        programs = self._missed_programs.watching()
         with self.unsent.checking(), self._shared.checking():  # noqa: SIM117  # for Python 3.8
-            with self._variables.watching(), self._missed.watching():
+            with self._variables.watching(), self._missed.watching(), programs:
                 yield
 
     def _on_command(self, command: ParsedCommand) -> None:
+        if self._options.is_trial_incomplete:
+            self._on_untried_command(command)
+        self._missed_programs.on_command(command)
+
+    def _on_untried_command(self, command: ParsedCommand) -> None:
         self._missed.on_command(command)
         self._programs.add(command.program)
         self.writes.has_started_program = True
@@ -95,13 +108,18 @@ class CallObserver:
     def add_to(self, report: CallReport) -> CallReport:
         """Return the *report* of the last call with the observations about it."""
         options = self._options
-        report = report._replace(missed=self._missed.names(), read=self._names(self.writes.read))
+        report = report._replace(
+            missed=self._missed.names(),
+            read=self._names(self.writes.read),
+            not_found=sorted(self._missed_programs.not_found),
+        )
         if not options.reports:  # the rest may differ between the hosts of a quorum
             return report._replace(looked_for=self.unsent.missed_by_call())
         return report._replace(
             looked_for=self.unsent.searches_of_call(counts_created=options.is_trial),
             overwritten=self._overwritten_unread(),
             programs=sorted(self._programs),
+            absent=sorted(self._missed_programs.absent),
             unset=sorted(self._variables.read_by_libraries),
         )
 

@@ -9,7 +9,17 @@ from pyboinc.errors import RejectedResult
 
 MAX_REPORT_BYTES = 8_000_000
 
-_NAME_LISTS = "looked_for", "overwritten", "optional", "missed", "read", "programs", "unset"
+_NAME_LISTS = (
+    "looked_for",
+    "overwritten",
+    "optional",
+    "missed",
+    "read",
+    "programs",
+    "unset",
+    "not_found",
+    "absent",
+)
 
 
 class CallReport(NamedTuple):
@@ -35,6 +45,10 @@ class CallReport(NamedTuple):
     programs: Sequence[str] = ()
     #: the user's environment variables that its libraries have found unset
     unset: Sequence[str] = ()
+    #: the programs that its subprocesses have not found, or for lack of which it has failed
+    not_found: Sequence[str] = ()
+    #: other programs in its commands that its host does not have
+    absent: Sequence[str] = ()
 
     def encode(self, max_bytes: float = MAX_REPORT_BYTES) -> bytes:
         """Return the report, shortened to *max_bytes*; empty if nothing is left of it."""

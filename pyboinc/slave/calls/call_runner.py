@@ -30,6 +30,7 @@ from pyboinc.slave.files_left import report_files_left
 from pyboinc.slave.raised_calls import report_raised_calls
 from pyboinc.slave.random_generators import generators_in
 from pyboinc.slave.random_streams import seed_for_call
+from pyboinc.slave.users_programs import require_programs
 
 from . import (
     CALL_RAISED_EVENT,
@@ -48,6 +49,7 @@ from .call_results import CallResults
 from .calls_output import CallsOutput
 from .file_writes import FileWrites
 from .job_options import JobOptions
+from .missed_programs import remove_shims
 from .overrun_watch import OverrunWatch
 from .recovery import Recovery, SavedCall, prepare_slot
 from .script import ImportedProgram
@@ -71,15 +73,20 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     which may be years older, so it may lack recently added methods.
     *archive* is the directory of the unpacked archive.
     """
+    slot = os.path.abspath(job.slot)
     if not job_environment.is_set_up():  # the app version is from an earlier release
-        job_environment.set_up(os.path.abspath(job.slot))
+        job_environment.set_up(slot)
     program = ImportedProgram(archive, os.path.abspath(f"{job.slot}/{slave.FILES_DIRECTORY}"))
+    remove_shims(slot)  # of an interrupted attempt
+    if sent_path := program.manifest["environment"].get("PATH"):
+        job_environment.add_variables({"PATH": sent_path}, requested=())
+    require_programs(archive, slot)
     keys, packed_calls = job_input
     calls, attachments = calls_and_attachments(packed_calls)
     options = JobOptions.of(attachments)
     resumed = prepare_slot(job, len(calls), program.root)
     program.is_resumed = resumed is not None
-    observer = CallObserver(program, attachments)
+    observer = CallObserver(slot, program, attachments)
     observer.install()
     with closing(CallMessages(job.slot, options, program.paths, program.is_resumed)) as messages:
         program.import_modules()  # first, because the pickles refer to these modules

@@ -5,8 +5,12 @@ from __future__ import annotations
 import os
 import re
 import sys
+from contextlib import suppress
 from typing import Any, Callable, NamedTuple, Sequence
 
+from .unsent_files import path_exists
+
+_MAX_SCRIPT_BYTES = 20_000
 _SHELLS = ("sh", "bash", "dash", "zsh")
 _OUTPUT_REDIRECTIONS = (">", ">|", ">&", "&>")
 _APPEND_REDIRECTIONS = (">>", "&>>")
@@ -20,6 +24,11 @@ class ParsedCommand(NamedTuple):
     overwritten: list[str]
     appended: list[str]
     variables: list[str]
+    words: Sequence[str]
+    directory: str
+    #: the program that Python starts itself; empty if a shell interprets the words
+    executable: str = ""
+    search_path: str = ""
 
     @classmethod
     def parse(cls, words: Sequence[str], directory: str) -> ParsedCommand:
@@ -29,7 +38,8 @@ class ParsedCommand(NamedTuple):
         ['/job/solve', '/job/a.msh']
         """
         variables = re.findall(r"\$\{?(\w+)", " ".join(words))
-        command = cls(os.path.basename(words[0]) if words else "", [], [], [], variables)
+        program = os.path.basename(words[0]) if words else ""
+        command = cls(program, [], [], [], variables, words, directory)
         for previous, word in zip(["", *words], words):
             path = _path_in(directory, word)
             if previous == "cd":
@@ -45,19 +55,43 @@ class ParsedCommand(NamedTuple):
                     command.possible_inputs.append(_path_in(directory, word.partition("=")[2]))
         return command
 
+    def words_of_scripts(self) -> list[str]:
+        """Return the words of the shell scripts that the command names."""
+        words = []
+        for path in filter(os.path.isfile, filter(path_exists, self.possible_inputs)):
+            if path.endswith(".sh") or os.access(path, os.X_OK):
+                words += _split_line(_read_shell_script(path))
+        return words
+
+
+def _read_shell_script(path: str) -> str:
+    """Return the beginning of a shell script; "" for any other file."""
+    with suppress(OSError), open(path, "rb") as file:
+        content = file.read(_MAX_SCRIPT_BYTES)
+        if path.endswith(".sh") or re.match(rb"#!.*sh\b", content):
+            return os.fsdecode(content)
+    return ""
+
 
 def observe_commands(callback: Callable[[ParsedCommand], None]) -> None:
     """Call *callback* before each command.  If it raises, the command does not start."""
 
     def hook(event: str, arguments: tuple[Any, ...]) -> None:
         if event == "os.system":
-            callback(ParsedCommand.parse(_words_of(arguments[0]), os.getcwd()))
+            callback(_parse_event(arguments[0], None, None))
         elif event == "subprocess.Popen":
-            _, command, directory, _ = arguments
-            start = os.path.abspath(os.fsdecode(directory or os.curdir))
-            callback(ParsedCommand.parse(_words_of(command), start))
+            callback(_parse_event(*arguments[1:]))
 
     sys.addaudithook(hook)
+
+
+def _parse_event(command: Any, directory: Any, environment: Any) -> ParsedCommand:
+    words, is_for_shell = _words_of(command)
+    parsed = ParsedCommand.parse(words, os.path.abspath(os.fsdecode(directory or os.curdir)))
+    return parsed._replace(
+        executable="" if is_for_shell or not words else words[0],
+        search_path=os.pathsep.join(os.get_exec_path(environment)),
+    )
 
 
 def _path_in(directory: str, word: str) -> str:
@@ -65,12 +99,14 @@ def _path_in(directory: str, word: str) -> str:
     return os.path.normpath(os.path.join(directory, expanded))
 
 
-def _words_of(command: Any) -> list[str]:
+def _words_of(command: Any) -> tuple[list[str], bool]:
+    """Return the words of *command*, and whether a shell interprets them."""
     if not isinstance(command, (list, tuple)):
-        return _split_line(os.fsdecode(command))
+        # Windows reports any command as one line.
+        return _split_line(os.fsdecode(command)), os.name != "nt"
     words = list(map(os.fsdecode, command))
     is_for_shell = words[1:2] == ["-c"] and os.path.basename(words[0]) in _SHELLS
-    return _split_line(" ".join(words[2:])) if is_for_shell else words
+    return _split_line(" ".join(words[2:])) if is_for_shell else words, is_for_shell
 
 
 def _split_line(line: str) -> list[str]:

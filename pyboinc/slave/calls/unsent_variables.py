@@ -14,6 +14,7 @@ from typing import Any, Callable, Iterator, List
 
 from pyboinc.errors import SlaveError
 
+from .callers import is_called_by_user
 from .commands import ParsedCommand
 from .missed_files import CallStopped
 from .unsent_files import hash_of_name, split_hashes
@@ -22,9 +23,6 @@ UNSENT_VARIABLES_ATTACHMENT = "unsent variables"
 """The attachment of a job with the hashes of those variables' names."""
 
 COMMAND_LINE = "sys.argv"
-
-_ACCESSOR_MODULES = (__name__, "os", "collections.abc", "posixpath", "ntpath", "argparse")
-"""These read a variable on behalf of their caller."""
 
 
 class _WatchedArguments(List[str]):
@@ -107,17 +105,10 @@ class UnsentVariables:
     def _on_unset(self, name: str) -> None:
         if not (self._is_watching and hash_of_name(name) in self._hashes):
             return
-        if self._is_called_by_user():
+        if is_called_by_user(self._root):
             self._read_by_user = name
             raise CallStopped
         self.read_by_libraries.add(name)
-
-    def _is_called_by_user(self) -> bool:
-        frame = sys._getframe()
-        while frame.f_back and frame.f_globals.get("__name__") in _ACCESSOR_MODULES:
-            frame = frame.f_back
-        file = frame.f_globals.get("__file__")  # a notebook's code has none
-        return file is None or str(file).startswith(self._root)
 
 
 def _describe(name: str) -> str:

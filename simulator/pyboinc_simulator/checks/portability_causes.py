@@ -47,7 +47,7 @@ _ADVICE: dict[str, _TraitAdvice] = {
     ),
     Trait.NO_PROGRAMS: _TraitAdvice(
         "it starts {}, which a volunteer's computer may be unable to run",
-        "Do that step in Python, or send the program with include",
+        "Do that step in Python, send the program with include, or name it with programs",
     ),
     Trait.ENCODING: _TraitAdvice(
         "it opens {} without an encoding, so the host's default is used; here that was cp1252",

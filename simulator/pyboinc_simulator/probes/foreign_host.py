@@ -36,7 +36,9 @@ from pyboinc.credentials import redact
 from pyboinc.file_events import path_of
 from pyboinc.introspection.user_code import is_shared_folder, is_users_file
 from pyboinc.messages.formatting import excerpt_line
+from pyboinc.slave.job_environment import COMMANDS, COMMANDS_DIRECTORY
 from pyboinc.slave.large_files import listed_in
+from pyboinc.slave.needed_programs import NeededPrograms
 from pyboinc_simulator.probes import windows
 from pyboinc_simulator.probes.observer import Observer
 from pyboinc_simulator.probes.probe import SlaveStep, Trait
@@ -179,8 +181,9 @@ def watch_processes(observer: Observer) -> None:
 
 
 def _hide_programs(observer: Observer) -> None:
-    """Make external programs appear missing, except Python and those sent with the job."""
+    """Make external programs appear missing, unless they are Python, sent or declared."""
     job_directories = observer.order.slot, observer.order.program_directory
+    listed = NeededPrograms.listed_in(observer.order.program_directory)
 
     def on_event(event: str, arguments: tuple[Any, ...]) -> None:
         if event == "subprocess.Popen":
@@ -191,7 +194,10 @@ def _hide_programs(observer: Observer) -> None:
             command = os.fsdecode(arguments[0])
         name = next(iter(command.split()), "") if is_shell else command
         program = os.path.abspath(shutil.which(name) or name)
-        is_available = program == sys.executable or program.startswith(job_directories)
+        is_declared = name in (listed.names if listed.named_packages else listed.required)
+        is_installed = name not in COMMANDS and f"/{COMMANDS_DIRECTORY}/" in program
+        is_sent = program.startswith(job_directories) and not is_installed
+        is_available = program == sys.executable or is_sent or is_declared
         # Libraries may run programs such as uname, because they have fallbacks for other systems.
         if is_available or not observer.is_called_by_user("subprocess", "os"):
             return

@@ -139,24 +139,3 @@ if __name__ == "__main__":
 def test_refusal_begins_with_an_open_file(tmp_path):
     workdir = Workdir(tmp_path, {"fit.py": WITH_AN_OPEN_FILE})
     assert refusal_of(workdir).startswith("the variable table is an open file")
-
-
-@pytest.mark.slow
-def test_refusal_begins_with_a_missing_program(home):
-    (home / "data/solver").write_text("#!/bin/sh\n")
-    (home / "data/solver").chmod(0o755)
-    workdir = script(home / "job", "assert not os.system('solver')")
-    refusal = refusal_of(workdir, PATH=f"{home}/data:{os.environ['PATH']}")
-    assert refusal.startswith(f"a command of call() names the program solver ({home}/data/solver)")
-
-
-@pytest.mark.slow
-def test_call_that_ignores_a_missing_program_fails_and_is_not_reused(home):
-    (home / "data/solver").write_text("#!/bin/sh\necho solved\n")
-    (home / "data/solver").chmod(0o755)
-    workdir = script(home / "job", "os.system('solver > run.log 2>&1')", "", [0])
-    search_path = f"{home}/data:{os.environ['PATH']}"
-    assert "names the program solver" in run(workdir, "fit.py", code=1, PATH=search_path).stderr
-
-    run(workdir, "fit.py", PATH=search_path, PYBOINC_SERVE="")
-    assert (workdir / "run.log").read_text() == "solved\n"

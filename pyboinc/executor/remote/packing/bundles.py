@@ -100,6 +100,7 @@ def pack_bundle(
     members = _program_members(function, files.small, manifest, summary)
     _check_member_sizes(function, members)
     members |= _support_members(function, shared_values)
+    members |= requirements.needed_programs().as_members()
     large = describe_large_files(function, files.large)
     data = uncompressed_zip(members | large_files.as_members(large))
     bundle = _make_bundle(function, requirements, data, shared_values, Remark(summary), *notes)

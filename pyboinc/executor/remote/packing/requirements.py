@@ -22,11 +22,15 @@ from pyboinc.executor.call_reads import (
     reads_in,
     with_kind,
 )
+from pyboinc.executor.remote.function_programs import (
+    programs_for_archive,
+)
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.reuse.os_hooks import ALL_VARIABLES
 from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.calls.output_patterns import JOB_DIRECTORY_ROOT, matches_outputs
+from pyboinc.slave.needed_programs import NeededPrograms
 from pyboinc.slave.portable_paths import relative_name
 
 
@@ -72,6 +76,10 @@ class Requirements:
     """Whether the trial was skipped, or was stopped before its calls finished."""
     awaits_trial: bool = False
     """Whether the archive is provisional: its jobs were sent while the trial was still running."""
+    declared_programs: list[str] = field(default_factory=list)
+    """The entries of the setting ``programs``."""
+    programs: dict[str, int] = field(default_factory=dict)
+    """The installed programs in the calls' commands, each with its ``ProgramNeed``."""
     derived: DerivedOutputs = field(default_factory=DerivedOutputs, repr=False)
     """The outputs observed in trials.  Stored separately, because they change after packing."""
 
@@ -89,6 +97,9 @@ class Requirements:
     def paths(self) -> dict[str, str]:
         """The states of the files and directories among the ``reads``, by name."""
         return of_kind(self.reads, ReadKind.PATH)
+
+    def needed_programs(self) -> NeededPrograms:
+        return programs_for_archive(self.declared_programs, self.programs)
 
     def with_files(self, states: Mapping[str, str]) -> Requirements:
         """Return a copy that also reads these files.  Packing recomputes their *states*."""

@@ -4,7 +4,7 @@ For example::
 
     fit() takes this to the lab's computers, where others can read it:
       variables     RATE = 0.5, GRID (100 x 3 float64), TITLE (text, 41 characters)
-      they need     numpy
+      they need     numpy, the program xtb
 
 Each variable is described just enough to be recognized, and a credential's value is never shown.
 """
@@ -56,7 +56,7 @@ def summarize(
         "arguments": [redact(shell_quote(*manifest["arguments"]))],
         "environment": list(manifest["environment"]),
         "each call": _describe_per_call_files(function, requirements),
-        "they need": function.packages(requirements.paths),
+        "they need": [*function.packages(requirements.paths), *_describe_programs(requirements)],
     }
     without_values = {
         "variables": list(variables),
@@ -81,6 +81,16 @@ def _describe_sent_variables(
     for name, text in describe_variables(imported).items():
         descriptions[name] = f"{text} (hosts compute their own)"
     return descriptions
+
+
+def _describe_programs(requirements: Requirements) -> list[str]:
+    programs = requirements.needed_programs()
+    possible = sorted(requirements.programs.keys() - set(programs.required))
+    return [
+        *(f"the package {entry}" for entry in programs.named_packages),
+        *(f"the program {name}" for name in programs.required),
+        *(f"perhaps the program {name}" for name in possible),
+    ]
 
 
 def _describe_per_call_files(function: RemoteFunction, requirements: Requirements) -> list[str]:

@@ -51,6 +51,7 @@ _KINDS = (
     "lacked",
     "unobserved",
     "unset",
+    "programs",
 )
 """The kinds of warnings.  Each is stored in a file that is named after it and the archive."""
 

@@ -12,9 +12,7 @@ from collections.abc import Iterable, Iterator
 
 from pyboinc import system
 from pyboinc.credentials import redact
-from pyboinc.executor.call_reads import of_kind
 from pyboinc.executor.paths_in_text import paths_in
-from pyboinc.executor.remote.missing_programs import describe_missing_programs
 from pyboinc.executor.remote.packing.data_files import describe_withheld, files_to_send
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.program.remote_function import (
@@ -25,10 +23,9 @@ from pyboinc.executor.remote.program.unsendable_objects import explain_unsendabl
 from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.comparison import TriedCalls
-from pyboinc.executor.remote.trials.launcher import Trial, TrialPair
+from pyboinc.executor.remote.trials.launcher import TrialPair
 from pyboinc.executor.variable_pickler import encode_users_path
 from pyboinc.messages.formatting import excerpt_line, printable_line, shorten_list
-from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.calls.shared_directories import PATH_ADVICE
 from pyboinc.slave.file_report import FileReport
 from pyboinc.slave.remedies import without_advice
@@ -37,8 +34,9 @@ _VARIABLE_ADVICE = "create it in the pool's initializer, or outside the `if __na
 _MAX_PATHS_SHOWN = 20
 
 _SUBPROCESS_ADVICE = (
-    "It starts a program or copies the environment, which is not sent: hosts need that "
-    "program installed, and get only the variables that you name with --send-env"
+    "It starts a program or copies the environment, which is not sent: hosts get only the "
+    "variables that you name with --send-env; if it starts further programs, name those with "
+    "programs=[...]"
 )
 _UNOBSERVED_FILES_ADVICE = (
     "This system cannot see which files C code or a subprocess opens: name any that it "
@@ -61,7 +59,7 @@ def explain_problem(
     function = archive.function
     if confirmed := [*_absolute_paths(function, trials), *_missing_variables(function, trials)]:
         return "\n".join([*confirmed, without_advice(str(problem))])
-    missing = [*missing_programs(archive, trials.local), *_withheld_files(archive)]
+    missing = _withheld_files(archive)
     unsendable = explain_unsendable(function.unsent_values(), _VARIABLE_ADVICE)
     causes = filter(None, [*_causes_in_files(archive, tried, reports), unsendable, *others])
     lines = [*missing, str(problem), *(f"A possible cause: {cause}" for cause in causes)]
@@ -115,14 +113,6 @@ def _missing_variables(function: RemoteFunction, trials: TrialPair) -> Iterator[
             yield _OPEN_FILE.format(place=place, function=function.name, mode=mode)
         elif is_missing and (explanation := explain_unsendable({place: value}, _VARIABLE_ADVICE)):
             yield explanation
-
-
-def missing_programs(archive: FunctionArchive, local: Trial) -> Iterator[str]:
-    """Describe the programs that a *local* trial's commands name, and that no job would find."""
-    names = {
-        name for record in local.output.records for name in of_kind(record.reads, ReadKind.PROGRAM)
-    }
-    return describe_missing_programs(archive.function.name, archive.requirements, names)
 
 
 def _withheld_files(archive: FunctionArchive) -> Iterator[str]:

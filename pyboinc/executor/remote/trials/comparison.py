@@ -25,6 +25,7 @@ from pyboinc.config.table import count_cores, physical_memory
 from pyboinc.errors import ConfigurationError, EncodeError
 from pyboinc.executor import simulation_hooks
 from pyboinc.executor.call_reads import MISSING
+from pyboinc.executor.local.trial_options import HIDDEN_PROGRAM, IMPORT_ONLY
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.packing.function_archive import (
     FunctionArchive,
@@ -165,7 +166,13 @@ class CallComparer:
     def import_in_sandbox(self, archive: FunctionArchive, call: RemoteCall) -> Trial:
         """Only import the program, as the job of *call* would."""
         job = self.jobs.for_trial(archive, [call])
-        return self.launcher.run_in_sandbox(self._bundle_of(job), job.input, runs_calls=False)
+        return self.launcher.run_in_sandbox(self._bundle_of(job), job.input, {IMPORT_ONLY: "1"})
+
+    def run_without_program(
+        self, archive: FunctionArchive, calls: Sequence[RemoteCall], name: str
+    ) -> Trial:
+        job = self.jobs.for_trial(archive, calls)
+        return self.launcher.run_in_sandbox(self._bundle_of(job), job.input, {HIDDEN_PROGRAM: name})
 
     def _run_job(self, job: PreparedJob) -> Trial:
         return self.launcher.run_in_sandbox(self._bundle_of(job), job.input)

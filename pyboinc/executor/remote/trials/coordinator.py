@@ -65,7 +65,7 @@ class TrialCoordinator:
         if self._background:
             trial.inherited = self._background.provisional.requirements
             return trial.draft(awaits_trial=True)
-        if builder.settings.skip_trial:
+        if builder.skips_trial:
             return self._without_trial(trial)
         if builder.hosts.are_simulated:  # a simulation must not depend on real time
             return trial.run()
@@ -104,11 +104,12 @@ class TrialCoordinator:
             function.late_files.add_compiled_files()
         archive = trial.draft()
         archive.add_notes(trial_notes.about_function(self.comparer))
-        archive.add_notes([notes.trial_skipped(function.name)])
+        archive.add_notes([notes.trial_skipped(function.name, self.builder.programs.missing_here)])
         return archive
 
     def _from_findings(self, trial: FunctionTrial, findings: TrialFindings) -> FunctionArchive:
         findings.pass_on(trial.function, self.builder.call_time)
+        self.builder.programs.update(findings.archive.requirements.programs)
         trial.inherited = findings.archive.requirements
         if findings.repeat is Repeat.PROBE:
             trial.probe()

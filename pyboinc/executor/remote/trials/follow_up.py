@@ -57,7 +57,7 @@ class FollowUpTrials:
         if self.task:
             return CallVerdict.HOLD
         has_given_up = self._fruitless_trials >= _MAX_FRUITLESS_TRIALS
-        if call.was_tried_here or has_given_up or self.comparer.settings.skip_trial:
+        if call.was_tried_here or has_given_up or self.comparer.builder.skips_trial:
             return CallVerdict.ACCEPT
         call.was_tried_here = True
         try:

@@ -44,6 +44,7 @@ from pyboinc.executor.remote.trials.launcher import (
     time_limit,
 )
 from pyboinc.executor.remote.trials.output_trials import OutputTrials
+from pyboinc.executor.remote.trials.program_trials import programs_named_in, try_without_programs
 from pyboinc.executor.remote.trials.trial_files import MissingFiles
 
 MAX_WAIT_SECONDS = 10
@@ -174,6 +175,7 @@ class FunctionTrial:
 
         archive = self._with_derived_inputs(archive, tried)
         archive = self._with_imported_variables(archive, first.trials.remote)
+        archive = self._with_tried_programs(archive, tried[0])
         if not all(self.comparer.launcher.is_complete(run) for run in self.local_runs.values()):
             # No result shows whether the settings of packages matter, so they are sent in any case.
             self.function.definitions.add_package_settings(first.trials.portable_package_settings())
@@ -233,8 +235,10 @@ class FunctionTrial:
                 self._probe(call)
 
     def _run_locally(self, calls: Sequence[RemoteCall], early: EarlySandbox | None) -> Trial:
-        self.local_runs[calls[0]] = self.comparer.run_locally(calls, beside=early)
-        return self.local_runs[calls[0]]
+        local = self.comparer.run_locally(calls, beside=early)
+        self.local_runs[calls[0]] = local
+        self.builder.programs.add_seen(programs_named_in(local))
+        return local
 
     def _try_sample(self, archive: FunctionArchive, first_run: Trial) -> TriedCalls | None:
         """Try the other calls that there is time for; if files are used, at least the last one."""
@@ -309,6 +313,13 @@ class FunctionTrial:
         if not imported or self.builder.hosts.are_simulated:
             return archive
         return self._repack(archive, replace(archive.requirements, imported_variables=imported))
+
+    def _with_tried_programs(self, archive: FunctionArchive, first: TriedCalls) -> FunctionArchive:
+        if not self.builder.hosts.are_simulated:  # those have all of this computer's programs
+            try_without_programs(self.comparer, archive, first)
+        if archive.requirements.programs == self.builder.programs.needs:
+            return archive
+        return self._repack(archive, archive.requirements)
 
     def _pack(self, requirements: Requirements) -> FunctionArchive:
         return self.builder.pack(requirements, self.shared_values)

@@ -37,7 +37,7 @@ from pyboinc.executor.local.dependency_hashes import (
 )
 from pyboinc.executor.local.job_server import SCRATCH_DIRECTORY
 from pyboinc.executor.local.local_runner import MAX_TRIAL_SECONDS
-from pyboinc.executor.local.trial_options import BESIDE_LOCAL, IMPORT_ONLY, TrialOptions
+from pyboinc.executor.local.trial_options import BESIDE_LOCAL, TrialOptions
 from pyboinc.executor.program_calls import PoolCall, encode_job_input
 from pyboinc.executor.remote.program.call_encoder import LoadedClassRegistry
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
@@ -354,8 +354,9 @@ class TrialLauncher:
         self.stops_sandbox = was_cut_short and self.function.outgoing.are_hosts_private
         return trial._replace(was_cut_short=was_cut_short, roots=[*overlaid, os.sep])
 
-    def run_in_sandbox(self, archive: Bundle, job_input: bytes, runs_calls: bool = True) -> Trial:
-        variables = {} if runs_calls else {IMPORT_ONLY: "1"}
+    def run_in_sandbox(
+        self, archive: Bundle, job_input: bytes, variables: Mapping[str, str] = {}
+    ) -> Trial:
         with self._start(archive, job_input, is_sandboxed=True, variables=variables) as running:
             return running.wait()
 

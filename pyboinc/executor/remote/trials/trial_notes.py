@@ -9,7 +9,6 @@ from pyboinc.executor.remote.packing.requirements import variables_matching
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.program.unsendable_objects import explain_shared_object
 from pyboinc.executor.remote.trials import trial_files
-from pyboinc.executor.remote.trials.causes import missing_programs
 from pyboinc.executor.remote.trials.comparison import CallComparer, TriedCalls
 from pyboinc.executor.remote.trials.launcher import Trial, TrialPair
 from pyboinc.executor.returned_paths import RETURNED_PATHS
@@ -151,4 +150,3 @@ def _about_commands(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> It
             f"{shorten_list(paths, _MAX_PATTERNS_SHOWN)}, which hosts have only if they share your "
             f"disk; otherwise {PATH_ADVICE}"
         )
-    yield from map(Alert, missing_programs(archive, tried[0].comparison.trials.local))

@@ -19,7 +19,7 @@ from typing import Any
 
 from pyboinc import file_events
 from pyboinc.executor.local.dependency_hashes import write_dependency_hashes
-from pyboinc.executor.local.trial_options import BESIDE_LOCAL, IMPORT_ONLY
+from pyboinc.executor.local.trial_options import BESIDE_LOCAL, HIDDEN_PROGRAM, IMPORT_ONLY
 from pyboinc.executor.paths_in_text import paths_in
 from pyboinc.executor.remote.program.replaced_functions import (
     ImportListing,
@@ -28,6 +28,7 @@ from pyboinc.executor.remote.program.replaced_functions import (
 )
 from pyboinc.executor.remote.trials.imported_variables import record_imported_variables
 from pyboinc.executor.remote.trials.path_records import COMMAND_PATHS, HIDDEN_PATHS
+from pyboinc.executor.remote.trials.program_hider import ProgramHider
 from pyboinc.introspection.user_code import is_shared_folder, is_users_file
 from pyboinc.slave.calls.shared_directories import command_in
 from pyboinc.slave_detection import IN_SLOT
@@ -51,6 +52,7 @@ _UNOBSERVABLE_EVENTS = ("subprocess.Popen", "os.system", "os.posix_spawn", "os.e
 _START_TIME = time.time()
 _IS_BESIDE_LOCAL = os.environ.pop(BESIDE_LOCAL, None) is not None
 _IS_IMPORT_ONLY = os.environ.pop(IMPORT_ONLY, None) is not None
+_HIDER = ProgramHider(os.environ.pop(HIDDEN_PROGRAM)) if HIDDEN_PROGRAM in os.environ else None
 
 _import_listing: ImportListing = {}
 
@@ -69,6 +71,8 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
     elif event == "pyboinc.imported":  # before the pool's initializer can patch functions
         if _IS_IMPORT_ONLY:
             os._exit(0)
+        if _HIDER:
+            _HIDER.hide(slot)
         _import_listing.update(write_import_listing(slot))
         # Files missing during the import are harmless: the sent variables replace their data.
         HIDDEN_PATHS.clear(slot)

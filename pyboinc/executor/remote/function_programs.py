@@ -1,0 +1,86 @@
+"""Tracks which installed programs the calls of a function need on hosts.
+
+A program in a tried call's command is at first only *possible*.  It becomes *required* when a call
+goes wrong without it, in the sandbox or on a host.  From then on, jobs check for it at their start.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from collections.abc import Iterable, Mapping
+from enum import IntEnum
+
+from pyboinc.archive.declared_programs import DeclaredPrograms
+from pyboinc.introspection.user_code import is_users_file
+from pyboinc.slave.job_environment import COMMANDS
+from pyboinc.slave.needed_programs import NeededPrograms
+
+_BASIC_COMMANDS = {
+    *("[", "date", "echo", "env", "false", "printf", "sh", "sleep", "test", "true", "uname"),
+    *("basename", "cd", "chmod", "cp", "dirname", "ln", "ls", "mkdir", "mv", "pwd", "rm", "touch"),
+    *("cat", "cut", "grep", "head", "sed", "sort", "tail", "tee", "tr", "uniq", "wc"),
+}
+"""Any Unix has these, so they are neither listed nor tried until a host misses one."""
+
+
+class ProgramNeed(IntEnum):
+    """What is known about a program; a higher value overrules.  Archives store the values."""
+
+    POSSIBLE = 0
+    #: a tried call does the same without it
+    OPTIONAL = 1
+    REQUIRED = 2
+
+
+class FunctionPrograms:
+    """The programs of one function, besides the *entries* of the setting ``programs``."""
+
+    def __init__(self, entries: Iterable[str]) -> None:
+        self.declared = DeclaredPrograms(entries)
+        self.missing_here = self.declared.missing_here()
+        self.needs: dict[str, int] = {}
+
+    def update(self, needs: Mapping[str, int]) -> None:
+        for name, need in needs.items():
+            self.needs[name] = int(max(need, self.needs.get(name, need)))
+
+    def add_seen(self, names: Iterable[str]) -> None:
+        """Add the programs that a local run's commands have named."""
+        for name in filter(self.is_installed_here, names):
+            is_sent = os.path.isabs(name) and is_users_file(name)
+            if not is_sent and os.path.basename(name) not in _BASIC_COMMANDS:
+                self.update({name: ProgramNeed.POSSIBLE})
+
+    def is_installed_here(self, name: str) -> bool:
+        """Whether *name* is a program of this computer, other than Python, which jobs bring."""
+        is_relative = os.sep in name and not os.path.isabs(name)
+        is_python = os.path.basename(name) in COMMANDS or name == sys.executable
+        return name.isprintable() and not (is_relative or is_python) and bool(shutil.which(name))
+
+    def untried(self) -> list[str]:
+        """Return the programs on ``PATH`` of which it is unknown whether calls need them."""
+        possible = {name for name, need in self.needs.items() if need == ProgramNeed.POSSIBLE}
+        possible -= {*self.declared.programs, *self.declared.packages}
+        return sorted(name for name in possible if os.sep not in name)
+
+    def needed_among(
+        self, not_found: Iterable[str], absent: Iterable[str], has_failed: bool
+    ) -> set[str]:
+        """Return the programs without which a call on a host must be taken to have gone wrong.
+
+        The arguments are from its report.  A program that is missing here too is none of them.
+        """
+        needed = {name for name in absent if self.needs.get(name) == ProgramNeed.REQUIRED}
+        for name in not_found:
+            is_optional = self.needs.get(name) == ProgramNeed.OPTIONAL and not has_failed
+            if not is_optional and (self.is_installed_here(name) or name in self.declared.packages):
+                needed.add(name)
+        return needed
+
+
+def programs_for_archive(entries: Iterable[str], needs: Mapping[str, int]) -> NeededPrograms:
+    """Return the list for an archive, from the setting's *entries* and a function's *needs*."""
+    required = (name for name, need in needs.items() if need == ProgramNeed.REQUIRED)
+    return DeclaredPrograms(entries).for_archive(required, needs)
