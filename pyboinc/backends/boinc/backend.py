@@ -264,7 +264,7 @@ class BoincBackend(Backend):
             self._apply_raised_limits()
 
     def _apply_raised_limits(self) -> None:
-        """Update the workunits' limits, and replace those that were stopped at a lower one."""
+        """Update the workunits' limits, and replace those that get another chance."""
         session = self._session
         stops = session.delivery.limit_stops
         if stops.has_new_limits:
@@ -435,14 +435,15 @@ class BoincBackend(Backend):
 
     def wait_reasons(self) -> list[WaitReason]:
         counts = self.counts()
+        reasons = self._session.delivery.missing_programs.wait_reasons() if counts.queued else []
         # A job also counts as running if its host has lost the GPU.
         may_wait = counts.queued or (counts.running and self._session.batch.gpu_app_id)
         found = self._session.diagnoses.find_standstill() if may_wait else None
         if found is None:
-            return []
+            return reasons
         symptom, diagnosis = found
         text = f"{symptom}: {diagnosis.cause}; {diagnosis.remedy}"
-        return [WaitReason("project", counts.queued or counts.running, text)]
+        return [*reasons, WaitReason("project", counts.queued or counts.running, text)]
 
     def host_cores(self, since: float) -> dict[str, int]:
         """Return the cores of each host that has contacted the project *since* that time.

@@ -28,6 +28,7 @@ from pyboinc.backends.boinc.batch_rows import (
     split_into_pages,
 )
 from pyboinc.backends.boinc.limit_stops import LimitStops
+from pyboinc.backends.boinc.missing_programs import MissingProgramReports
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.causes import FirstErrors, cause_of_end
 from pyboinc.errors import RejectedResult
@@ -60,6 +61,7 @@ class Delivery:
         self._batch = batch
         self._errors = errors
         self.limit_stops = LimitStops(directory, batch, errors)
+        self.missing_programs = MissingProgramReports(directory, batch, errors)
         self._files = BatchFiles(project.pyboinc_folder, batch.id)
         self._jobs_without_output: set[int] = set()
 
@@ -190,7 +192,10 @@ class Delivery:
         workunits = [row for row in workunits if row.id not in stops.to_replace]
         reports: dict[int, bytes] = {}
         size = 0
-        for failure in self._make_failures(workunits):
+        for workunit, failure in zip(workunits, self._make_failures(workunits), strict=True):
+            if self.missing_programs.try_again(failure):
+                stops.to_replace[workunit.id] = workunit
+                continue
             self._show_failure(failure)
             reports[failure.index] = failure_to_bytes(failure)
             size += len(reports[failure.index])
@@ -228,7 +233,8 @@ class Delivery:
             name = parse_workunit_name(row.name.rpartition("_")[0])
             if name is not None and self._is_pending(name):
                 (attempt,) = results.make_attempts([row], self._directory, name.sequence)
-                self._show_error(row.name.removeprefix("pyb_"), attempt)
+                if not self.missing_programs.announce(name.sequence, attempt):
+                    self._show_error(row.name.removeprefix("pyb_"), attempt)
 
     def _show_failure(self, failure: Failure) -> None:
         for attempt in failure.attempts:

@@ -32,9 +32,10 @@ from pyboinc.backends.boinc.database import Database, as_text
 from pyboinc.backends.boinc.raised_limits import RaisedLimits
 from pyboinc.backends.client_stderr import LIMITS_BY_EXIT_STATUS, TaskReport, read_task_report
 from pyboinc.backends.measurements import MEASUREMENTS, BatchMeasurements, Total
-from pyboinc.config.limits import Limits, deadline_message, limit_message
+from pyboinc.config.limits import REQUIREMENTS, Limits, deadline_message, limit_message
 from pyboinc.config.soft_limits import DEFAULTS, exhausted_message, is_soft, with_given
 from pyboinc.jobdir import JobDirectory
+from pyboinc.project.fit import describe_missing
 from pyboinc.project.states import (
     OUTCOME_TEXTS,
     REASONS_OF_ERRORS,
@@ -45,6 +46,7 @@ from pyboinc.project.states import (
     describe_outcome,
 )
 from pyboinc.slave.boinc_api import EXIT_MEMORY_EXCEEDED, EXIT_STATUS_PREFIX
+from pyboinc.slave.needed_programs import read_missing
 
 _SELECT_SENT_RESULTS = f"""
     select r.workunitid, r.name, r.server_state, r.outcome, r.validate_state, r.exit_status,
@@ -247,10 +249,23 @@ def make_attempts(
                 message = f"it needs more {name}; a running master sends it again with more"
                 attempt = replace(attempt, outcome=WITHDRAWN, exit_status=0)
             attempt = replace(attempt, stderr=f"{attempt.stderr.rstrip()}\n{message}\n".lstrip())
+        elif programs := missing_programs(attempt, directory, sequence):
+            message = (
+                f"{describe_missing({attempt.host: programs})}; {REQUIREMENTS['programs'].remedy}"
+            )
+            attempt = replace(attempt, stderr=f"{attempt.stderr.rstrip()}\n{message}\n")
         attempts.append(attempt)
     # Outputs are compared only once there are `quorum` of them.  If there were fewer, an attempt
     # marked "inconclusive" has not disagreed with any other, so report it as a success.
     return mark_uncompared_as_success(attempts, limits.quorum)
+
+
+def missing_programs(attempt: Attempt, directory: JobDirectory, sequence: int) -> list[str]:
+    """Return the programs of the job *sequence* that the host of *attempt* has not found."""
+    if attempt.outcome != CLIENT_ERROR or not read_missing(attempt.stderr):
+        return []  # without reading the spool, which is slow for a large batch
+    digest = directory.run_record.archive_to_run(directory.spool.call(sequence).bundle)
+    return directory.archives.programs_of(digest).missing_in(attempt.stderr)
 
 
 def exceeded_limit(attempt: Attempt) -> str:

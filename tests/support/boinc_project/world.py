@@ -47,6 +47,7 @@ from pyboinc.project import (
     Workunit,
 )
 from pyboinc.slave import TRICKLE_UP
+from pyboinc.slave.needed_programs import missing_line
 
 PROJECT = "projects/127.0.0.1_test"
 """Where a client keeps a project's files, relative to the client's data directory."""
@@ -392,6 +393,9 @@ class World:
         elif fate == "memory limit":
             report = Report.success(instance, None)
             stderr = _client_report(0, "memory limit 1 MB reached\npyboinc: exit status 198\n")
+        elif fate == "lacks xtb":
+            report = Report.success(instance, None)
+            stderr = _client_report(0, f"{missing_line(['xtb'])}\n")
         elif fate == "disk limit":
             report = Report.error(instance, 196)
             stderr = CLIENT_REPORT.format(message="Disk usage limit exceeded", stderr="")

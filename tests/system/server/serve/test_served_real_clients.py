@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 import pythons
 from boinc_lab import BOINC, ServedRun, command, wait_for_success
-from masters import Workdir
+from masters import Workdir, finish
 from served_masters import install_keys, make_workdir
 
 from pyboinc import app_versions as build
@@ -226,3 +226,12 @@ def _check_resume_after_client_kill(harness: ServedRun) -> None:
         "the client's task goes on from its checkpoint", lambda: len(harness.starts(6)) == 2
     )
     assert harness.starts(6)[1] > 0
+
+
+def test_run_names_the_program_that_its_only_client_lacks(tmp_path: Path) -> None:
+    workdir = make_workdir(tmp_path / "job", 1)
+    run = finish(workdir.start(command=command(1, "--programs=no-such-sölver")), 180)
+
+    assert run.code == 2
+    assert "no host has: the program no-such-sölver is missing on boinc-1" in run.stderr
+    assert workdir.select(f"select * from result where host is not null and {KEPT}") == []
