@@ -26,7 +26,7 @@ VARIES = [
 ]
 """Patterns for output that varies between runs, each with its replacement."""
 
-PROGRESS = re.compile(r"pyboinc: \d+ of \d+ handled: .* left$")
+PROGRESS = re.compile(r"pyboinc: \d+ of \d+ handled: .*( left| queued, .*)$")
 """Matches a progress line.  These are ignored, because a fast machine may not print any."""
 
 

@@ -27,6 +27,9 @@ def call(argument):
     {body}
 
 if __name__ == "__main__":
+    # On a busy computer, hosts would start before the trial ends, and take another route.
+    from pyboinc.executor.remote.trials import function_trial
+    function_trial.PROBE_SECONDS = function_trial.MAX_WAIT_SECONDS = 60
     with Executor({settings}) as pool:
         print(list(pool.map(call, {arguments})))
 """

@@ -350,6 +350,8 @@ def call(group, day):
         file.write("day\\nunit\\n" * (is_new or not file.tell()) + f"{day}\\n")
 
 if __name__ == "__main__":
+    from pyboinc.executor.remote.trials import function_trial
+    function_trial.PROBE_SECONDS = function_trial.MAX_WAIT_SECONDS = 60
     with Pool() as pool:
         for day in sys.argv[1:]:
             pool.starmap(call, [(group, day) for group in ("iron", "tin", "zinc")])
