@@ -125,3 +125,43 @@ def test_call_resumes_from_a_restart_file_of_its_own(tmp_path: Path) -> None:
     results, (files,), _ = run_to_end(tmp_path, WITH_RESTART_FILE, [0])
     assert results == [3]
     assert files == {(APPENDED, "rows.txt", b"0123"), (WRITTEN, "state.txt", b"4")}
+
+
+CONTINUES_ITS_ROWS = """
+    rows = Path("rows.txt")
+    first = len(rows.read_text()) if rows.exists() else 0
+    for step in range(first, 3):
+        append(rows, str(step))
+        interrupt_once("once")
+    return first
+"""
+
+STARTS_A_SOLVER = """
+    append("rows.txt", "row")
+    status = os.system("test -f solver.rst || ! touch solver.rst")
+    interrupt_once("once")
+    return int(status == 0)
+"""
+
+
+@pytest.mark.parametrize(
+    ("body", "contents"),
+    [
+        (CONTINUES_ITS_ROWS, {"rows.txt": b"012"}),
+        (STARTS_A_SOLVER, {"rows.txt": b"row", "solver.rst": b""}),
+    ],
+    ids=["rows", "solver"],
+)
+def test_only_call_of_a_job_finds_the_files_that_it_has_left(tmp_path, body, contents) -> None:
+    results, (files,), _ = run_to_end(tmp_path, body, [0])
+    assert results == [1]
+    assert {name: content for _, name, content in files} == contents
+
+
+WRITES_A_HEADER = 'append("a.csv", "row" if os.path.exists("a.csv") else "header row")'
+
+
+@pytest.mark.parametrize("statement", ['os.mkdir("case")', WRITES_A_HEADER])
+def test_job_fails_if_its_call_cannot_cope_with_those_files(tmp_path, statement) -> None:
+    with pytest.raises(AssertionError, match="files of its interrupted attempt"):
+        run_to_end(tmp_path, f"    {statement}\n    interrupt_once('once')", [0])

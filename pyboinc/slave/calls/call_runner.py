@@ -47,7 +47,7 @@ from .call_observer import CallObserver
 from .call_report import CallReport
 from .call_results import CallResults
 from .calls_output import CallsOutput
-from .file_writes import FileWrites
+from .file_writes import FileWrites, UnsuitableHost
 from .job_options import JobOptions
 from .missed_programs import remove_shims
 from .overrun_watch import OverrunWatch
@@ -59,7 +59,7 @@ from .written_files import AllWrittenFiles
 FILE_PREFIX = "file "  # begins the name of an attachment that is a file
 LARGE_FILE_PREFIX = "large file "  # the same for the state of a large file, which the host ignores
 
-_HOST_ERRORS = (ImportError, MemoryError)
+_HOST_ERRORS = (ImportError, MemoryError, UnsuitableHost)
 """Errors that are the host's fault: they fail the job, so that another host retries it."""
 
 _DISK_FULL_ERRORS = (errno.ENOSPC, errno.EDQUOT)
@@ -88,7 +88,8 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     program.is_resumed = resumed is not None
     observer = CallObserver(slot, program, attachments)
     observer.install()
-    with closing(CallMessages(job.slot, options, program.paths, program.is_resumed)) as messages:
+    has_checkpoint = resumed is not None and resumed.has_checkpoint
+    with closing(CallMessages(job.slot, options, program.paths, has_checkpoint)) as messages:
         program.import_modules()  # first, because the pickles refer to these modules
         runner = _CallRunner(job, program, attachments, options, observer, messages)
         runner.run_initializer()

@@ -1,14 +1,15 @@
 """Lets a pool's job continue after its host has restarted it.
 
 A call that has saved a checkpoint *resumes*: it finds its files as it left them, and returns them
-as if it had never been interrupted.  Any other call starts again with only the job's inputs.
+as if it had never been interrupted.  A job's only call finds its files even without one, since a
+solver may continue from them.  Any other call starts again with only the job's inputs.
 
-A call's first checkpoint creates these files in a directory in the slot:
+These files in a directory in the slot record the progress:
 
     current     which call is running, and what is needed to tell which files it has changed
     0, 3, ...   the outputs of the calls before it, starting at that index; they do not run again
 
-A job whose calls save no checkpoints writes nothing.
+A job of several calls writes them only once a call saves a checkpoint.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from __future__ import annotations
 import json
 import os
 from _thread import RLock
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from typing import Any, Dict, Iterator, NamedTuple, cast
 
 from pyboinc import file_events, slave
@@ -25,6 +26,7 @@ from pyboinc.slave.files import read_bytes, write_atomically
 from .call_instance import CallInstance
 from .calls_output import CallsOutput
 from .file_writes import FileWrites, Stamp
+from .leftover_files import LeftoverFiles
 from .unsent_files import UnsentFiles
 
 _DIRECTORY = "pyboinc..calls"  # a server cannot create a name with ".."; see job_environment.py
@@ -32,15 +34,23 @@ _CURRENT_CALL_FILE = f"{_DIRECTORY}/current"
 
 
 class SavedCall(NamedTuple):
-    """The state of a call that can resume.  Its last fields are those of the file observers."""
+    """The state of a call that can resume.  Most fields are those of the file observers."""
 
     position: int
     root: str
-    has_restart_file: bool
     found: dict[str, Any]
     offsets: dict[str, int]
     begun: list[str]
     partial_files: list[str]
+    has_checkpoint: bool = False
+
+    def has_rewritten_input(self) -> bool:
+        """A call that starts again would apply its change twice."""
+        return any(
+            path not in self.offsets and Stamp.of(path) != Stamp(*stamp)
+            for path, stamp in self.found.items()
+            if stamp
+        )
 
 
 def prepare_slot(job: slave.Instance, call_count: int, root: str) -> SavedCall | None:
@@ -48,8 +58,9 @@ def prepare_slot(job: slave.Instance, call_count: int, root: str) -> SavedCall |
     with suppress(OSError, ValueError):  # the file is missing, or torn by a power failure
         saved = SavedCall(*json.loads(read_bytes(f"{job.slot}/{_CURRENT_CALL_FILE}")))
         has_checkpoint = CallInstance(job, saved.position, call_count).has_checkpoint()
-        if saved.root == root and (has_checkpoint or saved.has_restart_file):
-            return saved
+        keeps_files = has_checkpoint or (call_count == 1 and not saved.has_rewritten_input())
+        if saved.root == root and keeps_files:
+            return saved._replace(has_checkpoint=has_checkpoint)
     for name in (_CURRENT_CALL_FILE, slave.CHECKPOINT):
         with suppress(FileNotFoundError):
             os.unlink(f"{job.slot}/{name}")
@@ -88,6 +99,8 @@ class Recovery:
         self._saved_outputs = 0
         self._is_observing = False
         self._uses_checkpoints = False
+        self._is_only_call = False
+        self._leftovers: LeftoverFiles | None = None
         self._lock = RLock()  # a call's threads may open files at the same time
 
     def restore(self, resumed: SavedCall | None, call_count: int) -> int:
@@ -97,7 +110,10 @@ class Recovery:
         if resumed:
             self._restore_observers(resumed)
             self._saved_call = resumed
-        if resumed or call_count == 1:
+            if not resumed.has_checkpoint:
+                self._leftovers = LeftoverFiles(self._root, self._writes)
+        self._is_only_call = call_count == 1
+        if resumed or self._is_only_call:
             self._observe_files()
         return self._saved_outputs
 
@@ -110,8 +126,11 @@ class Recovery:
         if self._uses_checkpoints:
             self._save_outputs(index)
         self._position = index
+        if self._is_only_call:
+            self._save_call()
         try:
-            yield
+            with self._leftovers.watching() if self._leftovers else nullcontext():
+                yield
         finally:
             with self._lock:
                 self._position = None
@@ -122,7 +141,7 @@ class Recovery:
 
     def on_checkpoint(self) -> None:
         if self._saved_call is None:
-            self._save_call(has_restart_file=False)
+            self._save_call()
             self._observe_files()
 
     def _observe_files(self) -> None:
@@ -136,23 +155,14 @@ class Recovery:
         )
 
     def _on_file_event(self, event: file_events.FileEvent) -> None:
+        if self._leftovers:
+            self._leftovers.on_file_event(event)
         saved = self._saved_call
-        if saved is None:
-            if self._updates_restart_file(event):
-                self._save_call(has_restart_file=True)
-        elif saved.offsets != self._writes.offsets or set(saved.begun) != self._writes.begun:
-            self._save_call(saved.has_restart_file)
+        writes = self._writes
+        if saved and (saved.offsets != writes.offsets or set(saved.begun) != writes.begun):
+            self._save_call()
 
-    def _updates_restart_file(self, event: file_events.FileEvent) -> bool:
-        """Whether the call replaces a file that it first looked for, and then created.
-
-        Such a file, like ``state.json``, serves as a checkpoint.
-        """
-        path = event.target or event.path
-        replaces = bool(event.target or event.flags & os.O_TRUNC)
-        return replaces and self._unsent.was_looked_for(path) and Stamp.of(path) is not None
-
-    def _save_call(self, has_restart_file: bool) -> None:
+    def _save_call(self) -> None:
         with self._lock:
             if self._position is None:
                 return
@@ -161,7 +171,6 @@ class Recovery:
             self._saved_call = SavedCall(
                 position=self._position,
                 root=self._root,
-                has_restart_file=has_restart_file,
                 found=dict(self._writes.found or {}),
                 offsets=dict(self._writes.offsets),
                 begun=list(self._writes.begun),
