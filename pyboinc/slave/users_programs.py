@@ -16,6 +16,12 @@ from pyboinc.slave.job_environment import COMMANDS, COMMANDS_DIRECTORY
 from pyboinc.slave.needed_programs import NeededPrograms, exit_if_missing
 from pyboinc.slave_detection import USERS_PATH
 
+ACTIVATE = """\
+for script in "$CONDA_PREFIX"/etc/conda/activate.d/*.sh; do
+    if [ -f "$script" ]; then . "$script" >&2; fi
+done
+"""
+
 
 def require_programs(archive: str, slot: str) -> None:
     """End the job in *slot* unless it can start the programs of the unpacked *archive*."""
@@ -38,4 +44,14 @@ def expose(names: Iterable[str], slot: str) -> None:
 
 
 def _script_for(path: str) -> str:
-    return f'#!/bin/sh\nexec {quote(path)} "$@"\n'
+    start = f'exec {quote(path)} "$@"\n'
+    prefix = os.path.dirname(os.path.dirname(os.path.realpath(path)))
+    if not os.access(os.path.join(prefix, "conda-meta"), os.F_OK):
+        return f"#!/bin/sh\n{start}"
+    # As on a lab's hosts, conda's programs run in their activated environment.
+    return (
+        "#!/usr/bin/env bash\n"
+        f"export CONDA_PREFIX={quote(prefix)}\n"
+        'PATH="$CONDA_PREFIX/bin:$PATH"\n'
+        f"{{ {ACTIVATE} }} 2> /dev/null\n{start}"
+    )

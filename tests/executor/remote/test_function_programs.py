@@ -67,7 +67,9 @@ def test_call_is_sent_again_for_a_program_that_it_needed(
 def test_run_lists_its_programs_and_depends_on_their_packages(tmp_path):
     prefix = tmp_path / "env"
     install_program(prefix, "notifier", ":")
-    search_path = install_program(prefix, "solver", "echo old")
+    search_path = install_program(prefix, "solver", "echo $ACTIVATED")
+    (prefix / "etc/conda/activate.d").mkdir(parents=True)
+    (prefix / "etc/conda/activate.d/solver.sh").write_text("export ACTIVATED=old")
     record_package(prefix, "solver", "1", "solver")
     workdir = script(tmp_path / "job", "return os.popen('notifier; solver | cat').read()", "", [0])
     ran = run(workdir, "fit.py", PATH=search_path)
