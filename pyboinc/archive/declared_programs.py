@@ -11,6 +11,12 @@ from pyboinc.config.readers import package_in
 from pyboinc.slave.needed_programs import NeededPrograms
 
 
+def name_on_path(program: str) -> str:
+    """Return the name for which ``shutil.which`` gives the path *program*, or else *program*."""
+    name = os.path.basename(program)
+    return name if os.path.isabs(program) and shutil.which(name) == program else program
+
+
 class DeclaredPrograms:
     """The *entries* of the setting, each of which names a program or a package."""
 

@@ -31,7 +31,9 @@ from types import CodeType, FunctionType, MemberDescriptorType, ModuleType, None
 from typing import Any
 
 from pyboinc import codec
+from pyboinc.archive.conda_environments import owner_of
 from pyboinc.archive.credential_guard import is_copy_of_environment
+from pyboinc.archive.declared_programs import name_on_path
 from pyboinc.codec.class_checks import PLAIN_TYPES, imported_attribute
 from pyboinc.executor.function_pickling import reduce_bytecode, reduce_function, reduce_identity
 from pyboinc.executor.named_directories import NamedDirectories
@@ -47,7 +49,7 @@ from pyboinc.reuse.object_keys import (
 )
 from pyboinc.slave import random_generators
 from pyboinc.slave.calls import SIGNED_BUDGET, by_value
-from pyboinc.slave.portable_paths import encode_path, encode_text
+from pyboinc.slave.portable_paths import encode_path, encode_program, encode_text
 
 _MAX_PATH_LENGTH = 1000
 
@@ -163,6 +165,14 @@ def encode_users_path(value: Any, job_directory: str) -> str | None:
     return path
 
 
+def _encode_variable(value: Any, job_directory: str) -> str | None:
+    """Like :func:`encode_users_path`, but mark a program that a host may have elsewhere."""
+    path = encode_users_path(value, job_directory)
+    if type(value) is str and "/bin/" in value and name_on_path(value) != value and owner_of(value):
+        return encode_program(path or value)
+    return path
+
+
 def _is_users_path(text: str, job_directory: str) -> bool:
     """Whether *text* is the path of a file or directory of the user's, which may not exist yet."""
     could_be_path = len(text) <= _MAX_PATH_LENGTH and "\0" not in text and text.strip("/")
@@ -217,7 +227,7 @@ class VariablePickler(pickle.Pickler):
             return tuple(by_value.ModuleId(value.__name__))
         if self._named:
             self._named.note(value)
-        if self._job_directory and (path := encode_users_path(value, self._job_directory)):
+        if self._job_directory and (path := _encode_variable(value, self._job_directory)):
             return path
         if not random_generators.is_generator(value):
             return None

@@ -18,6 +18,8 @@ _STR_PREFIX = "path "
 _PATH_PREFIX = "Path "
 """The prefixes of an encoded ``str`` and an encoded ``Path``; stored jobs depend on them."""
 
+_PROGRAM_PREFIX = "program "
+
 
 def relative_name(path: str, directory: str) -> str:
     """Return *path* relative to *directory*, with forward slashes on every system."""
@@ -51,12 +53,29 @@ def encode_text(marked_text: str) -> str:
     return _STR_PREFIX + marked_text
 
 
+def encode_program(path: str) -> str:
+    """Mark an absolute or encoded *path* as that of a program on the user's ``PATH``."""
+    return _PROGRAM_PREFIX + path
+
+
+def _decode_program(path: str, directory: str) -> str:
+    """Return the host's own program, unless it shares the user's disk or has only a sent copy."""
+    from shutil import which
+
+    name = os.path.basename(path)
+    if is_encoded_path(path):
+        return which(name) or str(decode_path(path, directory))
+    return which(path) or which(name) or name
+
+
 def is_encoded_path(text: str) -> bool:
     return text.startswith((_STR_PREFIX, _PATH_PREFIX))
 
 
 def decode_path(text: str, directory: str) -> str | Path:
     """Return the local path for *text*, a result of :func:`encode_path`."""
+    if text.startswith(_PROGRAM_PREFIX):
+        return _decode_program(text[len(_PROGRAM_PREFIX) :], directory)
     if has_marks(text):
         return restore(text.partition(" ")[2], directory)
     path = absolute_path(text.partition(" ")[2], directory)

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import shutil
+
 import pytest
 from installed_programs import install_program, record_package
 from masters import Workdir
 
 from pyboinc.archive.declared_programs import DeclaredPrograms
 from pyboinc.config import readers
+from pyboinc.executor.variable_pickler import _encode_variable
 from pyboinc.slave.needed_programs import NeededPrograms
+from pyboinc.slave.portable_paths import decode_path, encode_program
 
 
 @pytest.fixture
@@ -43,6 +47,14 @@ def test_entry_names_a_program_or_a_package(entry, listed, is_missing_here):
     declared = DeclaredPrograms(readers.programs([entry]))
     assert declared.for_archive() == listed
     assert bool(declared.missing_here()) is is_missing_here
+
+
+@pytest.mark.usefixtures("programs")
+def test_variable_with_the_path_of_a_conda_program_leads_to_the_hosts_own(tmp_path, monkeypatch):
+    encoded = _encode_variable(shutil.which("converter"), str(tmp_path))
+    monkeypatch.setenv("PATH", install_program(tmp_path / "host", "converter"))
+    assert decode_path(encoded, "/slot") == f"{tmp_path}/host/bin/converter"
+    assert decode_path(encode_program("/opt/none/bin/mesher"), "/slot") == "mesher"
 
 
 @pytest.mark.parametrize("entry", ["./solver", "xtb --opt", "xtb=", "bioconda::bwa=1", 7])

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Iterable, Mapping
 from enum import IntEnum
 
-from pyboinc.archive.declared_programs import DeclaredPrograms
+from pyboinc.archive.declared_programs import DeclaredPrograms, name_on_path
 from pyboinc.introspection.user_code import is_users_file
 from pyboinc.slave.job_environment import COMMANDS
 from pyboinc.slave.needed_programs import NeededPrograms
@@ -48,7 +48,7 @@ class FunctionPrograms:
 
     def add_seen(self, names: Iterable[str]) -> None:
         """Add the programs that a local run's commands have named."""
-        for name in filter(self.is_installed_here, names):
+        for name in filter(self.is_installed_here, map(name_on_path, names)):
             is_sent = os.path.isabs(name) and is_users_file(name)
             if not is_sent and os.path.basename(name) not in _BASIC_COMMANDS:
                 self.update({name: ProgramNeed.POSSIBLE})
@@ -59,11 +59,11 @@ class FunctionPrograms:
         is_python = os.path.basename(name) in COMMANDS or name == sys.executable
         return name.isprintable() and not (is_relative or is_python) and bool(shutil.which(name))
 
-    def untried(self) -> list[str]:
+    def untried(self) -> set[str]:
         """Return the programs on ``PATH`` of which it is unknown whether calls need them."""
         possible = {name for name, need in self.needs.items() if need == ProgramNeed.POSSIBLE}
         possible -= {*self.declared.programs, *self.declared.packages}
-        return sorted(name for name in possible if os.sep not in name)
+        return {name for name in possible if os.sep not in name}
 
     def needed_among(
         self, not_found: Iterable[str], absent: Iterable[str], has_failed: bool

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 
+from pyboinc.archive.declared_programs import name_on_path
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.call_reads import of_kind
 from pyboinc.executor.remote.function_programs import ProgramNeed
@@ -32,14 +33,18 @@ def try_without_programs(
     programs = comparer.builder.programs
     trials = tried.comparison.trials
     deadline = time.monotonic() + _BUDGET_SECONDS
-    for name in filter(programs_named_in(trials.local).__contains__, programs.untried()):
+    words = programs_named_in(trials.local)
+    for name in sorted(programs.untried().intersection(map(name_on_path, words))):
         if time.monotonic() > deadline:
             return
         try:
             without = comparer.run_without_program(archive, tried.calls, name)
-            programs.update({name: judge_need(trials, without)})
+            need = judge_need(trials, without)
         except ConfigurationError:  # the whole job has failed, as in the pool's initializer
-            programs.update({name: ProgramNeed.REQUIRED})
+            need = ProgramNeed.REQUIRED
+        # A program cannot be hidden from a command that has its path.
+        if name in words or need is ProgramNeed.REQUIRED:
+            programs.update({name: need})
 
 
 def judge_need(trials: TrialPair, without: Trial) -> ProgramNeed:
