@@ -66,6 +66,7 @@ _SLAVE_HALF_LABEL = "PyBOINC in it: "
 _PYTHON_LABEL = "Built for Python "
 _FILES_AND_CORES = "It supports large files, output files and several cores."
 _GPUS = "It supports GPUs."
+_PROGRAMS = "It installs conda packages."
 
 #: A client sends messages such as "suspend" to a running app through shared memory, but only offers
 #: that memory to apps that declare version 6.0 or later of BOINC's API.
@@ -210,6 +211,7 @@ def version_xml(
         f"    <!-- {_PYTHON_LABEL}{app_version.python} -->",
         f"    <!-- {_FILES_AND_CORES} -->",
         f"    <!-- {_GPUS} -->",
+        f"    <!-- {_PROGRAMS} -->",
     ]
     # The file is public, so omit the requirements if one contains a password, as a URL may.
     if requirements and all(redact(requirement) == requirement for requirement in requirements):
@@ -270,6 +272,11 @@ def supports_files_and_cores(text: bytes) -> bool:
 def supports_gpus(text: bytes) -> bool:
     """Return whether a ``version.xml`` says that a job sees only the GPU reserved for it."""
     return _GPUS.encode() in text
+
+
+def supports_programs(text: bytes) -> bool:
+    """Return whether a ``version.xml`` says that jobs may come with conda packages."""
+    return _PROGRAMS.encode() in text
 
 
 def is_for_python(text: bytes, python: str) -> bool:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import csv
 import json
+import os
 import posixpath
 import re
 import shutil
@@ -24,7 +25,7 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from importlib.metadata import distributions, packages_distributions
 from pathlib import Path
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
 from pyboinc.app_versions.runtimes import PYTHON_VERSION, RuntimeArchive
 from pyboinc.errors import ConfigurationError
@@ -409,6 +410,19 @@ def marker_environment(platform: str, python: str) -> dict[str, str]:
         "python_version": python.rpartition(".")[0],
         "sys_platform": target.sys_platform,
     }
+
+
+def add_compressed(
+    wheel: zipfile.ZipFile, name: str, source: IO[bytes], is_executable: bool
+) -> None:
+    """Add all of *source* to *wheel*, without reading it into memory."""
+    member = zipfile.ZipInfo(name)  # without a date, so that the digest stays the same
+    member.external_attr = (0o755 if is_executable else 0o644) << 16
+    member.compress_type = zipfile.ZIP_DEFLATED
+    member.file_size = source.seek(0, os.SEEK_END)  # decides whether to use ZIP64
+    source.seek(0)
+    with wheel.open(member, "w") as target:
+        shutil.copyfileobj(source, target)
 
 
 def _installed_files(wheel: Path, layout: Layout) -> Iterator[tuple[str, bytes]]:

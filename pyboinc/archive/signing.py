@@ -24,7 +24,14 @@ from pyboinc.errors import ConfigurationError, RejectedArchive
 from pyboinc.filesystem import disk
 from pyboinc.messages.formatting import printable_line
 from pyboinc.parsing.text_files import decode_text
-from pyboinc.slave.archive import MIN_KEY_BITS, modulus_of, public_key_text, seal, signed_part
+from pyboinc.slave.archive import (
+    MIN_KEY_BITS,
+    CondaPrefix,
+    modulus_of,
+    public_key_text,
+    seal,
+    signed_part,
+)
 from pyboinc.slave.files import EXECUTOR_DIRECTORY
 from pyboinc.system import storage
 
@@ -162,7 +169,11 @@ def public_key(private_key: RSAPrivateKey) -> str:
 
 
 def sign_archive(
-    zipped: bytes, slave: str, private_key: RSAPrivateKey, wheels: Sequence[str] = ()
+    zipped: bytes,
+    slave: str,
+    private_key: RSAPrivateKey,
+    wheels: Sequence[str] = (),
+    prefixes: Sequence[CondaPrefix] = (),
 ) -> bytes:
     """Return the signed form of the zip archive *zipped*; the result is reproducible.
 
@@ -172,7 +183,7 @@ def sign_archive(
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.asymmetric import padding
 
-    signed = signed_part(zipped, program_in(zipped, slave), wheels)
+    signed = signed_part(zipped, program_in(zipped, slave), wheels, prefixes)
     signature = private_key.sign(signed, padding.PKCS1v15(), hashes.SHA256())
     return seal(signed, signature, public_key(private_key))
 

@@ -20,6 +20,9 @@ The lab's pages and messages call a batch a *program*, and a host a *computer*. 
     fair_share.py         chooses the program that gets the next job
     computers.py          the list of computers
     software.py           what computers download in order to run jobs
+    program_packages.py   answers a master's request for Python and packages
+    wheel_selection.py    chooses each platform's wheels
+    conda_programs.py     chooses each platform's conda packages
     master_api.py         the HTTP interface for masters: calls in, outcomes out
     master_requests.py    the fields of the masters' requests, with types and limits
     master_schema.py      reads and validates such a request

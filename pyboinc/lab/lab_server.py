@@ -79,6 +79,7 @@ class LabOptions:
     signing_key: Path | None
     hours: tuple[int, int] | None
     while_in_use: bool
+    conda_channel: str | None = None
 
 
 def archive_public_key(path: Path) -> str:
@@ -140,7 +141,9 @@ class Lab:
         )
         project_routes = ProjectRoutes(hosting, self._batches, self._scheduler, urls, page.viewer)
         add_package_command = shell_quote("pyboinc", "lab", "add-packages", path)
-        self._packages = ProgramPackages(path, self._project, add_package_command)
+        self._packages = ProgramPackages(
+            path, self._project, add_package_command, options.conda_channel
+        )
         api = MasterApi(self.keys, self._batches, self._packages, transfers, wrong_passwords)
         manager_routes = ManagerRoutes(
             self._project,

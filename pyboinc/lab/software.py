@@ -27,6 +27,8 @@ from pyboinc.server.batch.store import Store
 from pyboinc.server.scheduler.accounts_and_hosts import Host
 from pyboinc.server.scheduler.catalogue import Catalogue, compressed_file, link_built_files
 from pyboinc.server.scheduler.scheduler_reply import DownloadFile, OfferedVersion
+from pyboinc.slave.archive import CondaPrefix
+from pyboinc.slave.needed_programs import NeededPrograms
 from pyboinc.slave.package_cache import wheel_name
 
 APP = "pyboinc"
@@ -53,6 +55,13 @@ class DeferredPackages(TypedDict):
     packages: list[dict[str, Any]]  # the fields of each ``NeededPackage``
 
 
+class PlannedPrograms(TypedDict):
+    """The programs that an archive has *needed*, and the *prefixes* for them, by platform."""
+
+    needed: dict[str, list[str]]  # the fields of ``NeededPrograms``
+    prefixes: dict[str, list[dict[str, Any]]]  # the fields of each ``CondaPrefix``
+
+
 @dataclass(frozen=True, slots=True)
 class PackagePlan:
     """Which Python and which wheels the jobs of a batch get.
@@ -63,6 +72,9 @@ class PackagePlan:
     version of each platform that can run those wheels.  A batch from an earlier release has no
     plan; its jobs get the lab's own Python, and the packages that the administrator added with
     ``lab add-packages``.
+
+    *programs* says which of an archive's wheels are conda packages, and *pins* has the version that
+    was chosen for each of conda's specifications.
     """
 
     app: str = APP
@@ -70,6 +82,22 @@ class PackagePlan:
     archives: dict[str, WheelsByPlatform] = field(default_factory=dict)
     deferred: dict[str, DeferredPackages] = field(default_factory=dict)
     systems: dict[str, dict[str, OldestSystem]] = field(default_factory=dict)
+    programs: dict[str, PlannedPrograms] = field(default_factory=dict)
+    pins: dict[str, str] = field(default_factory=dict)
+
+    def programs_of(self, digest: str) -> NeededPrograms:
+        fields = self.programs[digest]["needed"] if digest in self.programs else {}
+        return NeededPrograms(**{name: tuple(items) for name, items in fields.items()})
+
+    def prefixes_of(self, digest: str, platform: str) -> tuple[CondaPrefix, ...]:
+        prefixes = self.programs[digest]["prefixes"] if digest in self.programs else {}
+        return tuple(map(CondaPrefix.from_fields, prefixes.get(platform, ())))
+
+    def to_bytes(self) -> bytes:
+        fields = asdict(self)
+        if not self.programs:  # so that an earlier release can still read the plan
+            del fields["programs"], fields["pins"]
+        return json.dumps(fields).encode()
 
     @classmethod
     def of_batch(cls, directory: Path) -> PackagePlan:
@@ -149,7 +177,7 @@ class BatchCatalogue(Catalogue):
         self._use_plan(PackagePlan.of_batch(directory))
 
     def save_plan(self, plan: PackagePlan) -> None:
-        disk.publish(JobPaths(self._job_directory).lab.packages, json.dumps(asdict(plan)).encode())
+        disk.publish(JobPaths(self._job_directory).lab.packages, plan.to_bytes())
         self._use_plan(plan)
 
     def _use_plan(self, plan: PackagePlan) -> None:
@@ -188,10 +216,12 @@ class BatchCatalogue(Catalogue):
         if key not in self._job_files:
             wheels = self.plan.archives[digest].get(version.platform)
             if wheels is None:
-                raise RejectedArchive(f"{version.platform} lacks a package that {program} imports")
+                raise RejectedArchive(f"{version.platform} lacks a package that {program} needs")
             files = [self._wheel_file(*wheel) for wheel in wheels]
-            digests = tuple(digest for digest, _, _ in wheels)
-            archive = self._archive_file(digest, program, version.trusted_key, digests)
+            prefixes = self.plan.prefixes_of(digest, version.platform)
+            from_conda = {package for prefix in prefixes for package in prefix.packages}
+            digests = tuple(wheel for wheel, _, _ in wheels if wheel not in from_conda)
+            archive = self._archive_file(digest, program, version.trusted_key, digests, prefixes)
             self._job_files[key] = (archive, *files)
         return self._job_files[key]
 

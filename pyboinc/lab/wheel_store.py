@@ -5,6 +5,8 @@
 
 DIR is the lab's directory, and KEY is a hash of pip's arguments.  pip is only ever asked for one
 prebuilt wheel, by name, so it never runs a package's ``setup.py`` on the lab's server.
+
+A repacked conda package (:mod:`.conda_channel`) is stored, served and cleaned as one more wheel.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ import re
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from email import message_from_bytes
@@ -25,6 +27,7 @@ from hashlib import md5, sha256
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from tempfile import TemporaryDirectory
+from typing import Any, TypeVar
 from zipfile import BadZipFile, ZipFile
 
 from packaging.requirements import InvalidRequirement, Requirement
@@ -38,6 +41,8 @@ from pyboinc.messages.log import log
 from pyboinc.slave.package_cache import wheel_name
 
 WHEELS = "wheels"
+
+_T = TypeVar("_T")
 
 _CLAUSE_PATTERN = re.compile("(==|!=|~=|<=|>=|<|>)[A-Za-z0-9][A-Za-z0-9.*+!_-]*")
 # The reasons why there is no wheel are phrases that a package's name completes.
@@ -71,7 +76,7 @@ class WheelStore:
         self._directory = lab / WHEELS
         self._write_lock = threading.Lock()
         self._pip_slots = asyncio.Semaphore(_MAX_PIP_PROCESSES)
-        self._fetches: dict[Path, asyncio.Task[Wheel | str]] = {}
+        self._fetches: dict[Path, asyncio.Task[Any]] = {}
         self._checks: dict[str, asyncio.Task[Wheel | None]] = {}  # by digest
         self._failures: dict[Path, tuple[float, str]] = {}
         self._unreachable_until = 0.0
@@ -86,14 +91,14 @@ class WheelStore:
         wheel = _describe(read_chunks())
         disk.make_directory(self._directory)
         with self._write_lock:  # two threads that store one wheel would share a temporary file
-            disk.publish(self._path_of(wheel.digest), read_chunks())
+            disk.publish(self.path_of(wheel.digest), read_chunks())
         return wheel
 
     def find(self, digest: str) -> Wheel | None:
         """Return the wheel with this *digest*, if it is intact.  This reads it, so it blocks."""
-        if not digest or not self._touch(digest):
+        if not digest or not self.touch(digest):
             return None
-        wheel = _describe(_read_chunks(self._path_of(digest)))
+        wheel = _describe(_read_chunks(self.path_of(digest)))
         return wheel if wheel.digest == digest else None
 
     async def find_all(self, digests: Iterable[str]) -> dict[str, Wheel | None]:
@@ -112,21 +117,21 @@ class WheelStore:
         for digest in checks:
             self._checks.pop(digest, None)
         # A result may be old, and its wheel deleted since.
-        return {digest: checks[digest].result() for digest in checks if self._touch(digest)}
+        return {digest: checks[digest].result() for digest in checks if self.touch(digest)}
 
     def matches(self, wheel: Wheel, sample: Mapping[str, str]) -> bool:
         """Return whether *wheel* is a build of the package with this *sample*.  This blocks."""
-        path = self._path_of(wheel.digest)
+        path = self.path_of(wheel.digest)
         with disk.wrap_os_errors("read", path):
             return matches_sample(path, sample)
 
-    def _path_of(self, digest: str) -> Path:
+    def path_of(self, digest: str) -> Path:
         return self._directory / wheel_name(check_digest(digest))
 
-    def _touch(self, digest: str) -> bool:
+    def touch(self, digest: str) -> bool:
         """Return whether a wheel exists, and mark it as used for ``pyboinc lab clean``."""
         with suppress(FileNotFoundError):
-            os.utime(self._path_of(digest))
+            os.utime(self.path_of(digest))
             return True
         return False
 
@@ -142,21 +147,48 @@ class WheelStore:
         pip_arguments += [f"--python-version={python}", *(f"--platform={tag}" for tag in tags)]
         # The flags are empty for an ordinary Python.  With any other, earlier releases have
         # recorded wheels for the lab's own ABI under the plain key.
-        key = sha256(f"{pip_arguments!r}{sys.abiflags}".encode()).hexdigest()[:32]
-        cache_file = self._directory / f"{key}.json"
-        with suppress(FileNotFoundError):
-            wheel = Wheel(**json.loads(cache_file.read_bytes()))
-            if self._touch(wheel.digest):
-                return wheel
+        cache_file = self._cache_file(f"{pip_arguments!r}{sys.abiflags}")
+        if wheel := self._cached(cache_file):
+            return wheel
         retry_time, reason = self._failures.get(cache_file, (0.0, ""))
         if time.monotonic() < retry_time:
             return reason
+        download = partial(self._download, [*pip_arguments, abi_option(python)], cache_file)
+        return await self._run_once(cache_file, download)
+
+    async def obtain(self, key: str, make: Callable[[Path], Awaitable[Path]]) -> Wheel:
+        """Return the zip that is stored for *key*, or else the one of ``make(empty_directory)``."""
+        cache_file = self._cache_file(key)
+
+        async def store() -> Wheel:
+            disk.make_directory(self._directory)
+            with disk.wrap_os_errors("write", self._directory):
+                scratch = TemporaryDirectory(prefix="fetch-", dir=self._directory)
+                try:
+                    path = await make(Path(scratch.name))
+                    wheel = await asyncio.to_thread(self.add, partial(_read_chunks, path))
+                finally:
+                    await asyncio.to_thread(scratch.cleanup)
+            disk.publish(cache_file, json.dumps(asdict(wheel)).encode())
+            return wheel
+
+        return self._cached(cache_file) or await self._run_once(cache_file, store)
+
+    def _cache_file(self, key: str) -> Path:
+        return self._directory / f"{sha256(key.encode()).hexdigest()[:32]}.json"
+
+    def _cached(self, cache_file: Path) -> Wheel | None:
+        with suppress(FileNotFoundError):
+            wheel = Wheel(**json.loads(cache_file.read_bytes()))
+            if self.touch(wheel.digest):
+                return wheel
+        return None
+
+    def _run_once(self, cache_file: Path, fetch: Callable[[], Awaitable[_T]]) -> Awaitable[_T]:
         if cache_file not in self._fetches:
-            self._fetches[cache_file] = task = asyncio.create_task(
-                self._download([*pip_arguments, abi_option(python)], cache_file)
-            )
+            self._fetches[cache_file] = task = asyncio.ensure_future(fetch())
             task.add_done_callback(lambda _: self._fetches.pop(cache_file))
-        return await asyncio.shield(self._fetches[cache_file])
+        return asyncio.shield(self._fetches[cache_file])
 
     async def _download(self, pip_arguments: list[str], cache_file: Path) -> Wheel | str:
         disk.make_directory(self._directory)

@@ -11,7 +11,8 @@ A volunteer's computer runs only code that was signed with the project's key.  T
 The first three lines identify the signer.  Everything after them is signed: one line of JSON that
 names the slave to run, and the zip made by :mod:`pyboinc.archive.bundle`.  In a lab, the line may
 also have a field ``wheels``, with the digests of the packages that the host must install
-(:mod:`pyboinc.slave.package_cache`).  If the zip lists large files or output files, the line's
+(:mod:`pyboinc.slave.package_cache`), and a field ``prefixes`` for conda's packages
+(:mod:`pyboinc.slave.conda_prefix`).  If the zip lists large files or output files, the line's
 format is "pyboinc-slave 2", which an app version that would ignore those lists refuses.
 
 The signature is RSA PKCS#1 v1.5 with SHA-256 (RFC 8017).
@@ -27,9 +28,9 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from hashlib import sha256
-from typing import Any
+from typing import Any, NamedTuple
 
 from pyboinc.errors import RejectedArchive
 from pyboinc.slave.files import OUTPUTS_MEMBER
@@ -51,6 +52,26 @@ _HEADER_PATTERN = re.compile(
 )
 _SHA256_PREFIX = bytes.fromhex("3031300d060960864801650304020105000420")
 """The DER header that PKCS#1 puts before a SHA-256 digest."""
+
+
+class CondaPrefix(NamedTuple):
+    """A set of conda packages that a host installs together."""
+
+    description: str
+    #: the specifications that the lab has solved
+    specs: tuple[str, ...]
+    #: the digests of the repacked packages, dependencies first
+    packages: tuple[str, ...]
+    #: the programs that the job gets on its ``PATH``
+    commands: tuple[str, ...]
+    glibc: tuple[int, ...]
+    #: if False, a host that can't install the packages may use its own programs
+    is_required: bool
+
+    @classmethod
+    def from_fields(cls, fields: Mapping[str, Any]) -> CondaPrefix:
+        values = (fields[name] for name in cls._fields)
+        return cls._make(tuple(each) if isinstance(each, list) else each for each in values)
 
 
 def key_id(public_key: str) -> str:
@@ -97,12 +118,16 @@ def lists_files(zipped: bytes) -> bool:
         return False  # whoever unpacks it reports that
 
 
-def signed_part(zipped: bytes, slave: str, wheels: Sequence[str] = ()) -> bytes:
-    """Return the bytes to sign: a JSON line that names *slave* and *wheels*, then *zipped*."""
+def signed_part(
+    zipped: bytes, slave: str, wheels: Sequence[str] = (), prefixes: Sequence[CondaPrefix] = ()
+) -> bytes:
+    """Return the bytes to sign: a JSON line that names *slave* and its packages, then *zipped*."""
     job_format = _FORMAT_WITH_FILES if lists_files(zipped) else FORMAT
     fields: dict[str, object] = {"format": job_format, "slave": slave}
     if wheels:
         fields["wheels"] = list(wheels)
+    if prefixes:
+        fields["prefixes"] = [prefix._asdict() for prefix in prefixes]
     return json.dumps(fields).encode() + b"\n" + zipped
 
 

@@ -35,6 +35,9 @@ EMULATED_TEMPORARY_DIRECTORY = "job_tmp"
 COMMANDS = ("python", "python3")
 COMMANDS_DIRECTORY = "pyboinc..bin"
 _COMMANDS_VARIABLE = "PYBOINC_SLOT_COMMANDS"
+# These are in the environment, because a pool's archive has its own copy of this module.
+_PROGRAMS_VARIABLE = "PYBOINC_SLOT_PROGRAMS"
+_ACTIVATED_PREFIX = "PYBOINC_SLOT_ACTIVATED_"
 _TEMPORARY_NAME_FILE = "pyboinc..tmp"
 
 _IS_WINDOWS = os.name == "nt"
@@ -67,8 +70,21 @@ def set_up(slot: str, temporary: str = "") -> None:
         os.environ.pop("PYTHONHOME", None)  # the host owner's would break the job's `python`
     os.environ[IN_SLOT] = slot
     make_commands = _make_windows_commands if _IS_WINDOWS else _make_commands
-    os.environ[_COMMANDS_VARIABLE] = make_commands(slot)
+    os.environ[_COMMANDS_VARIABLE] = make_commands(slot) + os.environ.get(_PROGRAMS_VARIABLE, "")
     _set_search_path(os.environ.get("PATH", os.defpath))
+
+
+def add_programs(directory: str, variables: Mapping[str, str]) -> None:
+    """Make :func:`set_up` put *directory* on ``PATH``, for programs that need these *variables*.
+
+    The programs' launchers set the variables, which might mislead the job's Python packages.  The
+    job gets one only in place of the host's or the user's value, which is for another installation.
+    """
+    os.environ[_PROGRAMS_VARIABLE] = os.environ.get(_PROGRAMS_VARIABLE, "") + os.pathsep + directory
+    for name, value in variables.items():
+        os.environ[_ACTIVATED_PREFIX + name] = value
+        if name in os.environ:
+            os.environ[name] = value
 
 
 def is_set_up() -> bool:
@@ -78,13 +94,16 @@ def is_set_up() -> bool:
 def add_variables(variables: Mapping[str, str], requested: Container[str]) -> None:
     """Set *variables* from the user's computer, without undoing :func:`set_up`.
 
-    Only a variable that the user has *requested* to send may move the temporary directory.
+    Only a variable that the user has *requested* to send may move the temporary directory, or
+    replace one of :func:`add_programs`.
     """
     for name, value in variables.items():
         if name == "PATH":
             _set_search_path(value)
-        elif name in requested or name not in _TEMPORARY_VARIABLES:
+        elif name in requested:
             os.environ[name] = value
+        elif name not in _TEMPORARY_VARIABLES:
+            os.environ[name] = os.environ.get(_ACTIVATED_PREFIX + name, value)
 
 
 def _set_search_path(others: str) -> None:

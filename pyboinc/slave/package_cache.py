@@ -25,6 +25,7 @@ environment.  Its files are hard links, so that a wheel is unpacked and stored o
             .source         the path of the wheel's file, relative to the cache
         env-DIGEST/         an entry with an environment
             .wheels         the names of its wheels' entries; touched and locked by its jobs
+            .finished       in one of conda packages (:mod:`.conda_prefix`): their scripts have run
         ENTRY.PID/          an entry that is being filled, or whose process was killed
         ENTRY.busy          touched regularly meanwhile, so that other jobs wait for it
 
@@ -50,7 +51,7 @@ from zipfile import BadZipFile, ZipFile
 from zlib import crc32
 
 from pyboinc.errors import RejectedArchive
-from pyboinc.slave.files import member_path, read_bytes, write_bytes
+from pyboinc.slave.files import member_path, read_bytes, write_atomically, write_bytes
 from pyboinc.slave.wheel_layout import Layout, is_script
 from pyboinc.system.descriptors import try_to_lock
 
@@ -64,6 +65,7 @@ CHECKSUMS_FILE = ".checksums"
 SIZES_FILE = ".sizes"
 _CHECKED_FILE = ".checked"
 _WHEELS_FILE = ".wheels"
+_FINISHED_FILE = ".finished"
 _ENVIRONMENT_PREFIX = "env-"
 
 _PYTHON = f"{sys.version_info[0]}.{sys.version_info[1]}"
@@ -127,7 +129,11 @@ def install(digests: Sequence[str], resolve: Callable[[str], str], cache: str) -
         os.environ["PATH"] = os.pathsep.join([*search_path, bundled_scripts])
     remove_unused(cache)
     if digests:
-        _activate(_ensure_environment(digests, resolve, cache))
+        # An environment links to the interpreter, except on Windows, where each slot has its own.
+        python = "" if _IS_WINDOWS else os.path.realpath(sys.executable)
+        environment = environment_path(cache, [_PYTHON, python, *digests])
+        ensure_environment(environment, digests, resolve, partial(_merge, python))
+        _activate(environment)
 
 
 def _activate(environment: str) -> None:
@@ -200,22 +206,76 @@ def discard_python_if_changed(cache: str) -> bool:
     return True
 
 
-def _ensure_environment(digests: Sequence[str], resolve: Callable[[str], str], cache: str) -> str:
-    """Return the environment with the wheels *digests*, and lock it until this process ends."""
-    # An environment links to the interpreter, except on Windows, where each slot has its own.
-    python = "" if _IS_WINDOWS else os.path.realpath(sys.executable)
-    key = sha256(json.dumps([_PYTHON, python, *digests]).encode()).hexdigest()
-    environment = os.path.join(cache, _ENVIRONMENT_PREFIX + key[:24])
+def environment_path(cache: str, key: Sequence[object]) -> str:
+    """Return the path of the environment whose content is determined by *key*."""
+    digest = sha256(json.dumps(key).encode()).hexdigest()
+    return os.path.join(cache, _ENVIRONMENT_PREFIX + digest[:24])
+
+
+def ensure_environment(
+    environment: str,
+    digests: Sequence[str],
+    resolve: Callable[[str], str],
+    merge: Callable[[Sequence[str], str, str], dict[str, int]],
+) -> None:
+    """Make the *environment* of the wheels *digests*, and lock it until this process ends.
+
+    ``merge(unpacked_wheels, directory, busy_file)`` places the files, and returns their checksums.
+    """
+
+    def fill(directory: str, busy_file: str) -> None:
+        checksums = merge(wheels, directory, busy_file)
+        names = json.dumps([os.path.basename(wheel) for wheel in wheels])
+        write_bytes(os.path.join(directory, _WHEELS_FILE), names.encode())
+        _write_lists(directory, checksums)
+
+    cache = os.path.dirname(environment)
     with suppress(FileNotFoundError):
         _locks.append(_lock(environment))  # before the check, so that its result stays true
         if _is_intact(environment):
             os.utime(os.path.join(environment, _WHEELS_FILE))
-            return environment
+            return
         os.close(_locks.pop())
     wheels = [_ensure_unpacked(resolve(wheel_name(digest)), digest, cache) for digest in digests]
-    _ensure_entry(environment, partial(_merge, wheels, python))
+    _ensure_entry(environment, fill)
     _locks.append(_lock(environment))
-    return environment
+
+
+def finish_environment(environment: str, finish: Callable[[str], Sequence[str]]) -> None:
+    """Call ``finish(busy_file)`` once for an *environment* that needs work at its final path.
+
+    It returns the names of the files that are checked from then on.
+    """
+    marker = os.path.join(environment, _FINISHED_FILE)
+    busy_file = os.path.join(environment, ".busy")
+    while not os.path.exists(marker) and not _claim(busy_file):
+        time.sleep(0.1)
+    if os.path.exists(marker):
+        return
+    checksums = {}
+    for name in finish(busy_file):
+        touch(busy_file)
+        if os.path.isfile(path := _file(environment, name)) and not os.path.islink(path):
+            _protect(path, is_executable=bool(os.stat(path).st_mode & stat.S_IXUSR))
+            checksums[name] = _checksum(path)
+    _write_lists(environment, checksums)
+    write_bytes(marker, b"")
+
+
+def _claim(busy_file: str) -> bool:
+    """Return whether this job may do the work, because no other job is seen to be doing it."""
+    try:
+        open(busy_file, "xb").close()
+    except FileExistsError:
+        if _seconds_since_change(busy_file) < _BUSY_SECONDS:
+            return False
+        touch(busy_file)
+    return True
+
+
+def touch(busy_file: str) -> None:
+    with suppress(OSError):
+        os.utime(busy_file)
 
 
 def _lock(environment: str, is_exclusive: bool = False) -> int:
@@ -273,8 +333,7 @@ def _unpack(wheel: str, digest: str, directory: str, busy_file: str) -> None:
             while chunk := source.read(_CHUNK_BYTES):
                 file.write(chunk)
                 observe(chunk)
-                with suppress(OSError):
-                    os.utime(busy_file)
+                touch(busy_file)
 
     # Hash and unpack a copy inside the cache.  The server could replace the download itself after
     # its hash has been checked.
@@ -292,7 +351,7 @@ def _unpack(wheel: str, digest: str, directory: str, busy_file: str) -> None:
         for member in members.infolist():
             if not member.is_dir():
                 name = member.filename
-                path = _new_file(directory, name)
+                path = new_file(directory, name)
                 copy(members.open(member), path)
                 _protect(path, bool(member.external_attr >> 16 & 0o100) or is_script(name))
                 checksums[name] = member.CRC
@@ -302,12 +361,12 @@ def _unpack(wheel: str, digest: str, directory: str, busy_file: str) -> None:
     _write_lists(directory, checksums)
 
 
-def _merge(wheels: Sequence[str], python: str, directory: str, busy_file: str) -> None:
+def _merge(python: str, wheels: Sequence[str], directory: str, busy_file: str) -> dict[str, int]:
     """Make *directory* an environment with the unpacked *wheels*, and the interpreter *python*."""
     checksums: dict[str, int] = {}
 
     def write(name: str, content: bytes) -> None:
-        path = _new_file(directory, name)
+        path = new_file(directory, name)
         with open(path, "xb") as file:
             file.write(content)
         _protect(path, is_executable=content.startswith(b"#!"))
@@ -318,26 +377,23 @@ def _merge(wheels: Sequence[str], python: str, directory: str, busy_file: str) -
         write("pyvenv.cfg", os.fsencode(settings))
         with suppress(OSError):  # the file system may have no links; PYTHONPATH is set too
             for name in "python", "python3":
-                os.symlink(python, _new_file(directory, f"{_LAYOUT.scripts}/{name}"))
+                os.symlink(python, new_file(directory, f"{_LAYOUT.scripts}/{name}"))
     for wheel in wheels:
         members = json.loads(read_bytes(os.path.join(wheel, CHECKSUMS_FILE)))
         for member, checksum in members.items():
-            with suppress(OSError):
-                os.utime(busy_file)
+            touch(busy_file)
             for name, script in _LAYOUT.scripts_from(member, partial(_read, wheel)).items():
                 with suppress(FileExistsError):
                     write(name, script)
             # If several wheels have a file, such as a shared __init__.py, the first one's is used.
             with suppress(FileExistsError, NotADirectoryError):
                 name = _LAYOUT.path_of(member)
-                _link(_file(wheel, member), _new_file(directory, name))
+                link_or_copy(_file(wheel, member), new_file(directory, name))
                 checksums[name] = checksum
-    names = json.dumps([os.path.basename(wheel) for wheel in wheels])
-    write_bytes(os.path.join(directory, _WHEELS_FILE), names.encode())
-    _write_lists(directory, checksums)
+    return checksums
 
 
-def _link(source: str, target: str) -> None:
+def link_or_copy(source: str, target: str) -> None:
     try:
         os.link(source, target)
     except OSError:  # the file system may have no hard links
@@ -364,7 +420,7 @@ def _read(entry: str, name: str) -> bytes:
     return read_bytes(_file(entry, name))
 
 
-def _new_file(entry: str, name: str) -> str:
+def new_file(entry: str, name: str) -> str:
     """Return the path for a file *name* that comes from a wheel, and create its directory."""
     path = _without_length_limit(member_path(entry, name))
     os.makedirs(os.path.dirname(path), exist_ok=True)
@@ -374,7 +430,7 @@ def _new_file(entry: str, name: str) -> str:
 def _write_lists(entry: str, checksums: dict[str, int]) -> None:
     sizes = {name: os.stat(_file(entry, name)).st_size for name in checksums}
     write_bytes(os.path.join(entry, CHECKSUMS_FILE), json.dumps(checksums).encode())
-    write_bytes(os.path.join(entry, SIZES_FILE), json.dumps(sizes).encode())
+    write_atomically(os.path.join(entry, SIZES_FILE), json.dumps(sizes).encode())
     _protect(os.path.join(entry, SIZES_FILE), is_executable=False)
 
 

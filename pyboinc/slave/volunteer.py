@@ -73,6 +73,10 @@ def run(public_key: str) -> int:
         if task is None or not isinstance(cause, OSError) or cause.errno == errno.EINVAL:
             raise  # retrying will not help; EINVAL means a file name that this system forbids
         task.exit_temporarily(RETRY_SECONDS, f"cannot unpack the slave's archive: {cause}")
+    if "prefixes" in fields:
+        from pyboinc.slave import conda_prefix
+
+        conda_prefix.install(fields["prefixes"], resolve, cache)
     # The cache is read-only, but a job that copies a file out of it may want to edit the copy.
     package_cache.keep_copies_writable(cache)
     return runner.run_unpacked(slot, fields["slave"], task, downloads)

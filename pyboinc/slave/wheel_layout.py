@@ -60,9 +60,12 @@ class Layout:
             scripts[self.path_of(member)] = _LAUNCHER + content.partition(b"\n")[2]
         elif re.fullmatch(r"[^/]+\.dist-info/entry_points\.txt", member):
             for name, module, function in commands_in(read(member).decode("utf-8", "replace")):
-                code = _ENTRY_POINT_SCRIPT.format(module, function.partition(".")[0], function)
-                scripts[f"{self.scripts}/{name}"] = _LAUNCHER + code.encode()
+                scripts[f"{self.scripts}/{name}"] = _LAUNCHER + entry_point_script(module, function)
         return scripts
+
+
+def entry_point_script(module: str, function: str) -> bytes:
+    return _ENTRY_POINT_SCRIPT.format(module, function.partition(".")[0], function).encode()
 
 
 def is_script(member: str) -> bool:

@@ -42,6 +42,7 @@ from pyboinc.backends.lab.large_file_sender import LargeFileSender
 from pyboinc.backends.lab.lost_state import LostState, load_revision, save_revision
 from pyboinc.backends.lab.membership import load_membership
 from pyboinc.backends.lab.package_sender import PackageSender
+from pyboinc.backends.lab.program_requests import ProgramRequests
 from pyboinc.backends.measurements import BatchMeasurements
 from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.config import Settings
@@ -116,6 +117,7 @@ class LabBackend(Backend):
         self._allowed_credentials = settings.allow_credentials
         # None unless the lab can provide the packages that a program needs.
         self._packages: PackageSender | None = None
+        self._programs = ProgramRequests()
         self._large_files = LargeFileSender(directory, self._post)
         self._session_id: str | None = None  # None if the lab is too old to give one
         # What the lab lacks of this batch, perhaps nothing.  None before the first session, and if
@@ -306,13 +308,14 @@ class LabBackend(Backend):
         archives = self._directory.archives
         if any(archives.listed_files(digest)):
             self._require_files_and_cores()
+        programs = self._programs.select(archives.programs_of(digest), session)
         # Do this even if the lab has the archive, because the installed packages may have changed.
         if self._packages is not None:
             imports = set(archives.imports_of(digest))
             # The inputs of a slave may be arrays or data frames.
             if not JobKind.of(slave).is_pool:
                 imports |= {"numpy", "pandas"}.intersection(self._directory.run_record.preload)
-            self._packages.prepare(digest, imports, description)
+            self._packages.prepare(digest, imports, description, programs)
         if digest in session["archives"]:
             return
         if self._packages is None and session["modules"] is not None:

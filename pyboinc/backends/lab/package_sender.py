@@ -18,17 +18,16 @@ from hashlib import file_digest
 from io import BytesIO
 from pathlib import Path
 from platform import python_version
-from shutil import copyfileobj
 from tempfile import TemporaryFile, gettempdir
 from typing import IO, Any
-from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
+from zipfile import ZipFile
 
 from pyboinc.app_versions.installed_packages import (
     InstalledPackage,
     InstalledPackages,
     portable_script,
 )
-from pyboinc.app_versions.wheels import NeededPackage
+from pyboinc.app_versions.wheels import NeededPackage, add_compressed
 from pyboinc.archive.credential_guard import (
     MAX_BYTES_SEARCHED,
     CredentialGuard,
@@ -41,6 +40,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.filesystem import disk
 from pyboinc.messages.formatting import printable_line, shorten_list
 from pyboinc.messages.log import say
+from pyboinc.slave.needed_programs import NeededPrograms
 from pyboinc.slave.wheel_layout import is_script
 
 _FIRST_POLL_SECONDS = 2.0
@@ -77,10 +77,17 @@ class PackageSender:
         self._packed: dict[InstalledPackage, tuple[str, IO[bytes]]] = {}
         self._shown_messages: set[str] = set()
 
-    def prepare(self, digest: str, imports: Collection[str], description: str) -> None:
+    def prepare(
+        self,
+        digest: str,
+        imports: Collection[str],
+        description: str,
+        programs: NeededPrograms | None = None,
+    ) -> None:
         """Wait until the lab has the packages for the modules *imports* of the archive *digest*.
 
         *description* names the archive in messages.  Raises if no computer of the lab can run it.
+        *programs* are those whose conda packages the lab is to bring.
         """
         if (digest, frozenset(imports)) in self._prepared:
             return
@@ -98,6 +105,8 @@ class PackageSender:
             "missing": sorted(filter(self._installed.is_missing, imports)),
             "seconds": _FIRST_POLL_SECONDS,
         }
+        if programs is not None:
+            fields["programs"] = programs._asdict()
         while True:
             fields["packages"] = [self._describe(package, needs[package]) for package in packages]
             reply = self._post("packages", fields, b"")
@@ -169,14 +178,8 @@ class PackageSender:
                     start = source.read(-1 if name.endswith(".py") else MAX_BYTES_SEARCHED)
                     if not self._may_send(package, name, search.in_file(name, start)):
                         continue
-                    member = ZipInfo(name)  # without a date, so that the digest stays the same
                     is_program = not isinstance(file, bytes) and os.access(file, os.X_OK)
-                    member.external_attr = (0o755 if is_program else 0o644) << 16
-                    member.compress_type = ZIP_DEFLATED
-                    member.file_size = source.seek(0, os.SEEK_END)  # decides whether to use ZIP64
-                    source.seek(0)
-                    with wheel.open(member, "w") as target:
-                        copyfileobj(source, target)
+                    add_compressed(wheel, name, source, is_program)
 
     def _may_send(
         self, package: InstalledPackage, name: str, credentials: Iterable[FoundCredential]

@@ -21,6 +21,12 @@ def _parse_hours(text: str) -> tuple[int, int]:
     return int(first), int(last)
 
 
+def _parse_channel(text: str) -> str:
+    if not text.startswith(("https://", "http://", "file:///")):
+        raise ValueError("is not a URL; write https://HOST/conda-forge or file:///DIRECTORY")
+    return text
+
+
 def _absolute(_context: click.Context, _argument: object, path: Path) -> Path:
     return path.absolute()
 
@@ -58,6 +64,12 @@ _SERVER_OPTIONS = (
     ),
     click.option(
         "--while-in-use", is_flag=True, help="Use computers even while somebody is at them."
+    ),
+    click.option(
+        "--conda-channel",
+        metavar="URL",
+        type=ParsedBy(_parse_channel),
+        help="Fetch programs from this mirror of conda-forge.",
     ),
     click.option(
         "--project",

@@ -22,7 +22,7 @@ from pyboinc.filesystem import disk
 from pyboinc.jobdir import check_archive
 from pyboinc.jobdir.archive_store import ArchiveStore, read_signed
 from pyboinc.messages.formatting import shell_quote
-from pyboinc.slave.archive import FORMAT, key_id, signed_part
+from pyboinc.slave.archive import FORMAT, CondaPrefix, key_id, signed_part
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
@@ -43,25 +43,31 @@ class ArchiveSigner:
         self.public_key = public_key_path.read_text("ascii", "replace")
 
     def signed_archive(
-        self, digest: str, program: str, trusted_key_id: str, wheels: Sequence[str] = ()
+        self,
+        digest: str,
+        program: str,
+        trusted_key_id: str,
+        wheels: Sequence[str] = (),
+        prefixes: Sequence[CondaPrefix] = (),
     ) -> bytes:
         """Return the archive with this *digest*, signed by the trusted key for running *program*.
 
-        *trusted_key_id* identifies the key that the client's app version accepts.  *wheels* are the
-        digests of packages that the host must install, and are signed too.  Raises
+        *trusted_key_id* identifies the key that the client's app version accepts.  *wheels* and
+        *prefixes* name the packages that the host must install, and are signed too.  Raises
         :class:`~pyboinc.errors.RejectedArchive` if it can't be signed.
         """
         path = ArchiveStore(self._archives_directory).path_of(digest)
         check_archive(path, digest)
         archive = path.read_bytes()
         if private_key := self._find_private_key(trusted_key_id):
-            return signing.sign_archive(archive, program, private_key, wheels)
+            return signing.sign_archive(archive, program, private_key, wheels, prefixes)
         with suppress(FileNotFoundError, RejectedResult):  # missing, too large, or a special file
             # The user has signed it with `pyboinc sign`.  Check only the key and the content here,
             # since the hosts verify the signature.
             signed = read_signed(path)
             header = f"{FORMAT}\nkey {trusted_key_id}\n".encode()
-            if signed.startswith(header) and signed.endswith(signed_part(archive, program, wheels)):
+            content = signed_part(archive, program, wheels, prefixes)
+            if signed.startswith(header) and signed.endswith(content):
                 return signed
         job_directory = self._archives_directory.parent.parent
         command = shell_quote("pyboinc", "sign", "--key", "FILE", job_directory)

@@ -25,7 +25,7 @@ from pyboinc.server.scheduler.archive_signing import ArchiveSigner
 from pyboinc.server.scheduler.keys import load_or_make_key
 from pyboinc.server.scheduler.offered_versions import FILE_NAME_PATTERN, built_versions, make_script
 from pyboinc.server.scheduler.scheduler_reply import DownloadFile, OfferedVersion
-from pyboinc.slave.archive import key_id
+from pyboinc.slave.archive import CondaPrefix, key_id
 
 SCRIPT_APP = "pyboinc_script"
 """The application name used for the generated script.
@@ -67,7 +67,7 @@ class Catalogue:
         self._apps_directory = downloads or paths.server.apps
         self._built_versions: dict[str, OfferedVersion] = {}  # by platform
         self._script_version: OfferedVersion | None = None
-        self._archive_files: dict[tuple[str, str, str, tuple[str, ...]], DownloadFile] = {}
+        self._archive_files: dict[tuple[object, ...], DownloadFile] = {}
 
     @property
     def platforms(self) -> tuple[str, ...]:
@@ -129,14 +129,19 @@ class Catalogue:
         return {file.name for file in self._archive_files.values()}
 
     def _archive_file(
-        self, digest: str, program: str, trusted_key_id: str, wheels: tuple[str, ...] = ()
+        self,
+        digest: str,
+        program: str,
+        trusted_key_id: str,
+        wheels: tuple[str, ...] = (),
+        prefixes: tuple[CondaPrefix, ...] = (),
     ) -> DownloadFile:
         """Return the archive with this *digest*, signed by the key that the app version trusts.
 
-        The signature also covers the *program* to run, and the *wheels* (Python packages) that it
-        needs.
+        The signature also covers the *program* to run, and the *wheels* (Python packages) and
+        *prefixes* (conda packages) that it needs.
         """
-        archive = digest, program, trusted_key_id, wheels
+        archive = digest, program, trusted_key_id, wheels, prefixes
         if archive not in self._archive_files:
             data = self._archive_signer.signed_archive(*archive)
             file = self._store_file(f"pyb_slave_{_short_digest(data)}.zip", data)
