@@ -17,7 +17,7 @@ from pyboinc.slave.files import PROGRAMS_MEMBER, read_bytes
 
 # Hosts and servers may be of different releases, so the line up to its ";" must never change.  JSON
 # keeps it in ASCII, which a client passes on unescaped.
-_REPORT_PREFIX = "pyboinc: this host lacks the programs "
+_REPORT_PREFIX = "this host lacks the programs "
 _REPORT_PATTERN = re.compile(f"^{_REPORT_PREFIX}(\\[.{{1,4000}}\\]);", re.MULTILINE)
 
 

@@ -131,11 +131,14 @@ class DeclinedJobs:
         """Whether *job* must not go to *host* now, because it may get a card that is too small."""
         return _CardSize(job.details.gpu_memory) in self.unmet_on(host, job, may_probe=True)
 
-    def describe(self, host: str) -> str:
-        """Return a sentence about what *host* lacks; empty if it lacks nothing."""
+    def all_unmet_on(self, host: str) -> list[_CheckedNeed]:
         now = self._jobs.now()
         breakers = self._breakers.get(host, {})
-        unmet = [need for need, breaker in breakers.items() if now < breaker.expires_at]
+        return [need for need, breaker in breakers.items() if now < breaker.expires_at]
+
+    def describe(self, host: str) -> str:
+        """Return a sentence about what *host* lacks; empty if it lacks nothing."""
+        unmet = self.all_unmet_on(host)
         clauses = []
         if programs := [need.name for need in unmet if isinstance(need, HostProgram)]:
             clauses.append(describe_missing({host: programs}))

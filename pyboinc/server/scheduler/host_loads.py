@@ -44,6 +44,7 @@ class HostLoads:
     ) -> None:
         self._jobs = project.jobs
         self._registry = project.registry
+        self._declined = project.declined
         self._hosts = hosts
         self._times = times
         self._processor = processor
@@ -100,13 +101,18 @@ class HostLoads:
         if now >= self._capacity_expiry:
             for name in [name for name in self._hosts if self._registry.host_named(name) is None]:
                 del self._hosts[name]  # the registry has evicted this host
-            loads = self.of_working_hosts()
+            working = self.of_working_hosts()
+            loads = [load for load in working if not self._is_passed_over(str(load.key))] or working
             jobs_per_second = sum(load.cores / load.job_seconds for load in loads)
             self._known_capacity = HostCapacity(sum(load.cores for load in loads), jobs_per_second)
             self._capacity_expiry = now + min(
                 len(loads) // 20 * _CAPACITY_CACHE_SECONDS, REQUEST_SECONDS
             )
         return self._known_capacity
+
+    def _is_passed_over(self, name: str) -> bool:
+        """Whether a host is idle after declining jobs, so that none should be kept back for it."""
+        return bool(self._declined.all_unmet_on(name)) and not self._hosts[name].tasks
 
     def backlog(self) -> Backlog:
         cores, jobs_per_second = self.capacity()

@@ -170,3 +170,11 @@ def test_job_that_got_a_small_card_waits_for_the_large_one(bench):
 
     finish(bench, client)
     assert (list(client.tasks), bench.jobs.tally.retries) == (["1_1_1"], 0)
+
+
+def test_no_jobs_are_kept_back_for_a_host_that_lacks_their_program(bench):
+    bench.create(12)
+    declining_client(bench, cpus=16)
+    other = bench.client(1, cpus=2)
+    other.ask()
+    assert finish(bench, other) > 4
