@@ -22,6 +22,7 @@ from pyboinc.errors import Interrupted
 from pyboinc.executor.dispatch.call_grouper import CallGrouper
 from pyboinc.executor.dispatch.inbox import CallInbox
 from pyboinc.executor.dispatch.pool_batch import PoolBatch
+from pyboinc.executor.dispatch.program_wait import ProgramWait
 from pyboinc.executor.job_sizes import LocalJobSizes
 from pyboinc.executor.remote.refusals import peek_exception
 from pyboinc.master.batch import WAIT_SECONDS
@@ -60,6 +61,7 @@ class PoolMaster:
         self._inbox = inbox
         self.progress = CallProgress()
         self._stalls = StallWatch(handled=0)
+        self._program_wait = ProgramWait()
         self._followed_jobs_at = 0.0
         self._has_abandoned_calls = False  # in the current phase
         self._use_batch(PoolBatch(path, arguments, caller, self))
@@ -133,6 +135,7 @@ class PoolMaster:
             if batch.uncalled:
                 batch.triage_arrivals()  # sets the outcomes of uncalled jobs aside
             self._stalls = StallWatch(batch.jobs.computed_jobs)
+            self._program_wait = ProgramWait()
             while self._dispatch_calls():
                 if not batch.handle_due_outcomes(batch.jobs.handle_outcome):
                     self._wait_for_jobs()
@@ -272,6 +275,8 @@ class PoolMaster:
             self.batch.show_notes(
                 self._stalls.check(self.batch.directory, backend, self.batch.jobs.computed_jobs)
             )
+            if self._may_lack_unnamed_program():
+                self._program_wait.check(backend)
         retries = backend.counts().retries
         # A retry may be due to a timeout.  A local job that keeps timing out is cancelled, since it
         # would do so again.  Volunteers miss deadlines for all sorts of reasons, so their jobs are
@@ -279,6 +284,11 @@ class PoolMaster:
         if retries > self._retries_seen and isinstance(self._grouper.sizes, LocalJobSizes):
             self._retries_seen = retries
             self.batch.jobs.cancel_timed_out_jobs()
+
+    def _may_lack_unnamed_program(self) -> bool:
+        finished, _ = self.progress.finished_and_total()
+        # A project has many more hosts than those that have reported so far.
+        return not (finished or self.batch.settings.programs) and self.batch.hosts().are_private
 
     @contextmanager
     def _allowing_forks(self) -> Iterator[None]:

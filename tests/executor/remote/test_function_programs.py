@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+from types import SimpleNamespace
+
 import pytest
 from installed_programs import install_program, record_package
 from pool_files import script
 from served_pools import run
 
+from pyboinc.backends import Counts, WaitReason
+from pyboinc.errors import ConfigurationError
+from pyboinc.executor.dispatch.program_wait import ProgramWait
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.remote.function_programs import FunctionPrograms, ProgramNeed
 from pyboinc.executor.remote.trials.launcher import Trial, TrialPair
@@ -63,6 +69,22 @@ def test_call_is_sent_again_for_a_program_that_it_needed(
     assert programs.needed_among(not_found, absent, has_failed) == needed
 
 
+@pytest.mark.parametrize(
+    ("cause", "running", "stops"),
+    [("programs", 0, True), ("programs", 1, False), ("off", 0, False)],
+)
+def test_run_stops_if_its_jobs_keep_waiting_for_a_program(cause, running, stops):
+    backend = SimpleNamespace(
+        counts=lambda: Counts(running=running),
+        wait_reasons=lambda: [WaitReason(cause, 2, "bc is missing")],
+    )
+    wait = ProgramWait(clock=iter([0, 20, 100, 200]).__next__)
+    wait.check(backend)
+    wait.check(backend)
+    with pytest.raises(ConfigurationError, match="bc is missing") if stops else nullcontext():
+        wait.check(backend)
+
+
 @pytest.mark.slow
 def test_run_lists_its_programs_and_depends_on_their_packages(tmp_path):
     prefix = tmp_path / "env"
@@ -72,7 +94,7 @@ def test_run_lists_its_programs_and_depends_on_their_packages(tmp_path):
     (prefix / "etc/conda/activate.d/solver.sh").write_text("export ACTIVATED=old")
     record_package(prefix, "solver", "1", "solver")
     workdir = script(tmp_path / "job", "return os.popen('notifier; solver | cat').read()", "", [0])
-    ran = run(workdir, "fit.py", PATH=search_path)
+    ran = run(workdir, "fit.py", PATH=search_path, ACTIVATED="old")
     assert ran.stdout == "['old\\n']\n"
     assert "they need     the program solver, perhaps the program notifier\n" in ran.stderr
 

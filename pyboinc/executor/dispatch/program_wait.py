@@ -1,0 +1,43 @@
+"""Ends a run that cannot begin, because no host has a program that its calls were found to need.
+
+The user has not stated that need, and so does not expect an unattended script to wait for ever.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+from pyboinc.backends import Backend
+from pyboinc.errors import ConfigurationError
+
+_MAX_WAIT_SECONDS = 150.0
+"""In this time, hosts are asked again twice."""
+
+_POLL_SECONDS = 10.0
+
+
+class ProgramWait:
+    """Measures for how long jobs have waited for a program."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._polled_at = clock()
+        self._since: float | None = None
+
+    def check(self, backend: Backend) -> None:
+        """Raise ``ConfigurationError`` if they have waited too long, and none is running."""
+        now = self._clock()
+        if now < self._polled_at + _POLL_SECONDS or backend.counts().running:
+            return
+        self._polled_at = now
+        texts = [reason.text for reason in backend.wait_reasons() if reason.cause == "programs"]
+        if not texts:
+            self._since = None
+        elif self._since is None:
+            self._since = now
+        elif now >= self._since + _MAX_WAIT_SECONDS:
+            raise ConfigurationError(
+                f"{texts[0]}, and run the script again; to wait for a host instead, name the "
+                "program with programs=[...]"
+            )
