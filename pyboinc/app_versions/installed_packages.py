@@ -108,30 +108,36 @@ class InstalledPackages:
         """
         environment = marker_environment(platform, python_version())
         needed: dict[InstalledPackage, list[str]] = {}
-        # Each item is a package and one of its extras; "" stands for no extra.
-        pending = [(package, "") for module in modules for package in self._providers_of(module)]
+        # Each item is a package and one of its extras; "" stands for no extra.  The flag says
+        # that only *platform* asks for that extra, so that its requirements are not installed.
+        pending = [
+            (package, "", False) for module in modules for package in self._providers_of(module)
+        ]
         seen = set()
         while pending:
             item = pending.pop()
-            package, extra = item
+            package, extra, is_foreign_extra = item
             if item in seen:
                 continue
             seen.add(item)
             absent = needed.setdefault(package, [])
             for imported in package.imports:
-                pending += [(provider, "") for provider in self._providers_of(imported)]
+                pending += [(provider, "", False) for provider in self._providers_of(imported)]
             for requirement in package.requires:
                 name = package_name(requirement.name)
                 marker = requirement.marker
                 if marker and not marker.evaluate({**environment, "extra": extra}):
                     continue
+                local_extra = "" if is_foreign_extra else extra
+                is_foreign = bool(marker and not marker.evaluate({"extra": local_extra}))
+                extras = sorted(requirement.extras)
                 if name in self._distributions:
-                    pending += [
-                        (self._package(name), extra_name)
-                        for extra_name in ("", *requirement.extras)
-                    ]
-                elif marker and not marker.evaluate({"extra": extra}):
-                    absent.append(f"{name}{requirement.specifier}")
+                    pending += [(self._package(name), each, is_foreign) for each in ("", *extras)]
+                elif is_foreign:
+                    brackets = f"[{','.join(extras)}]" if extras else ""
+                    text = f"{name}{brackets}{requirement.specifier}"
+                    if text not in absent:
+                        absent.append(text)
         return needed
 
     @cached_property

@@ -248,6 +248,7 @@ class MasterApi:
         await batch.make_jobs()
         reply["takes_packages"] = self._packages.is_offered_to(batch)
         reply["takes_samples"] = True
+        reply["takes_extras"] = True
         reply["takes_programs"] = True
         reply["forwards"] = not batch.is_in_own_project
         # The program has its own compare() function, and its jobs go to a full BOINC project.

@@ -133,7 +133,7 @@ class WheelUpload(BatchRequest, frozen=True):
 # The lookahead rejects numbers of three or more digits.  Given a tag such as macosx_14_0_arm64, pip
 # loops over all lower versions, so a huge number would keep it busy for very long.
 PlatformTag = Annotated[str, matching("(?!.*_[0-9]{3})[A-Za-z0-9_]+", 100)]
-RequirementText = Annotated[str, matching("[A-Za-z0-9][A-Za-z0-9_.*+!<>=~,-]*", 1000)]
+RequirementText = Annotated[str, matching(r"[A-Za-z0-9][A-Za-z0-9_.*+!<>=~,\[\]-]*", 1000)]
 SamplePath = Annotated[str, Meta(max_length=MAX_PATH_LENGTH)]
 Requirements = Annotated[list[RequirementText], Meta(max_length=_MAX_PACKAGES)]
 

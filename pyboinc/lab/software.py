@@ -13,11 +13,12 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
+from itertools import chain
 from pathlib import Path
-from typing import Any, TypedDict
+from typing import Any, NamedTuple, TypedDict
 from zipfile import BadZipFile, ZipFile
 
-from pyboinc.app_versions import Version, versions_in
+from pyboinc.app_versions import Version, operating_system_of, versions_in
 from pyboinc.errors import DirectoryDamaged, RejectedArchive
 from pyboinc.filesystem import disk
 from pyboinc.jobdir.paths import JobPaths
@@ -110,6 +111,17 @@ class PackagePlan:
             raise DirectoryDamaged(f"{path} is damaged; restore it from a backup") from None
 
 
+class WheelContents(NamedTuple):
+    size: int = 0
+    is_torch_without_cuda: bool = False
+
+    @classmethod
+    def of(cls, wheel: ZipFile) -> WheelContents:
+        libraries = [name for name in wheel.namelist() if name.startswith("torch/lib/")]
+        lacks_cuda = bool(libraries) and not any("torch_cuda" in name for name in libraries)
+        return cls(sum(member.file_size for member in wheel.infolist()), lacks_cuda)
+
+
 class Software:
     """The files that all batches of the lab in *path* share.
 
@@ -121,7 +133,7 @@ class Software:
         self._path = path
         self._store = store
         self._is_private = is_private
-        self._unpacked_sizes: dict[str, int] = {}
+        self._contents: dict[str, WheelContents] = {}
         self._offered: dict[str, list[Version]] = {}
         self._catalogues = {APP: self._empty_catalogue()}
         self.code_sign_key = self._catalogues[APP].code_sign_key
@@ -145,15 +157,15 @@ class Software:
     def version_for(self, platforms: tuple[str, ...], app: str = APP) -> OfferedVersion | None:
         return self._catalogues[app].version_for(platforms) if app in self._catalogues else None
 
-    def unpacked_size(self, name: str) -> int:
-        """Return the size of the files in the wheel *name*; 0 if it is lost or damaged."""
-        if name not in self._unpacked_sizes:
+    def contents_of(self, name: str) -> WheelContents:
+        """Describe the files in the wheel *name*, which has none if it is lost or damaged."""
+        if name not in self._contents:
             with (
                 suppress(OSError, ValueError, BadZipFile),
                 ZipFile(self._path / WHEELS / name) as wheel,
             ):
-                self._unpacked_sizes[name] = sum(member.file_size for member in wheel.infolist())
-        return self._unpacked_sizes.get(name, 0)
+                self._contents[name] = WheelContents.of(wheel)
+        return self._contents.get(name, WheelContents())
 
     def find_file(self, name: str) -> Path | None:
         if _WHEEL_NAME_PATTERN.fullmatch(name):
@@ -228,7 +240,22 @@ class BatchCatalogue(Catalogue):
     def package_sizes(self, digest: str, platform: str) -> dict[str, int]:
         wheels = self.plan.archives.get(digest, {}).get(platform, [])
         sizes = {wheel_name(wheel): size for wheel, size, _ in wheels}
-        return {name: size + self._software.unpacked_size(name) for name, size in sizes.items()}
+        return {name: size + self._software.contents_of(name).size for name, size in sizes.items()}
+
+    def brought_programs(self, digest: str) -> frozenset[str]:
+        planned = self.plan.programs.get(digest)
+        prefixes = chain(*planned["prefixes"].values()) if planned else ()
+        return frozenset(command for prefix in prefixes for command in prefix["commands"])
+
+    def gpu_warning(self, digest: str, platform: str) -> str:
+        # Such jobs are still sent, because another of their packages may use the GPU.
+        contents = map(self._software.contents_of, self.package_sizes(digest, platform))
+        if not any(each.is_torch_without_cuda for each in contents):
+            return ""
+        return (
+            f"the PyTorch for {operating_system_of(platform)} ({platform}) has no CUDA, so it "
+            "computes on the processor there; use a build with CUDA (pyboinc docs lab_packages)"
+        )
 
     def _wheel_file(self, digest: str, size: int, md5: str) -> DownloadFile:
         name = wheel_name(digest)

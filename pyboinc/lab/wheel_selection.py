@@ -19,13 +19,10 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 
-from packaging.requirements import InvalidRequirement, Requirement
-from packaging.utils import canonicalize_name
-
-from pyboinc.app_versions.wheels import NeededPackage, marker_environment, runs_on, tags_for
+from pyboinc.app_versions.wheels import NeededPackage, runs_on, tags_for
 from pyboinc.lab.platform_packages import (
     COMPILED_BY_MANAGER,
     PlatformPackages,
@@ -51,7 +48,6 @@ class WheelSelector:
         offers = await asyncio.gather(
             *(self._from_index(package, python, usable) for package in packages)
         )
-        names = {package.name for package in packages}
         copies = await self._store.find_all(each.digest for each in packages if each.digest)
         wanted = []
         for index, (package, offer) in enumerate(zip(packages, offers, strict=True)):
@@ -65,24 +61,10 @@ class WheelSelector:
                     continue
                 offer |= dict.fromkeys(compatible, replace(authors_copy, tags=package.tags))
             for name, wheel in offer.items():
-                platform = platforms[name]
-                # What the package requires on this platform, but the author has not installed.
-                absent = package.platforms[name]
-                if isinstance(wheel, str):
-                    if platform.bundled.intersection(package.modules):
-                        platform.substitutes.append(package.name)
-                    else:
-                        platform.obstacles.append(wheel)
-                    continue
-                platform.add(wheel, str(package), name)
-                if package.sample and name not in lacking:
-                    platform.other_builds.append(str(package))
-                    # A package manager may leave out requirements that its own build does without.
-                    absent = [*absent, *wheel.requires]
-                if is_public:
-                    await self._add_requirements(absent, names, python, name, platform)
-                elif absent:  # a private package's requirements may be private too
-                    platform.obstacles.append(f"{package} needs {', '.join(absent)}: install that")
+                is_other_build = bool(package.sample) and name not in lacking
+                _add_package(package, wheel, name, platforms[name], is_public, is_other_build)
+        for name in [] if wanted else usable:
+            await self._add_requirements(python, name, platforms[name])
         return wanted
 
     async def _from_index(
@@ -147,40 +129,46 @@ class WheelSelector:
         requirement = f"{package.name}=={package.version}"
         return await self._store.fetch(requirement, python.rpartition(".")[0], tags)
 
-    async def _add_requirements(
-        self,
-        texts: list[str],
-        known: Iterable[str],
-        python: str,
-        name: str,
-        platform: PlatformPackages,
-    ) -> None:
-        """Add the newest versions of the requirements *texts* to the *platform* called *name*.
+    async def _add_requirements(self, python: str, name: str, platform: PlatformPackages) -> None:
+        """Add the wheels for the absent requirements of the *platform* called *name*."""
+        if platform.obstacles or not platform.absent:
+            return
+        from pyboinc.lab.requirement_resolver import resolve
 
-        These are requirements of a public package that the author has not installed, as when they
-        apply only on that platform.  Packages that are *known* already are skipped.
-        """
-        environment = {**marker_environment(name, python), "extra": ""}
-        pending = list(texts)
-        seen = set(known)
-        while pending:
-            try:
-                requirement = Requirement(pending.pop())
-            except InvalidRequirement:
-                continue
-            key = canonicalize_name(requirement.name)
-            marker = requirement.marker
-            if key in seen or requirement.url or (marker and not marker.evaluate(environment)):
-                continue
-            seen.add(key)
-            wheel = await self._store.fetch(
-                str(requirement), python.rpartition(".")[0], tags_for(name)
-            )
-            if isinstance(wheel, str):
-                platform.obstacles.append(f"{wheel} {key}")
-            else:
-                platform.add(wheel, key, name)
-                pending += wheel.requires
+        wheels = await resolve(self._store, platform.absent, platform.requires, python, name)
+        if isinstance(wheels, str):
+            platform.obstacles.append(wheels)
+            return
+        for package, wheel in wheels.items():
+            platform.add(wheel, package, name)
+
+
+def _add_package(
+    package: NeededPackage,
+    wheel: Wheel | str,
+    name: str,
+    platform: PlatformPackages,
+    is_public: bool,
+    is_other_build: bool,
+) -> None:
+    """Add the *wheel* of *package*, or the reason for its lack, to the *platform* called *name*."""
+    platform.requires[package.name] = [] if isinstance(wheel, str) else wheel.requires
+    if isinstance(wheel, str):
+        if platform.bundled.intersection(package.modules):
+            platform.substitutes.append(package.name)
+        else:
+            platform.obstacles.append(wheel)
+        return
+    platform.add(wheel, str(package), name)
+    absent = package.platforms[name]
+    if is_other_build:
+        platform.other_builds.append(str(package))
+        # A package manager may leave out requirements that its own build does without.
+        absent = [*absent, *wheel.requires]
+    if is_public:
+        platform.absent += absent
+    elif absent:  # a private package's requirements may be private too
+        platform.obstacles.append(f"{package} needs {', '.join(absent)}: install that")
 
 
 def _more_compatible(authors: Wheel, other: Wheel | str, platform: str) -> Wheel | str:

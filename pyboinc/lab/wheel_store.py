@@ -125,6 +125,13 @@ class WheelStore:
         with disk.wrap_os_errors("read", path):
             return matches_sample(path, sample)
 
+    def version_of(self, wheel: Wheel) -> str:
+        """Return the version of a *wheel* from the index.  This blocks."""
+        path = self.path_of(wheel.digest)
+        with disk.wrap_os_errors("read", path), ZipFile(path) as members:
+            metadata = members.read(f"{_metadata_directory(members)}/METADATA")
+        return str(message_from_bytes(metadata)["Version"])
+
     def path_of(self, digest: str) -> Path:
         return self._directory / wheel_name(check_digest(digest))
 
@@ -219,8 +226,7 @@ class WheelStore:
 
     def _store_download(self, path: Path, cache_file: Path) -> Wheel:
         with ZipFile(path) as members:
-            top_level_names = {name.partition("/")[0] for name in members.namelist()}
-            (info,) = (name for name in top_level_names if name.endswith(".dist-info"))
+            info = _metadata_directory(members)
             record = members.read(f"{info}/RECORD").decode()
             metadata = message_from_bytes(members.read(f"{info}/METADATA"))
         wheel = replace(
@@ -232,6 +238,12 @@ class WheelStore:
         disk.publish(cache_file, json.dumps(asdict(wheel)).encode())
         log.info("fetched %s", path.name)
         return wheel
+
+
+def _metadata_directory(wheel: ZipFile) -> str:
+    top_level_names = {name.partition("/")[0] for name in wheel.namelist()}
+    (directory,) = (name for name in top_level_names if name.endswith(".dist-info"))
+    return directory
 
 
 def _requirement_for_pip(text: str) -> str | None:

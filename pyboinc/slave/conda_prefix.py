@@ -31,6 +31,7 @@ from pyboinc.slave import job_environment, package_cache
 from pyboinc.slave.archive import CondaPrefix
 from pyboinc.slave.files import write_atomically
 from pyboinc.slave.needed_programs import exit_for_missing
+from pyboinc.slave.users_programs import ACTIVATE
 
 MANIFEST = ".conda.json"
 """The member of a repacked package that lists its files, links, directories and placeholders."""
@@ -40,12 +41,6 @@ _MANIFESTS_FILE = ".manifests"
 _VARIABLES_FILE = ".variables"
 _MAX_SHEBANG_BYTES = 127  # before Linux 5.1
 
-_PRINT_ACTIVATED_VARIABLES = """\
-for script in "$CONDA_PREFIX"/etc/conda/activate.d/*.sh; do
-    if [ -f "$script" ]; then . "$script" >&2; fi
-done
-env -0
-"""
 _SHELL_VARIABLES = ("_", "PWD", "OLDPWD", "SHLVL")
 
 
@@ -178,7 +173,7 @@ def _activation_variables(prefix: Path, busy_file: str) -> dict[str, str]:
     declared = dict(base)
     for path in sorted(prefix.glob("etc/conda/env_vars.d/*.json")):
         declared.update(json.loads(path.read_bytes()))
-    output = _run_shell("activation", ["-c", _PRINT_ACTIVATED_VARIABLES], declared, busy_file)
+    output = _run_shell("activation", ["-c", f"{ACTIVATE}env -0"], declared, busy_file)
     variables = {"PATH": base["PATH"]}
     for entry in os.fsdecode(output).split("\0"):
         name, _, value = entry.partition("=")

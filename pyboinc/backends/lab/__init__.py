@@ -203,8 +203,9 @@ class LabBackend(Backend):
         if self._max_backups and not reply.get("makes_backups"):
             say("pyboinc: max_backups has no effect until the lab's administrator upgrades PyBOINC")
         takes_samples = bool(reply.get("takes_samples"))
+        takes_extras = bool(reply.get("takes_extras"))
         sender = PackageSender(
-            self._post, reply["platforms"], self._allowed_credentials, takes_samples
+            self._post, reply["platforms"], self._allowed_credentials, takes_samples, takes_extras
         )
         self._large_files = LargeFileSender(self._directory, self._post)
         self._packages = sender if reply.get("takes_packages") else None

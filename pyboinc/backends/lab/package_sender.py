@@ -11,6 +11,7 @@ is still ``fetching``.  :mod:`pyboinc.lab.program_packages` is the lab's side.
 from __future__ import annotations
 
 import os
+import re
 import weakref
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict
@@ -56,7 +57,8 @@ class PackageSender:
     and the data, and returns the fields of the reply.  *platforms* are those of the lab's
     computers.  *allowed_credentials* is the setting ``allow_credentials``, which lets files be sent
     although they seem to contain secrets.  *takes_samples* says whether the lab is new enough to
-    find wheels for the packages that conda or the system has compiled.
+    find wheels for the packages that conda or the system has compiled, and *takes_extras* whether
+    it accepts a requirement with extras.
     """
 
     def __init__(
@@ -65,10 +67,12 @@ class PackageSender:
         platforms: Sequence[str],
         allowed_credentials: Sequence[str],
         takes_samples: bool,
+        takes_extras: bool = True,
     ) -> None:
         self._post = post
         self._platforms = platforms
         self._takes_samples = takes_samples
+        self._takes_extras = takes_extras
         # The function tells the guard that files leave this computer, so it must check them.
         self._guard = CredentialGuard(allowed_credentials, lambda: True)
         self._installed = InstalledPackages()
@@ -96,7 +100,9 @@ class PackageSender:
         needs: dict[InstalledPackage, dict[str, list[str]]] = {}
         for platform in self._platforms:
             for package, absent in self._installed.needed_on(platform, imports).items():
-                needs.setdefault(package, {})[platform] = absent
+                needs.setdefault(package, {})[platform] = [
+                    self._for_lab(text, platform) for text in absent
+                ]
         packages = sorted(needs, key=lambda package: package.name)
         fields = {
             "digest": digest,
@@ -121,6 +127,15 @@ class PackageSender:
         for note in reply["notes"]:
             self._say_once(note)
         self._prepared.add((digest, frozenset(imports)))
+
+    def _for_lab(self, requirement: str, platform: str) -> str:
+        if self._takes_extras or "[" not in requirement:
+            return requirement
+        self._say_once(
+            f"computers with {platform} get {requirement} without its extras, because the lab's "
+            "PyBOINC is too old; ask its administrator to upgrade it"
+        )
+        return re.sub(r"\[.*\]", "", requirement)
 
     def _describe(
         self, package: InstalledPackage, platforms: dict[str, list[str]]

@@ -180,6 +180,14 @@ class Catalogue:
         """Return the disk space that each package of an archive takes on a host, by file name."""
         return {}
 
+    def brought_programs(self, digest: str) -> frozenset[str]:
+        """Return the programs that come with the packages of an archive, on any platform."""
+        return frozenset()
+
+    def gpu_warning(self, digest: str, platform: str) -> str:
+        """Return why a job of this archive may leave its GPU idle on *platform*, if it may."""
+        return ""
+
     def find_file(self, name: str) -> Path | None:
         """Return the path of the program or archive with this name; None if there is none.
 

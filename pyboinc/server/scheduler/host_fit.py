@@ -109,7 +109,7 @@ class HostFit:
         free = self.activities[host.name].free_disk
         # A host that holds tasks may have room once those have ended.
         if needed > free and not self._held_jobs(host):
-            files = "packages and large files" if job.details.gpus else "large files"
+            files = "packages and large files" if self._counts_packages(job) else "large files"
             self._jobs.first_errors.note(
                 NOTE,
                 f"{host.name} gets no job that needs {format_size(needed)} of {files}, "
@@ -130,10 +130,15 @@ class HostFit:
         sizes = self._file_sizes(host, [job, *self._held_jobs(host)])
         return sum(size for name, size in sizes.items() if name not in downloaded)
 
+    def _counts_packages(self, job: StoredJob) -> bool:
+        """Whether the packages of *job* may have gigabytes, as those for GPUs and conda's do."""
+        digest = self._jobs.archive_digest(job)
+        return bool(job.details.gpus or self._project.catalogue.brought_programs(digest))
+
     def _file_sizes(self, host: Host, jobs: list[StoredJob]) -> dict[str, int]:
         sizes = self._project.large_files.sizes_for(jobs)
         for job in jobs:
-            if job.details.gpus:  # packages for GPUs have gigabytes
+            if self._counts_packages(job):
                 digest = self._jobs.archive_digest(job)
                 sizes |= self._project.catalogue.package_sizes(digest, host.platform)
         return sizes

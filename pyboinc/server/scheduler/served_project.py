@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import urljoin, urlsplit
 
+from pyboinc.backends import NOTE
 from pyboinc.backends.large_file_rules import disk_with_large_files
 from pyboinc.config.limits import MIN_ESTIMATED_FPOPS, Limits
 from pyboinc.errors import RejectedArchive
@@ -189,6 +190,9 @@ class ServedProject:
         self, job: StoredJob, result: Result, version: OfferedVersion
     ) -> Assignment:
         """Describe *result* for a client that runs the app *version*."""
+        digest = self.jobs.archive_digest(job)
+        if job.details.gpus and (warning := self.catalogue.gpu_warning(digest, version.platform)):
+            self.jobs.first_errors.note(NOTE, warning)
         outputs = [self._output_file(result.name + OUTPUT_SUFFIX, OUTPUT, self.jobs.max_output)]
         if self.jobs.max_output >= MAX_SEALED_BYTES:
             name = result.name + SEALED_SUFFIX
