@@ -21,6 +21,7 @@ from pyboinc.filesystem import disk
 from pyboinc.filesystem.spellings import respell_below
 from pyboinc.jobdir.paths import RELATIVE_PATHS, JobPaths
 from pyboinc.lab.administration import TRASH_PREFIX
+from pyboinc.lab.wheel_store import SCRATCH_PREFIX, WHEELS
 
 # The files of a batch that are copied first, in this order.  All others follow.
 _FIRST_IN_BATCH = (
@@ -43,7 +44,7 @@ _FIRST_IN_BATCH = (
 
 # The entries of the lab's directory that are copied selectively, or not at all.  people/ has the
 # batches.  "reserve" is a file that only sets disk space aside, for when the disk is full.
-_NOT_COPIED_WHOLE = ("people", "downloads", "reserve")
+_NOT_COPIED_WHOLE = ("people", "downloads", "reserve", WHEELS)
 
 
 def back_up(lab: Path, target: Path) -> None:
@@ -79,6 +80,10 @@ def _copy_lab(lab: Path, target: Path) -> None:
     for name in disk.listing(lab):
         if name not in _NOT_COPIED_WHOLE and not name.startswith(TRASH_PREFIX):
             _copy(lab / name, target / name)
+    for name in disk.listing_if_any(lab / WHEELS):
+        if not name.startswith(SCRATCH_PREFIX):  # an unfinished download
+            disk.make_directory(target / WHEELS)
+            _copy(lab / WHEELS / name, target / WHEELS / name)
     # Only these downloads are needed, because the lab makes the others again from apps/.
     for file in lab.glob("downloads/**/*.gz"):
         disk.make_directory((target / file.relative_to(lab)).parent)

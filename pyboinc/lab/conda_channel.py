@@ -79,6 +79,7 @@ class CondaChannel:
         self._url = url
         self._lab = lab
         self._store = store
+        self._index_error: Exception | None = None
         # Backups leave out downloads/.
         self._gateway = rattler.Gateway(
             lab / "downloads" / "conda-index", client=rattler.Client(timeout=_INDEX_SECONDS)
@@ -99,6 +100,8 @@ class CondaChannel:
     ) -> CondaSolution:
         parsed = {spec: _parse(spec) for spec in specs}
         try:
+            if self._index_error:  # another attempt could take minutes to time out
+                raise self._index_error
             records = await rattler.solve(
                 [self._url],
                 list(parsed.values()),
@@ -117,6 +120,7 @@ class CondaChannel:
                 "package's name and version"
             ) from None
         except (exceptions.GatewayError, exceptions.InvalidChannelError) as error:
+            self._index_error = error
             raise _outage(f"reach its conda channel for {', '.join(specs)}", error) from None
         by_name = {record.name.normalized: record for record in records}
         order = rattler.PackageRecord.sort_topologically(list(records))

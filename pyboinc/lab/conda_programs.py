@@ -116,10 +116,12 @@ class CondaPrograms:
     ) -> _CondaOffer:
         offer = _CondaOffer(pins=dict(pins))
         pending = [_specs_of(programs)]
+        channel = None
         while pending:
             specs = pending.pop(0)
             try:
-                await self._add_prefix(offer, specs, programs, _SUBDIRS[name])
+                channel = channel or self._open_channel(specs)
+                await self._add_prefix(channel, offer, specs, programs, _SUBDIRS[name])
             except PyboincError as error:
                 if len(specs) == 1:
                     offer.errors[specs[0]] = error
@@ -129,9 +131,13 @@ class CondaPrograms:
         return offer
 
     async def _add_prefix(
-        self, offer: _CondaOffer, specs: list[str], programs: NeededPrograms, subdir: str
+        self,
+        channel: CondaChannel,
+        offer: _CondaOffer,
+        specs: list[str],
+        programs: NeededPrograms,
+        subdir: str,
     ) -> None:
-        channel = self._open_channel(specs)
         solution = await channel.solve(specs, offer.pins, subdir)
         self._downloads[programs] = f"{solution} ({format_size(solution.size)})"
         try:

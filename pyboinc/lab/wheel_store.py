@@ -41,6 +41,7 @@ from pyboinc.messages.log import log
 from pyboinc.slave.package_cache import wheel_name
 
 WHEELS = "wheels"
+SCRATCH_PREFIX = "fetch-"
 
 _T = TypeVar("_T")
 
@@ -170,7 +171,7 @@ class WheelStore:
         async def store() -> Wheel:
             disk.make_directory(self._directory)
             with disk.wrap_os_errors("write", self._directory):
-                scratch = TemporaryDirectory(prefix="fetch-", dir=self._directory)
+                scratch = TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=self._directory)
                 try:
                     path = await make(Path(scratch.name))
                     wheel = await asyncio.to_thread(self.add, partial(_read_chunks, path))
@@ -202,7 +203,7 @@ class WheelStore:
         async with self._pip_slots:
             with (
                 disk.wrap_os_errors("write", self._directory),
-                TemporaryDirectory(prefix="pip-", dir=self._directory) as scratch,
+                TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=self._directory) as scratch,
             ):
                 errors = await _run_pip(pip_arguments, scratch)
                 for path in Path(scratch).glob("*.whl"):

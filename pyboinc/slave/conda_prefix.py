@@ -30,7 +30,7 @@ from pyboinc.errors import SlaveError
 from pyboinc.slave import job_environment, package_cache
 from pyboinc.slave.archive import CondaPrefix
 from pyboinc.slave.files import write_atomically
-from pyboinc.slave.needed_programs import exit_for_missing
+from pyboinc.slave.needed_programs import INSTALL_FAILED, exit_for_missing
 from pyboinc.slave.users_programs import ACTIVATE
 
 MANIFEST = ".conda.json"
@@ -53,12 +53,11 @@ def install(
         try:
             _install(prefix, resolve, cache)
         except (OSError, SlaveError) as error:
-            problem = f"cannot install {prefix.description}: {error}"
+            print(f"{INSTALL_FAILED}{prefix.description}: {error}", file=sys.stderr, flush=True)
             if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
-                raise SlaveError(problem) from None  # the server then pauses this host
-            print(f"pyboinc: {problem}", file=sys.stderr, flush=True)
+                raise  # the server then pauses this host
             if prefix.is_required:
-                exit_for_missing(prefix.commands)
+                exit_for_missing(prefix.specs)
 
 
 def _install(prefix: CondaPrefix, resolve: Callable[[str], str], cache: str) -> None:

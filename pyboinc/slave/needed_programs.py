@@ -19,6 +19,7 @@ from pyboinc.slave.files import PROGRAMS_MEMBER, read_bytes
 # keeps it in ASCII, which a client passes on unescaped.
 _REPORT_PREFIX = "this host lacks the programs "
 _REPORT_PATTERN = re.compile(f"^{_REPORT_PREFIX}(\\[.{{1,4000}}\\]);", re.MULTILINE)
+INSTALL_FAILED = "pyboinc: cannot install "
 
 
 class NeededPrograms(NamedTuple):
@@ -39,7 +40,7 @@ class NeededPrograms(NamedTuple):
 
     def missing_in(self, stderr: str) -> list[str]:
         """Return those of these programs that a job's untrusted *stderr* reports as missing."""
-        return sorted(set(read_missing(stderr)).intersection(self.names))
+        return sorted(set(read_missing(stderr)).intersection(self.names + self.named_packages))
 
     def as_members(self) -> dict[str, bytes]:
         """Return the archive's member by its name; nothing if there are no programs."""
@@ -86,6 +87,12 @@ def exit_for_missing(names: Iterable[str]) -> NoReturn:
 
 def missing_line(names: Iterable[str]) -> str:
     return f"{_REPORT_PREFIX}{json.dumps(sorted(names))}; install them, or add them to its PATH"
+
+
+def read_install_failure(stderr: str) -> str:
+    """Return which conda packages a job could not install and why, from its untrusted *stderr*."""
+    match = re.search(f"^{INSTALL_FAILED}(.{{1,500}})", stderr, re.MULTILINE)
+    return match[1] if match else ""
 
 
 def read_missing(stderr: str) -> tuple[str, ...]:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from lab_bench import LabBench
+from package_site import Site
 
 from pyboinc.messages.log import log, start_log
 
@@ -25,3 +26,12 @@ def log_file(bench: LabBench, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(log, "handlers", [])
     start_log(bench.path, "lab", verbose=False)
     return bench.path / "log"
+
+
+@pytest.fixture
+def site(
+    bench: LabBench, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Site]:
+    new_site = Site(bench, tmp_path_factory.mktemp("site"), monkeypatch)
+    with new_site.runner:
+        yield new_site

@@ -11,15 +11,12 @@ import asyncio
 import json
 import os
 import re
-import shutil
 import sys
 import threading
 import tracemalloc
 import zipfile
-from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from hashlib import sha256
-from io import BytesIO
 from pathlib import Path
 from platform import python_version
 from typing import Any
@@ -28,14 +25,14 @@ from unittest.mock import MagicMock, Mock
 import pytest
 import pythons
 from fake_client import FakeClient
-from lab_bench import ARCHIVE, LabBench
 from master_requests import PACKAGES
 from mutated_requests import Mutator
+from package_site import DIGEST, LINUX, LINUX_TAG, Site, files_of, write
 from served_masters import square
 
 from pyboinc.app_versions import WINDOWS
 from pyboinc.app_versions.installed_packages import InstalledPackages
-from pyboinc.app_versions.runtimes import MIRROR_VARIABLE, PYTHON_VERSION
+from pyboinc.app_versions.runtimes import PYTHON_VERSION
 from pyboinc.app_versions.wheels import Wheels, fingerprint
 from pyboinc.backends.lab import LabBackend, package_sender
 from pyboinc.backends.lab.package_sender import PackageSender
@@ -46,155 +43,7 @@ from pyboinc.lab.lab_batch import LabBatch
 from pyboinc.lab.master_requests import Packages
 from pyboinc.lab.program_packages import ProgramPackages
 from pyboinc.lab.system_versions import version_of_host
-from pyboinc.lab.version_builder import VersionBuilder
 from pyboinc.server.web.schemas import validate
-
-LINUX = "x86_64-pc-linux-gnu"
-LINUX_TAG = "manylinux_2_17_x86_64"
-DIGEST = sha256(ARCHIVE).hexdigest()
-
-
-def files_of(release: str, *requires: str, tag: str = "any", text: str = "") -> dict[str, str]:
-    """Return the files of a *release*, such as "waves-1.0", whose module contains *text*."""
-    name, _, version = release.partition("-")
-    module = f"{name}/__init__.py"
-    text = text or f"{release} {tag}"
-    lines = ["Metadata-Version: 2.1", f"Name: {name}", f"Version: {version}"]
-    lines += [f"Requires-Dist: {requirement}" for requirement in requires]
-    record = f"{module},sha256={sha256(text.encode()).hexdigest()},{len(text)}\n"
-    return {
-        module: text,
-        f"{release}.dist-info/METADATA": "\n".join(lines),
-        f"{release}.dist-info/WHEEL": f"Wheel-Version: 1.0\nTag: py3-none-{tag}\n",
-        f"{release}.dist-info/RECORD": f"{record}{release}.dist-info/RECORD,,\n",
-    }
-
-
-def write(directory: Path, files: Mapping[str, str]) -> None:
-    for name, text in files.items():
-        (directory / name).parent.mkdir(parents=True, exist_ok=True)
-        (directory / name).write_text(text)
-
-
-class Site:
-    """A lab for Linux and Windows with its index, and the computer of a program's author."""
-
-    def __init__(self, bench: LabBench, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.bench = bench
-        self.path = path
-        self._monkeypatch = monkeypatch
-        self.runner = asyncio.Runner()
-        self.lookups: list[str] = []  # the requirements for which the lab has called pip
-        self.runs_pip = True  # set to False to copy wheels directly, since pip takes a second
-        self.takes_samples = True  # set to False to imitate the master of an earlier release
-        (path / "index").mkdir()
-        for name, value in ("NO_INDEX", 1), ("FIND_LINKS", path / "index"):
-            monkeypatch.setenv(f"PIP_{name}", str(value))
-        monkeypatch.setenv("PIP_CONFIG_FILE", os.devnull)
-        monkeypatch.setenv(MIRROR_VARIABLE, str(path / "mirror"))
-        pythons.put(path / "mirror", LINUX, pythons.MACOS)
-        pythons.put(path / "mirror", WINDOWS, pythons.WINDOWS)
-        run_pip = wheel_store._run_pip
-
-        async def record(arguments: list[str], directory: str) -> str:
-            self.lookups.append(arguments[0])
-            if self.runs_pip:
-                return await run_pip(arguments, directory)
-            await asyncio.sleep(0.1)  # longer than the master's first poll
-            for tag in ["any", *(argument.partition("=")[2] for argument in arguments[2:])]:
-                for wheel in path.glob(f"index/{arguments[0].replace('==', '-')}-*-{tag}.whl"):
-                    shutil.copy(wheel, directory)
-                    return ""
-            return ""
-
-        monkeypatch.setattr(wheel_store, "_run_pip", record)
-        monkeypatch.setattr(package_sender, "_FIRST_POLL_SECONDS", 0.05)
-        self.build()
-        self.packages = ProgramPackages(bench.path, bench.project, "pyboinc lab DIR --with")
-
-    def build(self) -> None:
-        """Build the lab's app versions, and offer them."""
-        VersionBuilder(self.bench.path, "pyboinc", PYTHON_VERSION).build([LINUX, WINDOWS])
-        self.bench.call(self.bench.project.software.refresh)
-
-    def publish(self, release: str, *requires: str, tag: str = "any", text: str = "") -> None:
-        """Add a wheel to the lab's index."""
-        with zipfile.ZipFile(self.path / "index" / f"{release}-py3-none-{tag}.whl", "w") as wheel:
-            for name, content in files_of(release, *requires, tag=tag, text=text).items():
-                wheel.writestr(name, content)
-
-    def install(self, files: Mapping[str, str], directory: str = "site-packages") -> None:
-        """Install *files* on the author's computer, in a *directory* that is put on the path."""
-        # Installers add entries for scripts and bytecode to the RECORD.
-        added = "../../bin/a,sha256=0,1\nbin/b,sha256=0,1\na/__pycache__/a.pyc,,\n"
-        installed = {name: files[name] + added * name.endswith("RECORD") for name in files}
-        write(self.path / directory, installed)
-        self._monkeypatch.syspath_prepend(self.path / directory)
-
-    def submit(self, *imports: str, person: str = "ann", **limits: Any) -> LabBatch:
-        """Begin a batch whose archive *imports* these modules."""
-        batch = self.bench.submit(person, 4, **limits)
-        archive = batch.directory.archives.path_of(DIGEST)
-        archive.unlink()  # a master sends its archive only after the exchange about packages
-        self.prepare(batch, *imports)
-        archive.write_bytes(ARCHIVE)
-        return batch
-
-    def prepare(self, batch: LabBatch, *imports: str) -> None:
-        """Run the exchange about packages between a master and the lab."""
-
-        def post(action: str, fields: Mapping[str, Any], data: Any) -> Any:
-            if action == "wheel":
-                data.seek(0)
-                chunks = [data.read()]
-                return self.packages.wheels.add(lambda: iter(chunks))
-            request = validate(json.loads(json.dumps(fields)), Packages)
-            return self.runner.run(self.packages.prepare(batch, request))
-
-        sender = PackageSender(post, [LINUX, WINDOWS], (), self.takes_samples)
-        sender.prepare(DIGEST, imports, "app_slave.py")
-
-    def serve_new_platforms(self) -> None:
-        """Do what the lab does every second, and wait for the fetch that this may begin."""
-
-        async def serve() -> None:
-            await self.packages.serve_new_platforms(self.bench.batches.open_batches())
-            if self.packages._deferred_fetch is not None:
-                await self.packages._deferred_fetch
-
-        self.runner.run(serve())
-
-    def modules_sent_to(self, batch: LabBatch, platform: str) -> dict[str, str] | None:
-        """Return the modules in the signed wheels of a job; None if *platform* gets no job."""
-        catalogue = batch.hosted.project.catalogue
-        version = catalogue.version_for((platform,))
-        if version is None:
-            return None
-        files = catalogue.job_files(DIGEST, "app_slave.py", version)
-        archive, *wheels = (
-            (
-                catalogue.find_file(file.name) or catalogue._software.find_file(file.name)
-            ).read_bytes()
-            for file in files
-        )
-        # The fourth line of a signed archive lists, among other things, the digests of its wheels.
-        signed = json.loads(archive.split(b"\n")[3]).get("wheels", [])
-        assert signed == [sha256(wheel).hexdigest() for wheel in wheels]
-        return {
-            name.removesuffix("/__init__.py"): wheel.read(name).decode()
-            for wheel in (zipfile.ZipFile(BytesIO(data)) for data in wheels)
-            for name in wheel.namelist()
-            if ".dist-info/" not in name
-        }
-
-
-@pytest.fixture
-def site(
-    bench: LabBench, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[Site]:
-    new_site = Site(bench, tmp_path_factory.mktemp("site"), monkeypatch)
-    with new_site.runner:
-        yield new_site
 
 
 def test_each_person_gets_their_versions_for_each_platform(
@@ -935,3 +784,21 @@ def test_packages_of_gpu_jobs_go_only_to_hosts_with_a_gpu_and_room_to_unpack(sit
     hosts = (0, 3e6), (1, 1e6), (1, 3e6)
     replies = [site.bench.client(gpus=gpus, free_space=space).ask() for gpus, space in hosts]
     assert ["pyb_wheel_" in reply for reply in replies] == [False, False, True]
+
+
+@pytest.mark.parametrize(
+    ("library", "gpus", "warns"),
+    [("torch_cpu.dll", 1, True), ("torch_cpu.dll", 0, False), ("torch_cuda.dll", 1, False)],
+)
+def test_gpu_job_with_a_pytorch_without_cuda_is_announced(
+    site: Site, library: str, gpus: int, warns: bool
+) -> None:
+    files = files_of("waves-1.0", tag="win_amd64") | {f"torch/lib/{library}": ""}
+    files["waves-1.0.dist-info/RECORD"] += f"torch/lib/{library},,\n"
+    site.install(files | ORIGIN)
+    batch = site.submit("waves", gpus=gpus)
+    client = site.bench.client(gpus=1, platforms=(WINDOWS,))
+    client.ask()
+    site.bench.wait()
+    assert client.tasks
+    assert sum(f"({WINDOWS}) has no CUDA" in note for note in batch.first_errors) == warns

@@ -28,7 +28,7 @@ THIRD_PARTY = {
     "pyboinc.executor.local": {"threadpoolctl"},
     "pyboinc.server.scheduler": {"cryptography", "msgspec"},
     "pyboinc.server.web": {"aiohttp", "msgspec"},
-    "pyboinc.lab": {"aiohttp", "msgspec", "packaging"},
+    "pyboinc.lab": {"aiohttp", "msgspec", "packaging", "rattler", "resolvelib"},
     "pyboinc.backends.lab": {"packaging"},
     "pyboinc.backends.boinc": {"pymysql"},
     "pyboinc.archive": {"cryptography"},

@@ -20,11 +20,12 @@ from pyboinc.backends import NOTE
 from pyboinc.config.limits import format_size
 from pyboinc.errors import RejectedArchive
 from pyboinc.jobdir.archive_store import ArchiveStore
+from pyboinc.messages.formatting import printable_line
 from pyboinc.project.fit import HostProgram, describe_missing
 from pyboinc.server.batch.jobs import BatchJobs
 from pyboinc.server.batch.records import StoredJob
 from pyboinc.slave.gpus import SMALL_CARD_LINE
-from pyboinc.slave.needed_programs import NeededPrograms
+from pyboinc.slave.needed_programs import NeededPrograms, read_install_failure
 
 _FIRST_PAUSE_SECONDS = 30.0
 _MAX_PAUSE_SECONDS = 300.0
@@ -68,7 +69,8 @@ class DeclinedJobs:
     def programs_of(self, job: StoredJob) -> frozenset[HostProgram]:
         listed = self._listed_for(job)
         packages = (*listed.named_packages, *listed.owner_packages)
-        return frozenset(HostProgram(name, packages) for name in listed.names)
+        names = listed.names + listed.named_packages  # a host may be unable to install a package
+        return frozenset(HostProgram(name, packages) for name in names)
 
     def note_failure(self, host: str, job: StoredJob, stderr: str) -> bool:
         """Examine the *stderr* of an instance without an output; return whether it has declined."""
@@ -85,9 +87,10 @@ class DeclinedJobs:
             breaker.probe_at = self._jobs.now() + breaker.pause_seconds
             breaker.expires_at = inf
         if is_new and len(self._breakers) <= _MAX_HOSTS_ANNOUNCED:
+            failure = printable_line(read_install_failure(stderr))
+            cause = f"{host} cannot install {failure}" if failure else self.describe(host)
             self._jobs.first_errors.append(
-                f"{NOTE}: {self.describe(host)}; such jobs go to other hosts, and this one is "
-                "asked again later"
+                f"{NOTE}: {cause}; such jobs go to other hosts, and this one is asked again later"
             )
         return True
 
