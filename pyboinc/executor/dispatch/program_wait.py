@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pyboinc.backends import Backend
 from pyboinc.errors import ConfigurationError
 
-_MAX_WAIT_SECONDS = 150.0
+_MAX_WAIT_SECONDS = 120.0
 """In this time, hosts are asked again twice."""
 
 _POLL_SECONDS = 10.0
@@ -23,7 +23,7 @@ class ProgramWait:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._polled_at = clock()
-        self._since: float | None = None
+        self._waited_seconds = 0.0
 
     def check(self, backend: Backend) -> None:
         """Raise ``ConfigurationError`` if they have waited too long, and none is running."""
@@ -32,11 +32,10 @@ class ProgramWait:
             return
         self._polled_at = now
         texts = [reason.text for reason in backend.wait_reasons() if reason.cause == "programs"]
-        if not texts:
-            self._since = None
-        elif self._since is None:
-            self._since = now
-        elif now >= self._since + _MAX_WAIT_SECONDS:
+        # The reason vanishes whenever a host is asked again, so the time adds up.
+        if texts:
+            self._waited_seconds += _POLL_SECONDS
+        if texts and self._waited_seconds >= _MAX_WAIT_SECONDS:
             raise ConfigurationError(
                 f"{texts[0]}, and run the script again; to wait for a host instead, name the "
                 "program with programs=[...]"

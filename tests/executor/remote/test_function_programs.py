@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from itertools import count, cycle
 from types import SimpleNamespace
 
 import pytest
@@ -76,11 +77,11 @@ def test_call_is_sent_again_for_a_program_that_it_needed(
 def test_run_stops_if_its_jobs_keep_waiting_for_a_program(cause, running, stops):
     backend = SimpleNamespace(
         counts=lambda: Counts(running=running),
-        wait_reasons=lambda: [WaitReason(cause, 2, "bc is missing")],
+        wait_reasons=cycle([[WaitReason(cause, 2, "bc is missing")], []]).__next__,
     )
-    wait = ProgramWait(clock=iter([0, 20, 100, 200]).__next__)
-    wait.check(backend)
-    wait.check(backend)
+    wait = ProgramWait(clock=count(step=10).__next__)
+    for _ in range(22):
+        wait.check(backend)
     with pytest.raises(ConfigurationError, match="bc is missing") if stops else nullcontext():
         wait.check(backend)
 
