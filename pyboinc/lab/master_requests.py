@@ -153,17 +153,17 @@ class RequestedPackage(Fields, frozen=True):
     )
 
 
-ProgramNames = Annotated[tuple[Description, ...], Meta(max_length=_MAX_MODULES)]
-CondaSpecs = Annotated[tuple[Name, ...], Meta(max_length=_MAX_PACKAGES)]
+ProgramNames = Annotated[list[Description], Meta(max_length=_MAX_MODULES)]
+CondaSpecs = Annotated[list[Name], Meta(max_length=_MAX_PACKAGES)]
 
 
 class RequestedPrograms(Fields, frozen=True):
     """The fields of :class:`~pyboinc.slave.needed_programs.NeededPrograms`."""
 
-    required: ProgramNames = ()
-    possible: ProgramNames = ()
-    named_packages: CondaSpecs = ()
-    owner_packages: CondaSpecs = ()
+    required: ProgramNames
+    possible: ProgramNames
+    named_packages: CondaSpecs
+    owner_packages: CondaSpecs
 
 
 class Packages(BatchRequest, frozen=True):
@@ -177,7 +177,7 @@ class Packages(BatchRequest, frozen=True):
     #: how long the lab may wait for the packages before it replies
     seconds: Seconds
     packages: Annotated[list[RequestedPackage], Meta(max_length=_MAX_PACKAGES)]
-    programs: RequestedPrograms = RequestedPrograms()
+    programs: RequestedPrograms | None = None
 
 
 # Calls.

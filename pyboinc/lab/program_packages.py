@@ -114,7 +114,8 @@ class ProgramPackages:
         archives = batch.directory.archives.digests()
         # `missing` lists the archive's imports that the author's Python does not have.
         is_other_installation = request.missing or plan.python != python
-        programs = NeededPrograms(**structs.asdict(request.programs))
+        lists = structs.astuple(request.programs) if request.programs else ()
+        programs = NeededPrograms(*map(tuple, lists))
         if archives and not plan.python:  # an earlier release has begun the batch
             return {"notes": _notes_without_plan(programs)}
         if request.digest in archives and is_other_installation:
