@@ -66,7 +66,7 @@ _SLAVE_HALF_LABEL = "PyBOINC in it: "
 _PYTHON_LABEL = "Built for Python "
 _FILES_AND_CORES = "It supports large files, output files and several cores."
 _GPUS = "It supports GPUs."
-_PROGRAMS = "It installs conda packages."
+_PROGRAMS = "It supports installed programs."
 
 #: A client sends messages such as "suspend" to a running app through shared memory, but only offers
 #: that memory to apps that declare version 6.0 or later of BOINC's API.
@@ -275,7 +275,7 @@ def supports_gpus(text: bytes) -> bool:
 
 
 def supports_programs(text: bytes) -> bool:
-    """Return whether a ``version.xml`` says that jobs may come with conda packages."""
+    """Return whether a ``version.xml`` says that it checks for programs, and installs them."""
     return _PROGRAMS.encode() in text
 
 

@@ -359,12 +359,12 @@ class MasterSession:
         return errors
 
     def has_updates(self, known_counts: list[float]) -> bool:
-        """In any thread: return whether files are waiting, or the master's counts are stale."""
+        """In any thread: return whether files or notes are waiting, or the counts are stale."""
         if not self._batch.metadata or self._unsent_outcomes() or self._verdicts.questions():
             return True
         if self._batch.problem and self._batch.backend is None:
             raise JobDirectoryError(self._batch.problem)
-        return bool(self.counts.to_message()["counts"] != known_counts)
+        return bool(self._batch.first_errors or self.counts.to_message()["counts"] != known_counts)
 
     def read_updates(self, counts: Counts) -> tuple[dict[str, Any], Iterator[bytes]]:
         """In any thread: return the fields and the data of a reply to the request "news".

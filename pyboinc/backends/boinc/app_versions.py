@@ -22,6 +22,7 @@ from pyboinc.app_versions import (
     has_current_slave_half,
     supports_files_and_cores,
     supports_gpus,
+    supports_programs,
     trusted_key_id,
     uses_system_python,
     versions_in,
@@ -75,6 +76,7 @@ class VersionContents(NamedTuple):
     supports_files_and_cores: bool = False
     #: whether it is known to show a job only the GPU that is reserved for it
     supports_gpus: bool = False
+    supports_programs: bool = False
 
 
 def version_text(number: int) -> str:
@@ -107,6 +109,7 @@ def read_contents(version: Version, directory: Path) -> VersionContents:
         requirements,
         supports_files_and_cores(xml),
         supports_gpus(xml),
+        supports_programs(xml),
     )
 
 

@@ -30,6 +30,7 @@ from pyboinc.jobdir.archive_store import ListedFiles, read_signed
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.messages.formatting import shell_quote
 from pyboinc.slave.archive import open_archive
+from pyboinc.slave.needed_programs import NeededPrograms
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
@@ -61,6 +62,9 @@ class Archives:
     def digest_of(self, call: SpooledCall) -> str:
         """Return the digest of the archive that the job for *call* must use now."""
         return self.replacements.get(call.bundle, call.bundle)
+
+    def programs_of(self, call: SpooledCall) -> NeededPrograms:
+        return self.directory.archives.programs_of(self.digest_of(call))
 
     def listed_files(self, call: SpooledCall) -> ListedFiles:
         """Return the large files and the output patterns of the job for *call*."""

@@ -27,6 +27,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from hashlib import md5
 
+from pyboinc.archive.job_kind import JobKind
 from pyboinc.backends.boinc.app_cores import read_app_cores
 from pyboinc.backends.boinc.archives import Archives, NotSigned
 from pyboinc.backends.boinc.backup_rows import RAISED_LIMITS
@@ -372,6 +373,8 @@ class WorkunitMaker:
         for name, call in calls.items():
             self._require_quorum(limits[name].quorum)
             self._needs.require(self._archives.listed_files(call), limits[name])
+            if any(self._archives.programs_of(call)) and not JobKind.of(call.slave).is_pool:
+                self._needs.require_program_check()  # a pool's archive has its own
             self._stage_large_files(call)
         states_cores = read_app_cores(self._project) > 1
         # The project's owner may add the GPU app while a master runs.

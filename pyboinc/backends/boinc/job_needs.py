@@ -34,6 +34,7 @@ class JobNeeds:
         self._max_output = max_output
         self._met: set[tuple[bool, bool, int, int]] = set()
         self._has_gpu_versions = False
+        self._checks_programs = False
 
     def require(self, listed: ListedFiles, limits: Limits) -> None:
         """Raise unless the project can run a job that has the *listed* files and these *limits*."""
@@ -47,15 +48,26 @@ class JobNeeds:
         needs = bool(listed.large), bool(listed.outputs), cores, app_cores
         if needs in self._met:
             return
-        active = app_versions.query_active_ids(self._database, self._project.app)
-        versions = app_versions.read_newest_versions(active, self._project)
+        versions = self._newest_versions()
         if cores > 1:
             self._require_cores(cores, app_cores, versions)
-        self._require_new_versions(_describe(listed), versions)
+        old = [version for version in versions if not version.supports_files_and_cores]
+        self._refuse_old_versions(_describe(listed), old)
         if listed.outputs:
             self._require_new_validator()
             self._warn_of_output_limit()
         self._met.add(needs)
+
+    def require_program_check(self) -> None:
+        """Raise unless the app versions check for a slave's programs."""
+        if not self._checks_programs:
+            old = [version for version in self._newest_versions() if not version.supports_programs]
+            self._refuse_old_versions("the setting programs", old)
+            self._checks_programs = True
+
+    def _newest_versions(self) -> list[VersionContents]:
+        active = app_versions.query_active_ids(self._database, self._project.app)
+        return app_versions.read_newest_versions(active, self._project)
 
     def _require_gpu_class(self, memory: float) -> None:
         project = self._project
@@ -106,8 +118,8 @@ class JobNeeds:
                 f"{project.root} reserve them yet; its owner must run: {project.setup_command}"
             )
 
-    def _require_new_versions(self, need: str, versions: list[VersionContents]) -> None:
-        old = [str(version.id) for version in versions if not version.supports_files_and_cores]
+    def _refuse_old_versions(self, need: str, versions: list[VersionContents]) -> None:
+        old = [str(version.id) for version in versions]
         if not old:
             return
         rows = app_versions.query_versions(self._database, self._project.app)

@@ -21,6 +21,7 @@ from pyboinc.app_versions import (
     slave_half,
     supports_files_and_cores,
     supports_gpus,
+    supports_programs,
     trusted_key_id,
     versions_in,
 )
@@ -99,6 +100,7 @@ def _read_version(app: str, version: Version, directory: Path) -> OfferedVersion
         api_version=root.findtext("api_version", "").strip() or _DEFAULT_API_VERSION,
         supports_files_and_cores=supports_files_and_cores(text),
         supports_gpus=supports_gpus(text),
+        supports_programs=supports_programs(text),
     )
 
 

@@ -68,6 +68,7 @@ class OfferedVersion:
     #: false for a version that an earlier release has built
     supports_files_and_cores: bool = True
     supports_gpus: bool = True
+    supports_programs: bool = True
 
 
 @dataclass(frozen=True, slots=True)

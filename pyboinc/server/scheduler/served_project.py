@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import urljoin, urlsplit
 
+from pyboinc.archive.job_kind import JobKind
 from pyboinc.backends import NOTE
 from pyboinc.backends.large_file_rules import disk_with_large_files
 from pyboinc.config.limits import MIN_ESTIMATED_FPOPS, Limits
@@ -227,20 +228,27 @@ class ServedProject:
     def job_files(self, job: StoredJob, version: OfferedVersion) -> tuple[DownloadFile, ...]:
         """Return a job's code and large files; raise ``RejectedArchive`` if it can't be sent."""
         listed = self.large_files.listed_for(job)
-        if (any(listed) or job.details.cores > 1) and not version.supports_files_and_cores:
+        if feature := self._unsupported_feature(job, version):
             raise RejectedArchive(
-                f"the app version for {version.platform} is too old for large files, output files "
-                "or several cores; build it again with the next --version"
-            )
-        if job.details.gpus and not version.supports_gpus:
-            raise RejectedArchive(
-                f"the app version for {version.platform} is too old for GPUs; build it again with "
-                "the next --version"
+                f"the app version for {version.platform} is too old for {feature}; build it again "
+                "with the next --version"
             )
         code = self.catalogue.job_files(self.jobs.archive_digest(job), job.details.slave, version)
         if any(file.is_of_call for file in listed.large):  # few other jobs have the same archive
             code = (replace(code[0], sticky=False), *code[1:])
         return (*code, *self.large_files.downloads_for(job))
+
+    def _unsupported_feature(self, job: StoredJob, version: OfferedVersion) -> str:
+        details = job.details
+        has_files = any(self.large_files.listed_for(job))
+        if (has_files or details.cores > 1) and not version.supports_files_and_cores:
+            return "large files, output files or several cores"
+        if details.gpus and not version.supports_gpus:
+            return "GPUs"
+        checks_programs = version.supports_programs or JobKind.of(details.slave).is_pool
+        if not checks_programs and self.declined.programs_of(job):
+            return "the setting programs"
+        return ""
 
     def find_download(self, name: str) -> Path | None:
         """Return the path of the program, archive or large file *name*; None if there is none."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from hashlib import sha256
 
 import pytest
@@ -79,6 +80,16 @@ def test_job_goes_elsewhere_without_an_error(bench, name):
     for tally in bench.jobs.tally, bench.jobs.store.tally(1):
         assert (tally.done, tally.retries) == (1, 0)
     assert bench.jobs.store.retried_job_ids(1) == []
+
+
+def test_app_version_that_would_not_check_gets_no_job_of_a_slave(bench):
+    catalogue = bench.project.catalogue
+    catalogue._script_version = replace(catalogue._script_version, supports_programs=False)
+    bench.create()
+    client = bench.client()
+    client.ask()
+    assert not client.tasks
+    assert "too old for the setting programs" in bench.jobs.first_errors[0]
 
 
 def test_waiting_jobs_say_which_program_is_missing_where(bench):

@@ -281,6 +281,15 @@ def test_copy_that_finds_the_disk_full_leaves_nothing_behind(
     assert (harness.project.workunits(), staged(harness)) == ([], set())
 
 
+def test_released_app_version_gets_no_slave_with_programs(submit_batch: SubmitBatch) -> None:
+    harness = submit_batch()
+    harness.project.install_app_version(is_released=True)
+    packed = bundle.pack(harness.path, "app_slave.py", programs=["bc"])
+    harness.directory.archives.add(packed.digest, packed.data)
+    with pytest.raises(ConfigurationError, match=r"has the setting programs, .* too old"):
+        submit(harness, packed.digest)
+
+
 def test_released_app_version_gets_ordinary_jobs_but_none_with_large_files(
     submit_batch: SubmitBatch,
 ) -> None:
