@@ -21,7 +21,7 @@ from rattler.package_streaming import download_and_extract
 
 from pyboinc.config.limits import format_size
 from pyboinc.errors import BackendError, ConfigurationError
-from pyboinc.lab.conda_repacking import programs_in, repack
+from pyboinc.lab.conda_repacking import programs_of_package, repack
 from pyboinc.lab.master_schema import MAX_WHEEL_BYTES
 from pyboinc.lab.wheel_store import Wheel, WheelStore
 from pyboinc.messages.log import log
@@ -177,7 +177,7 @@ class CondaChannel:
         requested = {record.file_name for record in solution.requested.values()}
         commands: set[str] = set()
         for record, wheel in zip(solution.records, wheels, strict=True):
-            programs = programs_in(self._store.path_of(wheel.digest))
+            programs = programs_of_package(self._store.path_of(wheel.digest))
             commands |= programs if record.file_name in requested else programs.intersection(names)
         return tuple(sorted(name for name in commands if not _PYTHON_PATTERN.fullmatch(name)))
 

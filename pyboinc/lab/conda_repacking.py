@@ -51,7 +51,7 @@ def repack(record: RepoDataRecord, directory: Path, library: str, target: Path) 
         add_compressed(archive, MANIFEST, content, is_executable=False)
 
 
-def programs_in(package: Path) -> set[str]:
+def programs_of_package(package: Path) -> set[str]:
     """Return the names of the programs in a repacked *package*."""
     with ZipFile(package) as archive:
         manifest = json.loads(archive.read(MANIFEST))

@@ -161,7 +161,7 @@ def _finish(prefix: Path, commands: Iterable[str], busy_file: str) -> list[str]:
 
 
 def _base_variables(prefix: Path) -> dict[str, str]:
-    """Return the environment of a package's scripts, which can write only to the *prefix*."""
+    """Return the environment of a package's scripts, whose home is the *prefix*."""
     variables = dict.fromkeys(("CONDA_PREFIX", "HOME", "TMPDIR"), str(prefix))
     return {**variables, "PATH": f"{prefix}/bin:{os.environ.get('PATH', os.defpath)}"}
 

@@ -9,8 +9,6 @@ import os
 import sys
 
 from pyboinc.errors import SlaveError
-from pyboinc.slave.memory_use import read_limit
-from pyboinc.system.task import task_system
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -63,6 +61,10 @@ for ordinal in range(count.value):
 
 def apply_assignment(slot: str, init_data: InitData) -> None:
     """Apply the client's assignment, which the client itself does not pass on to CUDA."""
+    # Local slaves import this module too, and these would slow their start.
+    from pyboinc.slave.memory_use import read_limit
+    from pyboinc.system.task import task_system
+
     ordinal = round(init_data.number("gpu_device_num"))
     if init_data["gpu_type"] == GPU_TYPE and ordinal >= 0:
         pin_device(device_name(ordinal, os.environ.get(DEVICES_VARIABLE)))

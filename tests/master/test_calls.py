@@ -78,7 +78,7 @@ def test_a_slave_is_packed_once(
     packed: list[str] = []
     monkeypatch.setattr(
         "pyboinc.archive.bundle.pack",
-        lambda path, slave, *extra: (packed.append(slave), pack(path, slave, *extra))[1],
+        lambda path, slave, *extra, **_: (packed.append(slave), pack(path, slave, *extra))[1],
     )
     for value in range(10):
         calls.record_call("./one_slave.py", value, {})

@@ -31,6 +31,15 @@ def with_fallback():
     except OSError:
         return "fallback"
 
+def in_removed_directory():
+    home = os.getcwd()
+    os.mkdir("gone")
+    os.chdir("gone")
+    os.rmdir(home + "/gone")
+    printed = shell("echo here")
+    os.chdir(home)
+    return printed
+
 def area(expression):
     return eval(expression)
 """
@@ -47,11 +56,18 @@ CALLS = {
     "with_fallback()": ("fallback", [], ["solver"]),
     "with_fallback() / 0": (None, [], ["solver"]),
     "shell('echo starting solver; true || solver')": ("starting solver\n", [], []),
-    "shell('command -v solver || echo none')": ("none\n", [], ["solver"]),
+    "shell('command -v solver && solver')": ("", [], ["solver"]),
+    "shell('solver || echo fallback')": ("fallback\n", [], ["solver"]),
+    "shell('solver || exit 1', check=True)": (None, ["solver"], []),
+    "shell('echo solver') and shutil.which('solver')": (None, [], []),
+    "shell('true || solver') or with_fallback()": ("fallback", [], ["solver"]),
+    "shell('x=${#HOME}; timeout 9 sh -ec \"solver a\"')": ("", ["solver"], []),
+    "subprocess.call(['bash', '-o', 'pipefail', '-c', 'solver'])": (127, ["solver"], []),
+    "subprocess.call(['bash', '-lc', 'solver'])": (127, [], ["solver"]),
     "shell('solver', env={'PATH': '/bin'})": ("", [], ["solver"]),
     "shell('/opt/none/solver')": ("", [], ["/opt/none/solver"]),
     "script('own/tool', 'echo own') or shell('PATH=$PATH:own tool')": ("own\n", [], []),
-    "shell('cd own; . ./tool')": ("own\n", [], []),
+    "in_removed_directory()": ("here\n", [], []),
 }
 
 
@@ -64,7 +80,7 @@ def run_job(slot: Path, programs: NeededPrograms) -> subprocess.CompletedProcess
 
 
 def test_call_reports_only_the_programs_that_it_has_tried_to_start(tmp_path: Path) -> None:
-    ran = run_job(tmp_path, NeededPrograms(required=("sh",), possible=("solver",)))
+    ran = run_job(tmp_path, NeededPrograms(required=("sh",)))
     assert ran.returncode == 0, ran.stderr
     results, _, _, reports = codec.decode((tmp_path / "out").read_bytes(), codec.Registry({}))
     observed = {}
@@ -72,6 +88,11 @@ def test_call_reports_only_the_programs_that_it_has_tried_to_start(tmp_path: Pat
         report = CallReport.decode(reports.get(index, b"{}"))
         observed[call] = results[index], list(report.not_found), list(report.absent)
     assert observed == CALLS
+
+
+def test_job_is_declined_once_its_shell_misses_a_listed_program(tmp_path: Path) -> None:
+    ran = run_job(tmp_path, NeededPrograms(possible=("solver", "unused")))
+    assert read_missing(ran.stderr) == ("solver",)
 
 
 def test_job_runs_no_call_without_a_required_program(tmp_path: Path) -> None:

@@ -136,6 +136,15 @@ CONTINUES_ITS_ROWS = """
     return first
 """
 
+READS_A_NEW_OUTPUT = """
+    os.system("printf row > out.txt")
+    row = Path("out.txt").read_text()
+    with open("rows.txt", "a+") as file:
+        file.write(row)
+    interrupt_once("once")
+    return 1
+"""
+
 STARTS_A_SOLVER = """
     append("rows.txt", "row")
     status = os.system("test -f solver.rst || ! touch solver.rst")
@@ -149,8 +158,9 @@ STARTS_A_SOLVER = """
     [
         (CONTINUES_ITS_ROWS, {"rows.txt": b"012"}),
         (STARTS_A_SOLVER, {"rows.txt": b"row", "solver.rst": b""}),
+        (READS_A_NEW_OUTPUT, {"rows.txt": b"row", "out.txt": b"row"}),
     ],
-    ids=["rows", "solver"],
+    ids=["rows", "solver", "no resumption"],
 )
 def test_only_call_of_a_job_finds_the_files_that_it_has_left(tmp_path, body, contents) -> None:
     results, (files,), _ = run_to_end(tmp_path, body, [0])
@@ -161,7 +171,15 @@ def test_only_call_of_a_job_finds_the_files_that_it_has_left(tmp_path, body, con
 WRITES_A_HEADER = 'append("a.csv", "row" if os.path.exists("a.csv") else "header row")'
 
 
-@pytest.mark.parametrize("statement", ['os.mkdir("case")', WRITES_A_HEADER])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        'os.mkdir("case")',
+        WRITES_A_HEADER,
+        'os.system("echo row >> rows.txt")',
+        'os.path.exists("out.txt") or Path("out.txt").write_text("half")',
+    ],
+)
 def test_job_fails_if_its_call_cannot_cope_with_those_files(tmp_path, statement) -> None:
     with pytest.raises(AssertionError, match="files of its interrupted attempt"):
         run_to_end(tmp_path, f"    {statement}\n    interrupt_once('once')", [0])

@@ -87,7 +87,7 @@ class ReturnedCall:
         names = set(self.report.not_found[:_MAX_NAMES])
         if self.requirements.starts_program or self.report.programs:
             stderr = self.report.stderr.encode(errors="replace")
-            names |= not_found_by_shell([stderr, *self.files.values()])
+            names |= not_found_by_shell([stderr, *self.files.values()]) - {*self.report.absent}
         return names
 
     @property
@@ -120,8 +120,7 @@ class CallReview:
             return CallVerdict.HOLD
         if self.grant_missed_files(returned):
             return CallVerdict.RESEND
-        # A running trial may yet show that calls can do without a program, unless this one failed.
-        if (returned.error or not awaits_trial) and self.require_missed_programs(returned):
+        if self.require_missed_programs(returned):
             return CallVerdict.RESEND
         if awaits_trial:
             return CallVerdict.HOLD
@@ -177,9 +176,7 @@ class CallReview:
 
     def require_missed_programs(self, returned: ReturnedCall) -> bool:
         """Make later jobs check for the programs that the call lacked; return if there are any."""
-        missed = self.programs.needed_among(
-            returned.programs_not_found, returned.report.absent, returned.error is not None
-        )
+        missed = self.programs.needed_among(returned.programs_not_found, returned.report.absent)
         if not missed:
             return False
         unchecked = missed.difference(returned.requirements.needed_programs().required)

@@ -18,8 +18,9 @@ from pyboinc.slave.job_environment import COMMANDS
 from pyboinc.slave.needed_programs import NeededPrograms
 
 _BASIC_COMMANDS = {
-    *("[", "date", "echo", "env", "false", "printf", "sh", "sleep", "test", "true", "uname"),
+    *("[", "date", "echo", "env", "false", "printf", "sleep", "test", "true", "uname"),
     *("basename", "cd", "chmod", "cp", "dirname", "ln", "ls", "mkdir", "mv", "pwd", "rm", "touch"),
+    *("bash", "sh"),
     *("cat", "cut", "grep", "head", "sed", "sort", "tail", "tee", "tr", "uniq", "wc"),
 }
 """Any Unix has these, so they are neither listed nor tried until a host misses one."""
@@ -29,9 +30,7 @@ class ProgramNeed(IntEnum):
     """What is known about a program; a higher value overrules.  Archives store the values."""
 
     POSSIBLE = 0
-    #: a tried call does the same without it
-    OPTIONAL = 1
-    REQUIRED = 2
+    REQUIRED = 1
 
 
 class FunctionPrograms:
@@ -60,22 +59,18 @@ class FunctionPrograms:
         return name.isprintable() and not (is_relative or is_python) and bool(shutil.which(name))
 
     def untried(self) -> set[str]:
-        """Return the programs on ``PATH`` of which it is unknown whether calls need them."""
+        """Return the programs of which it is unknown whether calls need them."""
         possible = {name for name, need in self.needs.items() if need == ProgramNeed.POSSIBLE}
-        possible -= {*self.declared.programs, *self.declared.packages}
-        return {name for name in possible if os.sep not in name}
+        return possible - {*self.declared.programs, *self.declared.packages}
 
-    def needed_among(
-        self, not_found: Iterable[str], absent: Iterable[str], has_failed: bool
-    ) -> set[str]:
+    def needed_among(self, not_found: Iterable[str], absent: Iterable[str]) -> set[str]:
         """Return the programs without which a call on a host must be taken to have gone wrong.
 
         The arguments are from its report.  A program that is missing here too is none of them.
         """
         needed = {name for name in absent if self.needs.get(name) == ProgramNeed.REQUIRED}
         for name in not_found:
-            is_optional = self.needs.get(name) == ProgramNeed.OPTIONAL and not has_failed
-            if not is_optional and (self.is_installed_here(name) or name in self.declared.packages):
+            if self.is_installed_here(name) or name in self.declared.packages:
                 needed.add(name)
         return needed
 

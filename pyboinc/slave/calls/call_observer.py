@@ -70,7 +70,7 @@ class CallObserver:
         variables = self._variables.watching() if is_untried else nullcontext()
         self._variables.watch_command_line()  # the import has set it
         self.writes.begin_initializer()
-        programs = self._missed_programs.watching(is_initializer=True)
+        programs = self._watching_programs(is_initializer=True)
         with self.unsent.checking(), variables, programs:
             yield
         self.writes.end_initializer()
@@ -82,10 +82,19 @@ class CallObserver:
         """Raise ``SlaveError`` if the call in the ``with`` block has missed an input."""
         self._programs.clear()
         self._named_in_commands.clear()
-        programs = self._missed_programs.watching()
+        programs = self._watching_programs()
         with self.unsent.checking(), self._shared.checking():  # noqa: SIM117  # for Python 3.8
             with self._variables.watching(), self._missed.watching(), programs:
                 yield
+
+    @contextmanager
+    def _watching_programs(self, is_initializer: bool = False) -> Iterator[None]:
+        try:
+            with self._missed_programs.watching(is_initializer):
+                yield
+        finally:
+            if not self._options.is_trial:
+                self._missed_programs.decline_job_if_needed()
 
     def _on_command(self, command: ParsedCommand) -> None:
         if self._options.is_trial_incomplete:

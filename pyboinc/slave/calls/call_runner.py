@@ -27,6 +27,7 @@ from pyboinc.slave.files import (
     write_bytes,
 )
 from pyboinc.slave.files_left import report_files_left
+from pyboinc.slave.needed_programs import exit_for_missing
 from pyboinc.slave.raised_calls import report_raised_calls
 from pyboinc.slave.random_generators import generators_in
 from pyboinc.slave.random_streams import seed_for_call
@@ -49,7 +50,7 @@ from .call_results import CallResults
 from .calls_output import CallsOutput
 from .file_writes import FileWrites, UnsuitableHost
 from .job_options import JobOptions
-from .missed_programs import remove_shims
+from .missed_programs import HostLacksPrograms, remove_shims
 from .overrun_watch import OverrunWatch
 from .recovery import Recovery, SavedCall, prepare_slot
 from .script import ImportedProgram
@@ -81,6 +82,15 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     if sent_path := program.manifest["environment"].get("PATH"):
         job_environment.add_variables({"PATH": sent_path}, requested=())
     require_programs(archive, slot)
+    try:
+        return _run_program(job, job_input, program, slot)
+    except HostLacksPrograms as error:  # only now is stderr no longer captured
+        exit_for_missing(error.args)
+
+
+def _run_program(
+    job: slave.Instance, job_input: tuple[bytes, Any], program: ImportedProgram, slot: str
+) -> Any:
     keys, packed_calls = job_input
     calls, attachments = calls_and_attachments(packed_calls)
     options = JobOptions.of(attachments)

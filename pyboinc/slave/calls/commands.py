@@ -5,13 +5,9 @@ from __future__ import annotations
 import os
 import re
 import sys
-from contextlib import suppress
 from typing import Any, Callable, NamedTuple, Sequence
 
-from .unsent_files import path_exists
-
-_MAX_SCRIPT_BYTES = 20_000
-_SHELLS = ("sh", "bash", "dash", "zsh")
+SHELLS = ("sh", "bash", "dash", "zsh")
 _OUTPUT_REDIRECTIONS = (">", ">|", ">&", "&>")
 _APPEND_REDIRECTIONS = (">>", "&>>")
 
@@ -29,6 +25,7 @@ class ParsedCommand(NamedTuple):
     #: the program that Python starts itself; empty if a shell interprets the words
     executable: str = ""
     search_path: str = ""
+    line: str = ""
 
     @classmethod
     def parse(cls, words: Sequence[str], directory: str) -> ParsedCommand:
@@ -55,23 +52,6 @@ class ParsedCommand(NamedTuple):
                     command.possible_inputs.append(_path_in(directory, word.partition("=")[2]))
         return command
 
-    def words_of_scripts(self) -> list[str]:
-        """Return the words of the shell scripts that the command names."""
-        words = []
-        for path in filter(os.path.isfile, filter(path_exists, self.possible_inputs)):
-            if path.endswith(".sh") or os.access(path, os.X_OK):
-                words += _split_line(_read_shell_script(path))
-        return words
-
-
-def _read_shell_script(path: str) -> str:
-    """Return the beginning of a shell script; "" for any other file."""
-    with suppress(OSError), open(path, "rb") as file:
-        content = file.read(_MAX_SCRIPT_BYTES)
-        if path.endswith(".sh") or re.match(rb"#!.*sh\b", content):
-            return os.fsdecode(content)
-    return ""
-
 
 def observe_commands(callback: Callable[[ParsedCommand], None]) -> None:
     """Call *callback* before each command.  If it raises, the command does not start."""
@@ -87,8 +67,13 @@ def observe_commands(callback: Callable[[ParsedCommand], None]) -> None:
 
 def _parse_event(command: Any, directory: Any, environment: Any) -> ParsedCommand:
     words, is_for_shell = _words_of(command)
-    parsed = ParsedCommand.parse(words, os.path.abspath(os.fsdecode(directory or os.curdir)))
-    return parsed._replace(
+    try:
+        start = os.path.abspath(os.fsdecode(directory or os.curdir))
+    except FileNotFoundError:  # the working directory has been removed
+        start = os.sep
+    parts = command if isinstance(command, (list, tuple)) else [command]
+    return ParsedCommand.parse(words, start)._replace(
+        line=" ".join(map(os.fsdecode, parts)),
         executable="" if is_for_shell or not words else words[0],
         search_path=os.pathsep.join(os.get_exec_path(environment)),
     )
@@ -105,7 +90,7 @@ def _words_of(command: Any) -> tuple[list[str], bool]:
         # Windows reports any command as one line.
         return _split_line(os.fsdecode(command)), os.name != "nt"
     words = list(map(os.fsdecode, command))
-    is_for_shell = words[1:2] == ["-c"] and os.path.basename(words[0]) in _SHELLS
+    is_for_shell = words[1:2] == ["-c"] and os.path.basename(words[0]) in SHELLS
     return _split_line(" ".join(words[2:])) if is_for_shell else words, is_for_shell
 
 

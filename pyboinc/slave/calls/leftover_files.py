@@ -12,6 +12,7 @@ from typing import Iterator
 
 from pyboinc import file_events
 
+from .commands import ParsedCommand, observe_commands
 from .file_writes import FileWrites, Stamp, UnsuitableHost
 
 _PROBLEM = (
@@ -25,31 +26,51 @@ class LeftoverFiles:
 
     def __init__(self, root: str, writes: FileWrites) -> None:
         found = writes.found or {}
-        paths = (os.path.join(parent, name) for parent, _, names in os.walk(root) for name in names)
-        self._unused = {path for path in paths if Stamp.of(path) != found.get(path)}
+        self._root = root
+        self._at_restart = _stamps_below(root)
+        self._unused = {
+            path for path, stamp in self._at_restart.items() if stamp != found.get(path)
+        }
         self._writes = writes
-        self._has_repeated_rows = False
+        self._may_repeat_rows = False
+        observe_commands(self._on_command)
 
     def on_file_event(self, event: file_events.FileEvent) -> None:
         path = event.target or event.path
         if path not in self._unused:
             return
         self._unused.discard(path)
-        if event.operation != file_events.OPEN or event.flags & os.O_TRUNC:
+        is_replaced = event.flags & os.O_TRUNC or Stamp.of(path) != self._at_restart[path]
+        if event.operation != file_events.OPEN or is_replaced:
             return
-        if not event.flags & os.O_WRONLY:
+        if not event.flags & (os.O_WRONLY | os.O_APPEND):
             self._unused.clear()
         elif path in self._writes.offsets:
             os.truncate(path, self._writes.offsets[path])
         else:  # the file may begin with a header, which the call will not write again
-            self._has_repeated_rows |= path in self._writes.begun
+            self._may_repeat_rows |= path in self._writes.begun
+
+    def _on_command(self, command: ParsedCommand) -> None:
+        self._unused.difference_update(command.overwritten)
+        if not self._unused.isdisjoint(command.appended):
+            self._may_repeat_rows = True
+            raise UnsuitableHost(_PROBLEM)
 
     @contextmanager
     def watching(self) -> Iterator[None]:
         """Fail the job, so that it is retried, if these files may have spoilt the call."""
         try:
             yield
+        except UnsuitableHost:
+            raise
         except Exception as error:
             raise UnsuitableHost(_PROBLEM) from error
-        if self._has_repeated_rows:
+        # It may have taken a half-written output for a finished one.
+        has_done_nothing = self._unused and _stamps_below(self._root) == self._at_restart
+        if self._may_repeat_rows or has_done_nothing:
             raise UnsuitableHost(_PROBLEM)
+
+
+def _stamps_below(root: str) -> dict[str, Stamp | None]:
+    paths = (os.path.join(parent, name) for parent, _, names in os.walk(root) for name in names)
+    return {path: Stamp.of(path) for path in paths}

@@ -1,8 +1,8 @@
 """Observes which programs a call tries to start, although its host does not have them.
 
 A shell's "not found" may be captured or discarded, and the text of a command does not tell which of
-its words are started.  So each word that is no program on this host gets a *shim*: a script on
-``PATH`` that logs its name, and then fails as the shell would.
+its words are started.  So each candidate that this host lacks gets a *shim*: a script on ``PATH``
+that logs its name, and then fails as the shell would.
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ from pyboinc.slave.users_programs import expose
 
 from .callers import is_called_by_user
 from .commands import ParsedCommand
+from .file_writes import UnsuitableHost
+from .shell_text import command_words, shell_text_of
 from .unsent_files import path_exists
 
 _SHIM_FILE = ".shim"
@@ -39,11 +41,12 @@ exit 127
 _LOOKUP_COMMANDS = frozenset({"command", "hash", "type", "whereis", "which"})
 """These would take a shim for the program, so a command with one of them gets no shims."""
 
-_SOURCE_COMMANDS = (".", "source")
-"""These search ``PATH`` for a file before they look in the working directory."""
-
+_LOGIN_SHELL_PATTERN = re.compile(r"\b(ba|z)?sh (-\w*l|--login)")  # its profile may reset PATH
 _NAME_PATTERN = re.compile(r"(?=.*[A-Za-z])\w[\w.+-]{0,99}", re.ASCII)
-_MAX_SHIMS = 500
+
+
+class HostLacksPrograms(UnsuitableHost):
+    """Its arguments are the programs' names."""
 
 
 def remove_shims(slot: str) -> None:
@@ -64,6 +67,7 @@ class MissedPrograms:
         self._directory = os.path.join(slot, COMMANDS_DIRECTORY)
         self._has_shims = False
         self._attempted: set[str] = set()
+        self._with_fallback: set[str] = set()
         self._of_initializer: set[str] = set()
         self.not_found: set[str] = set()
         """The programs that a subprocess has not found, or for which the call has failed."""
@@ -74,49 +78,62 @@ class MissedPrograms:
     def watching(self, is_initializer: bool = False) -> Iterator[None]:
         self._take_log()  # what the import has computed is replaced by the sent variables
         self._attempted.clear()
+        self._with_fallback.clear()
         self.absent.clear()
         self.not_found = set(self._of_initializer)
         try:
             yield
         except BaseException as error:
             self.not_found.update(name for name in self._attempted if _is_caused_by(error, name))
+            self._with_fallback.clear()
             raise
         finally:
-            self.not_found.update(self._take_log())
+            started = set(self._take_log())
+            self.not_found |= started - self._with_fallback
+            self.absent |= started & self._with_fallback
             if is_initializer:
                 self._of_initializer = self.not_found
 
+    def decline_job_if_needed(self) -> None:
+        """Raise if the last call has lacked a listed program, so that its job goes elsewhere."""
+        if missing := [name for name in self.not_found if name in self._listed and not which(name)]:
+            raise HostLacksPrograms(*missing)
+
     def on_command(self, command: ParsedCommand) -> None:
-        words = [*command.words, *command.words_of_scripts()]
-        words = [part for word in words for part in _split_substitution(word)]
-        if not _LOOKUP_COMMANDS.isdisjoint(words):
+        text = shell_text_of(command)
+        words = {*command_words(text), *(word for word in command.words if word in self._listed)}
+        has_lookup = not _LOOKUP_COMMANDS.isdisjoint(words)
+        if has_lookup or os.path.islink(f"{self._directory}/{command.executable}"):
             remove_shims(self._slot)
-        missing = self._find_missing(command, words)
-        if command.executable in missing:  # Python raises, and the call may handle that
-            self._attempted.add(command.executable)
+        if self._find_missing(command, [command.executable]):
+            self._attempted.add(command.executable)  # Python raises, and the call may handle that
             if is_called_by_user(self._root):
                 self.absent.add(command.executable)
             return
-        names = [word for word in missing if not os.path.isabs(word)][:_MAX_SHIMS]
-        can_observe = self._directory in command.search_path.split(os.pathsep)
-        if can_observe and _LOOKUP_COMMANDS.isdisjoint(words) and self._add_shims(names):
-            missing = [word for word in missing if word not in names]
-        first = set(words[:1]) - _LOOKUP_COMMANDS - {"cd"}  # on macOS, those are programs too
-        self.absent.update(word for word in missing if word in self._listed or word in first)
+        for line in re.split("[;\n]", text):
+            self._with_fallback.update(command_words(line.rpartition("||")[0]))
+        missing = self._find_missing(command, words - _LOOKUP_COMMANDS - {"cd"})
+        names = {word for word in missing if not os.path.isabs(word)}
+        if names and not has_lookup and self._finds_shims(command, text) and self._add_shims(names):
+            missing -= names
+        self.absent |= missing
 
-    def _find_missing(self, command: ParsedCommand, words: list[str]) -> list[str]:
+    def _finds_shims(self, command: ParsedCommand, text: str) -> bool:
+        is_on_path = self._directory in command.search_path.split(os.pathsep)
+        return is_on_path and not _LOGIN_SHELL_PATTERN.search(text)
+
+    def _find_missing(self, command: ParsedCommand, words: Iterable[str]) -> set[str]:
         """Return those of the *words* that could name an installed program, but do not here."""
-        sourced = {word for previous, word in zip(words, words[1:]) if previous in _SOURCE_COMMANDS}
         missing = []
-        for word in dict.fromkeys(words):
+        for word in words:
             is_outside = os.path.isabs(word) and not word.startswith(self._slot)
-            if word in sourced or not (is_outside or _NAME_PATTERN.fullmatch(word)):
-                continue
-            is_file = _is_file(os.path.join(command.directory, word))
-            if not is_file and not which(word, path=command.search_path):
+            may_be_installed = is_outside or _NAME_PATTERN.fullmatch(word)
+            # A launcher such as mpirun also searches the working directory.
+            if may_be_installed and not _is_program(os.path.join(command.directory, word)):
                 missing.append(word)
+        missing = [word for word in missing if not which(word, path=command.search_path)]
         expose(missing, self._slot)
-        return [word for word in missing if not which(word, path=command.search_path)]
+        return {word for word in missing if not which(word, path=command.search_path)}
 
     def _add_shims(self, names: Iterable[str]) -> bool:
         """Return whether this host allows that."""
@@ -147,13 +164,8 @@ class MissedPrograms:
         return names
 
 
-def _split_substitution(word: str) -> list[str]:
-    """Return the words of a command that is substituted into *word*, as in ``"$(bc < a)"``."""
-    return re.findall(r"[\w.+/-]+", word) if "$(" in word or "`" in word else [word]
-
-
-def _is_file(path: str) -> bool:
-    return path_exists(path) and os.path.isfile(path)  # a failed isfile() would count as a miss
+def _is_program(path: str) -> bool:
+    return os.access(path, os.X_OK) and os.path.isfile(path)
 
 
 def _is_caused_by(error: BaseException | None, program: str) -> bool:

@@ -17,9 +17,9 @@ from pyboinc.executor.dispatch.program_wait import ProgramWait
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.remote.function_programs import FunctionPrograms, ProgramNeed
 from pyboinc.executor.remote.trials.launcher import Trial, TrialPair
-from pyboinc.executor.remote.trials.program_trials import judge_need
+from pyboinc.executor.remote.trials.program_trials import has_gone_wrong
 
-POSSIBLE, OPTIONAL, REQUIRED = ProgramNeed
+POSSIBLE, REQUIRED = ProgramNeed
 
 
 def trial(*results, raises=False, content=None):
@@ -32,42 +32,38 @@ def trial(*results, raises=False, content=None):
 
 
 @pytest.mark.parametrize(
-    ("local", "sandbox", "without", "need"),
+    ("local", "sandbox", "without", "is_required"),
     [
-        (trial(1), trial(1), trial(1), OPTIONAL),
-        (trial(1), trial(1), trial(0), REQUIRED),
-        (trial(1), trial(1), trial(None, raises=True), REQUIRED),
-        (trial(1), trial(2), trial(3), POSSIBLE),
-        (trial(1), trial(1, content=b"a"), trial(1), REQUIRED),
-        (trial(1), trial(1, content=b"a"), trial(1, content=b"b"), POSSIBLE),
-        (trial(), trial(), trial(), POSSIBLE),
-        (trial(), trial(), trial(None), REQUIRED),
+        (trial(1), trial(1), trial(1), False),
+        (trial(1), trial(1), trial(0), True),
+        (trial(1), trial(1), trial(None, raises=True), True),
+        (trial(1), trial(2), trial(3), False),
+        (trial(1), trial(1, content=b"a"), trial(1), True),
+        (trial(1), trial(1, content=b"a"), trial(1, content=b"b"), False),
+        (trial(), trial(), trial(), False),
+        (trial(), trial(), trial(None), True),
     ],
 )
 def test_program_is_required_only_if_its_absence_explains_a_difference(
-    local, sandbox, without, need
+    local, sandbox, without, is_required
 ):
-    assert judge_need(TrialPair("call", local, sandbox), without) is need
+    assert has_gone_wrong(TrialPair("call", local, sandbox), without) is is_required
 
 
 @pytest.mark.parametrize(
-    ("need", "not_found", "absent", "has_failed", "needed"),
+    ("need", "not_found", "absent", "needed"),
     [
-        (POSSIBLE, ["sort"], [], False, {"sort"}),
-        (POSSIBLE, [], ["sort"], True, set()),
-        (OPTIONAL, ["sort"], [], False, set()),
-        (OPTIONAL, ["sort"], [], True, {"sort"}),
-        (REQUIRED, [], ["sort"], False, {"sort"}),
-        (POSSIBLE, ["missing-here-too", "python3", "./sort", "a\0"], [], True, set()),
-        (POSSIBLE, ["named"], [], False, {"named"}),
+        (POSSIBLE, ["sort"], [], {"sort"}),
+        (POSSIBLE, [], ["sort"], set()),
+        (REQUIRED, [], ["sort"], {"sort"}),
+        (POSSIBLE, ["missing-here-too", "python3", "./sort", "a\0"], [], set()),
+        (POSSIBLE, ["named"], [], {"named"}),
     ],
 )
-def test_call_is_sent_again_for_a_program_that_it_needed(
-    need, not_found, absent, has_failed, needed
-):
+def test_call_is_sent_again_for_a_program_that_it_needed(need, not_found, absent, needed):
     programs = FunctionPrograms(["named=1"])
     programs.update({"sort": need})
-    assert programs.needed_among(not_found, absent, has_failed) == needed
+    assert programs.needed_among(not_found, absent) == needed
 
 
 @pytest.mark.parametrize(
@@ -94,10 +90,17 @@ def test_run_lists_its_programs_and_depends_on_their_packages(tmp_path):
     (prefix / "etc/conda/activate.d").mkdir(parents=True)
     (prefix / "etc/conda/activate.d/solver.sh").write_text("export ACTIVATED=old")
     record_package(prefix, "solver", "1", "solver")
-    workdir = script(tmp_path / "job", "return os.popen('notifier; solver | cat').read()", "", [0])
+    install_program(prefix, "namer", "echo scratch")
+    body = f"""import shutil, subprocess
+    os.system("echo removing /$(namer) >> {tmp_path}/commands")
+    if shutil.which("notifier"):
+        subprocess.call("notifier")
+    return subprocess.check_output("solver", text=True)"""
+    workdir = script(tmp_path / "job", body, "", [0])
     ran = run(workdir, "fit.py", PATH=search_path, ACTIVATED="old")
     assert ran.stdout == "['old\\n']\n"
-    assert "they need     the program solver, perhaps the program notifier\n" in ran.stderr
+    assert "they need     the program solver, perhaps the program namer, perhaps" in ran.stderr
+    assert set((tmp_path / "commands").read_text().splitlines()) == {"removing /scratch"}
 
     install_program(prefix, "solver", "echo new")
     record_package(prefix, "solver", "2", "solver")

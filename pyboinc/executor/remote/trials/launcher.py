@@ -44,7 +44,11 @@ from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.program.replaced_functions import ImportListing, read_import_listing
 from pyboinc.executor.remote.trials.background import suspend
 from pyboinc.executor.remote.trials.imported_variables import read_imported_variables
-from pyboinc.executor.remote.trials.path_records import COMMAND_PATHS, HIDDEN_PATHS
+from pyboinc.executor.remote.trials.path_records import (
+    COMMAND_PATHS,
+    HIDDEN_PATHS,
+    STARTED_PROGRAMS,
+)
 from pyboinc.filesystem import disk
 from pyboinc.messages.formatting import excerpt, excerpt_line, shorten_list
 from pyboinc.reuse.object_keys import key_of
@@ -88,6 +92,8 @@ class Trial(NamedTuple):
     """The absolute paths of the user's that a sandbox has kept its calls from using."""
     command_paths: Sequence[str] = ()
     """The absolute paths outside a sandbox that its calls have put into command lines."""
+    started_programs: Sequence[str] = ()
+    """The programs that Python code has started in a sandbox."""
     imported_variables: Sequence[str] = ()
     """The variables to which the import in a GPU job's sandbox has given the program's value."""
 
@@ -444,6 +450,7 @@ class TrialLauncher:
             imports=read_import_listing(slot),
             hidden_paths=HIDDEN_PATHS.read(slot),
             command_paths=COMMAND_PATHS.read(slot),
+            started_programs=STARTED_PROGRAMS.read(slot),
             imported_variables=read_imported_variables(slot),
         )
         # The interruption fails the whole job if it comes during the pool's initializer.

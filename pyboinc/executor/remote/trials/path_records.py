@@ -35,3 +35,6 @@ HIDDEN_PATHS = PathRecord("hidden_paths")
 
 COMMAND_PATHS = PathRecord("command_paths")
 """The paths in command lines, which the sandbox cannot hide."""
+
+STARTED_PROGRAMS = PathRecord("started_programs")
+"""The names or paths of the programs that Python code has started itself."""

@@ -27,8 +27,11 @@ from pyboinc.executor.remote.program.replaced_functions import (
     write_import_listing,
 )
 from pyboinc.executor.remote.trials.imported_variables import record_imported_variables
-from pyboinc.executor.remote.trials.path_records import COMMAND_PATHS, HIDDEN_PATHS
-from pyboinc.executor.remote.trials.program_hider import ProgramHider
+from pyboinc.executor.remote.trials.path_records import (
+    COMMAND_PATHS,
+    HIDDEN_PATHS,
+    STARTED_PROGRAMS,
+)
 from pyboinc.introspection.user_code import is_shared_folder, is_users_file
 from pyboinc.slave.calls.shared_directories import command_in
 from pyboinc.slave_detection import IN_SLOT
@@ -52,7 +55,7 @@ _UNOBSERVABLE_EVENTS = ("subprocess.Popen", "os.system", "os.posix_spawn", "os.e
 _START_TIME = time.time()
 _IS_BESIDE_LOCAL = os.environ.pop(BESIDE_LOCAL, None) is not None
 _IS_IMPORT_ONLY = os.environ.pop(IMPORT_ONLY, None) is not None
-_HIDER = ProgramHider(os.environ.pop(HIDDEN_PROGRAM)) if HIDDEN_PROGRAM in os.environ else None
+_HIDDEN_PROGRAM = os.environ.pop(HIDDEN_PROGRAM, "")
 
 _import_listing: ImportListing = {}
 
@@ -71,8 +74,8 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
     elif event == "pyboinc.imported":  # before the pool's initializer can patch functions
         if _IS_IMPORT_ONLY:
             os._exit(0)
-        if _HIDER:
-            _HIDER.hide(slot)
+        if _HIDDEN_PROGRAM:
+            _hide_program(_HIDDEN_PROGRAM)
         _import_listing.update(write_import_listing(slot))
         # Files missing during the import are harmless: the sent variables replace their data.
         HIDDEN_PATHS.clear(slot)
@@ -80,6 +83,23 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
         _check_unobservable_event(event, arguments, slot)
     elif file_event := file_events.decode(event, arguments):
         _check_file_event(file_event, slot)
+
+
+def _hide_program(program: str) -> None:
+    """Keep Python code from finding or starting *program*."""
+    name = os.path.basename(program)
+
+    def refuse(event: str, arguments: tuple[Any, ...]) -> None:
+        if event == "subprocess.Popen" and os.path.basename(os.fsdecode(arguments[0])) == name:
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), arguments[0])
+
+    def access(path: Any, mode: int, **options: Any) -> bool:  # shutil.which() calls this
+        is_hidden = mode & os.X_OK and os.path.basename(os.fsdecode(path)) == name
+        return not is_hidden and real_access(path, mode, **options)
+
+    real_access = os.access
+    os.access = access
+    sys.addaudithook(refuse)
 
 
 def _own_directories(slot: str) -> tuple[str, str]:
@@ -90,6 +110,8 @@ def _check_unobservable_event(event: str, arguments: tuple[Any, ...], slot: str)
     """Record the outside paths in a command, or exit if it could disturb the local trial."""
     if _IS_BESIDE_LOCAL:
         os._exit(1)
+    if event == "subprocess.Popen":
+        STARTED_PROGRAMS.add(slot, os.fsdecode(arguments[0]))
     for path in paths_in(command_in(event, arguments)):
         if not path.startswith(_own_directories(slot)):
             COMMAND_PATHS.add(slot, path)
