@@ -17,6 +17,11 @@ def name_on_path(program: str) -> str:
     return name if os.path.isabs(program) and shutil.which(name) == program else program
 
 
+def is_conda_command(path: str) -> bool:
+    """Whether *path* is a program of conda that is on ``PATH``.  A copy of it would not work."""
+    return "/bin/" in path and name_on_path(path) != path and owner_of(path) is not None
+
+
 class DeclaredPrograms:
     """The *entries* of the setting, each of which names a program or a package."""
 

@@ -31,9 +31,8 @@ from types import CodeType, FunctionType, MemberDescriptorType, ModuleType, None
 from typing import Any
 
 from pyboinc import codec
-from pyboinc.archive.conda_environments import owner_of
 from pyboinc.archive.credential_guard import is_copy_of_environment
-from pyboinc.archive.declared_programs import name_on_path
+from pyboinc.archive.declared_programs import is_conda_command
 from pyboinc.codec.class_checks import PLAIN_TYPES, imported_attribute
 from pyboinc.executor.function_pickling import reduce_bytecode, reduce_function, reduce_identity
 from pyboinc.executor.named_directories import NamedDirectories
@@ -167,10 +166,9 @@ def encode_users_path(value: Any, job_directory: str) -> str | None:
 
 def _encode_variable(value: Any, job_directory: str) -> str | None:
     """Like :func:`encode_users_path`, but mark a program that a host may have elsewhere."""
-    path = encode_users_path(value, job_directory)
-    if type(value) is str and "/bin/" in value and name_on_path(value) != value and owner_of(value):
-        return encode_program(path or value)
-    return path
+    if type(value) is str and is_conda_command(value):
+        return encode_program(os.path.basename(value) if is_users_file(value) else value)
+    return encode_users_path(value, job_directory)
 
 
 def _is_users_path(text: str, job_directory: str) -> bool:

@@ -54,17 +54,15 @@ def encode_text(marked_text: str) -> str:
 
 
 def encode_program(path: str) -> str:
-    """Mark an absolute or encoded *path* as that of a program on the user's ``PATH``."""
+    """Encode the name or the absolute *path* of a program on the user's ``PATH``."""
     return _PROGRAM_PREFIX + path
 
 
-def _decode_program(path: str, directory: str) -> str:
-    """Return the host's own program, unless it shares the user's disk or has only a sent copy."""
+def _decode_program(path: str) -> str:
+    """Return the host's own program, unless it shares the user's disk."""
     from shutil import which
 
     name = os.path.basename(path)
-    if is_encoded_path(path):
-        return which(name) or str(decode_path(path, directory))
     return which(path) or which(name) or name
 
 
@@ -75,7 +73,7 @@ def is_encoded_path(text: str) -> bool:
 def decode_path(text: str, directory: str) -> str | Path:
     """Return the local path for *text*, a result of :func:`encode_path`."""
     if text.startswith(_PROGRAM_PREFIX):
-        return _decode_program(text[len(_PROGRAM_PREFIX) :], directory)
+        return _decode_program(text[len(_PROGRAM_PREFIX) :])
     if has_marks(text):
         return restore(text.partition(" ")[2], directory)
     path = absolute_path(text.partition(" ")[2], directory)

@@ -10,6 +10,7 @@ import pytest
 from pyboinc.errors import SlaveError
 from pyboinc.slave import gpus
 from pyboinc.slave.boinc_api import InitData
+from pyboinc.system.task import task_system
 
 
 @pytest.fixture(autouse=True)
@@ -64,7 +65,7 @@ def test_job_cannot_renumber_the_devices(before, assigned, after):
 
 
 def test_devices_are_hidden_where_a_variable_cannot_be_empty(tmp_path, monkeypatch):
-    monkeypatch.setattr(gpus.task_system, "KEEPS_EMPTY_VARIABLES", False)
+    monkeypatch.setattr(task_system, "KEEPS_EMPTY_VARIABLES", False)
     (tmp_path / gpus.NO_GPU_FILE).touch()
     gpus.apply_assignment(str(tmp_path), InitData(""))
     assert os.environ[gpus.DEVICES_VARIABLE] == "-1"

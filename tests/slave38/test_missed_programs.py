@@ -88,6 +88,7 @@ def test_call_reports_only_the_programs_that_it_has_tried_to_start(tmp_path: Pat
         report = CallReport.decode(reports.get(index, b"{}"))
         observed[call] = results[index], list(report.not_found), list(report.absent)
     assert observed == CALLS
+    assert "calls that raised: 1, first TypeError" in ran.stderr
 
 
 def test_job_is_declined_once_its_shell_misses_a_listed_program(tmp_path: Path) -> None:

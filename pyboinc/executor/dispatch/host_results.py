@@ -115,7 +115,7 @@ class HostResults:
         returned = ReturnedCall(call, sent.full_requirements, output, position)
         if logged == _RESENT or (job.is_cached and returned.error):
             queue.review.grant_missed_files(returned)  # its next job may not have been made
-            queue.review.require_missed_programs(returned)
+            queue.review.require_missed_programs(returned, is_news=False)
             call.has_raised_before |= logged != _RESENT
             return CallVerdict.RESEND
         try:

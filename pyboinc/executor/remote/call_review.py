@@ -174,7 +174,7 @@ class CallReview:
 
     # Programs.
 
-    def require_missed_programs(self, returned: ReturnedCall) -> bool:
+    def require_missed_programs(self, returned: ReturnedCall, is_news: bool = True) -> bool:
         """Make later jobs check for the programs that the call lacked; return if there are any."""
         missed = self.programs.needed_among(returned.programs_not_found, returned.report.absent)
         if not missed:
@@ -182,7 +182,7 @@ class CallReview:
         unchecked = missed.difference(returned.requirements.needed_programs().required)
         if not unchecked:  # sending it again would not help
             return False
-        if new := sorted(unchecked - self._announced_programs):
+        if is_news and (new := sorted(unchecked - self._announced_programs)):
             self._announced_programs.update(new)
             self.warn(notes.missed_programs(self.function.name, new))
         self.programs.update(dict.fromkeys(unchecked, ProgramNeed.REQUIRED))

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Container
 from copy import deepcopy
 from types import TracebackType
 from typing import Any, Dict, Sequence, Tuple
@@ -87,10 +88,12 @@ class CallResults:
         self._exceptions.update(exceptions)
         return len(results)
 
-    def describe_exceptions(self) -> list[str]:
+    def describe_exceptions(self, skipped: Container[int] = ()) -> list[str]:
         """Return the class of each exception so far, with its message if that is plain text."""
         descriptions = []
-        for _, name, arguments, _, _ in self._exceptions.values():
+        for index, (_, name, arguments, _, _) in self._exceptions.items():
+            if index in skipped:
+                continue
             texts = [item for item in arguments if isinstance(item, str)]
             descriptions.append(": ".join([name, *texts[:1]]))
         return descriptions

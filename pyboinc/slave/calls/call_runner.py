@@ -125,6 +125,7 @@ class _CallRunner:
         self._options = options
         self._observer = observer
         self._messages = messages
+        self._lacked_programs: set[int] = set()  # the server must not count these calls as errors
 
         self._reader = VariableReader(program.directory)
         self._function, self._initializer = self._load(VARIABLES_FILE)
@@ -209,13 +210,16 @@ class _CallRunner:
 
     def _add_report(self, index: int, report: CallReport) -> None:
         left = self._files.left_by_call if self._options.is_trial else {}
-        self._output.add_report(index, self._observer.add_to(report._replace(left=left)))
+        report = self._observer.add_to(report._replace(left=left))
+        self._output.add_report(index, report)
+        if report.not_found:
+            self._lacked_programs.add(index)
 
     def finish(self, last_index: int) -> Any:
         """Write the job's reports to stderr, and return its output."""
         self._files.end_calls(last_index)
         value = self._output.finish()
-        report_raised_calls(self._results.describe_exceptions())
+        report_raised_calls(self._results.describe_exceptions(self._lacked_programs))
         file_report = self._observer.unsent.report()
         file_report._replace(with_host_paths=self._files.names_with_host_paths()).write()
         report_files_left(self._files.names_left(), is_slave=False)

@@ -108,6 +108,26 @@ def test_run_lists_its_programs_and_depends_on_their_packages(tmp_path):
 
 
 @pytest.mark.slow
+def test_program_of_conda_is_listed_rather_than_sent_if_a_call_locates_it(tmp_path):
+    search_path = install_program(tmp_path / "env", "solver")
+    record_package(tmp_path / "env", "solver", "1", "solver")
+    body = "return os.popen(__import__('shutil').which('solver')).read()"
+    ran = run(script(tmp_path / "job", body, "", [0]), "fit.py", PATH=search_path)
+    assert ran.stdout == "['solved\\n']\n"
+    assert "the program solver" in ran.stderr
+    assert "bin/solver" not in ran.stderr
+
+
+@pytest.mark.slow
+def test_copy_of_a_program_of_conda_gets_a_warning(tmp_path):
+    install_program(tmp_path / "env", "solver")
+    record_package(tmp_path / "env", "solver", "1", "solver")
+    arguments = [f"{tmp_path}/env/bin/solver"]
+    workdir = script(tmp_path / "job", "return os.system(argument)", "", arguments)
+    assert "without the rest of its conda environment" in run(workdir, "fit.py").stderr
+
+
+@pytest.mark.slow
 def test_untried_call_that_ignores_a_missing_program_is_sent_again(tmp_path):
     body = """os.environ.pop("PYBOINC_SLOT_USERS_PATH", None)  # as on another computer
     return os.popen("solver 2> /dev/null").read()"""

@@ -8,7 +8,6 @@ Only Python code misses the program, and gets an exception.  A shell would carry
 
 from __future__ import annotations
 
-import os
 import time
 
 from pyboinc.errors import ConfigurationError
@@ -35,8 +34,7 @@ def try_without_programs(
     programs = comparer.builder.programs
     trials = tried.comparison.trials
     deadline = time.monotonic() + _BUDGET_SECONDS
-    started = trials.remote.started_programs
-    for name in sorted(programs.untried() & {*started, *map(os.path.basename, started)}):
+    for name in sorted(programs.untried().intersection(trials.remote.started_programs)):
         if time.monotonic() > deadline:
             return
         try:

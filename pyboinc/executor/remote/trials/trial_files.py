@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from pyboinc.analysis.missed_files import find_missed_files, with_directories
 from pyboinc.analysis.send_policy import RequestedBy, is_program
+from pyboinc.archive.declared_programs import is_conda_command
 from pyboinc.codec.output_files import problem_with_name
 from pyboinc.executor.call_reads import EXAMINED, MISSING, Dependency, Reads, as_record, of_kind
 from pyboinc.executor.job_output import JobOutput
@@ -323,6 +324,7 @@ def request_files_read(
     records = []
     for record in trial.output.records:
         reads = record.reads
+        _relabel_conda_programs(function, reads)
         if trial.was_cut_short and outgoing.are_hosts_private:
             # These may be old outputs, which the call would have replaced.  In the archive they
             # would count as inputs, so each call that needs one requests it instead.
@@ -338,6 +340,15 @@ def request_files_read(
                 del reads[Dependency(ReadKind.PATH, name)]
         records.append(record._replace(dependencies=as_record(reads)))
     return trial._replace(output=trial.output._replace(records=records))
+
+
+def _relabel_conda_programs(function: RemoteFunction, reads: Reads) -> None:
+    """Count those among the files that were read as installed programs, which are not sent."""
+    for name in of_kind(reads, ReadKind.PATH):
+        if is_conda_command(function.program.path_for(name)):
+            state = reads.pop(Dependency(ReadKind.PATH, name))
+            reads.pop(Dependency(ReadKind.OPENED, name), None)
+            reads[Dependency(ReadKind.PROGRAM, os.path.basename(name))] = state
 
 
 def _unopened_files(reads: Reads) -> list[str]:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Sequence
 
+from pyboinc.archive.conda_environments import owner_of
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.packing.requirements import variables_matching
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
@@ -149,4 +151,10 @@ def _about_commands(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> It
             f"{function.name}() may give a program the {noun} "
             f"{shorten_list(paths, _MAX_PATTERNS_SHOWN)}, which hosts have only if they share your "
             f"disk; otherwise {PATH_ADVICE}"
+        )
+    sent = *map(function.program.path_for, archive.files), *tried[0].calls[0].files
+    if copies := sorted({os.path.basename(path) for path in filter(owner_of, sent)}):
+        yield Alert(
+            f"{function.name}() takes {shorten_list(copies)} to hosts without the rest of its "
+            "conda environment, so results may be wrong; put it on PATH, and start it by name"
         )

@@ -18,6 +18,7 @@ import time
 from typing import Any
 
 from pyboinc import file_events
+from pyboinc.archive.declared_programs import name_on_path
 from pyboinc.executor.local.dependency_hashes import write_dependency_hashes
 from pyboinc.executor.local.trial_options import BESIDE_LOCAL, HIDDEN_PROGRAM, IMPORT_ONLY
 from pyboinc.executor.paths_in_text import paths_in
@@ -111,7 +112,7 @@ def _check_unobservable_event(event: str, arguments: tuple[Any, ...], slot: str)
     if _IS_BESIDE_LOCAL:
         os._exit(1)
     if event == "subprocess.Popen":
-        STARTED_PROGRAMS.add(slot, os.fsdecode(arguments[0]))
+        STARTED_PROGRAMS.add(slot, name_on_path(os.fsdecode(arguments[0])))
     for path in paths_in(command_in(event, arguments)):
         if not path.startswith(_own_directories(slot)):
             COMMAND_PATHS.add(slot, path)
