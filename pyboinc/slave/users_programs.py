@@ -11,10 +11,11 @@ import shutil
 from shlex import quote
 from typing import Iterable
 
-from pyboinc.slave.files import write_atomically
+from pyboinc.slave.files import write_bytes
 from pyboinc.slave.job_environment import COMMANDS, COMMANDS_DIRECTORY
 from pyboinc.slave.needed_programs import NeededPrograms, exit_if_missing
 from pyboinc.slave_detection import USERS_PATH
+from pyboinc.system.short_paths import random_name
 
 ACTIVATE = """\
 for script in "$CONDA_PREFIX"/etc/conda/activate.d/*.sh; do
@@ -39,8 +40,10 @@ def expose(names: Iterable[str], slot: str) -> None:
         path = shutil.which(name, path=search_path)
         if path and path != shutil.which(name):
             command = os.path.join(slot, COMMANDS_DIRECTORY, name)
-            write_atomically(command, os.fsencode(_script_for(path)))
-            os.chmod(command, 0o755)
+            temporary = f"{command}.{random_name()}"  # threads and forks may do the same
+            write_bytes(temporary, os.fsencode(_script_for(path)))
+            os.chmod(temporary, 0o755)
+            os.replace(temporary, command)
 
 
 def _script_for(path: str) -> str:

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 from pathlib import Path
+from types import SimpleNamespace
 
 from pool_slot import MANIFEST, write_archive
 from slot_python import python
 
 from pyboinc import codec
+from pyboinc.slave.calls import commands, missed_programs
 from pyboinc.slave.calls.call_report import CallReport
 from pyboinc.slave.calls.job_options import JobOptions
+from pyboinc.slave.calls.shell_text import command_words, shell_text_of
+from pyboinc.slave.calls.unsent_files import hash_of_name
 from pyboinc.slave.needed_programs import NeededPrograms, read_missing
 
 SCRIPT = """
@@ -40,6 +45,12 @@ def in_removed_directory():
     os.chdir(home)
     return printed
 
+def in_fork(command):
+    if os.fork() == 0:
+        shell(command)
+        os._exit(0)
+    os.wait()
+
 def area(expression):
     return eval(expression)
 """
@@ -58,7 +69,10 @@ CALLS = {
     "shell('echo starting solver; true || solver')": ("starting solver\n", [], []),
     "shell('command -v solver && solver')": ("", [], ["solver"]),
     "shell('solver || echo fallback')": ("fallback\n", [], ["solver"]),
-    "shell('solver || exit 1', check=True)": (None, ["solver"], []),
+    "shell('solver || exit 1')": ("", ["solver"], []),
+    "shell('export A=1; for a in 1; do which solver; done')": ("", [], []),
+    "in_fork('solver')": (None, ["solver"], []),
+    "shell('solver || ls none', check=True)": (None, ["solver"], []),
     "shell('echo solver') and shutil.which('solver')": (None, [], []),
     "shell('true || solver') or with_fallback()": ("fallback", [], ["solver"]),
     "shell('x=${#HOME}; timeout 9 sh -ec \"solver a\"')": ("", ["solver"], []),
@@ -72,7 +86,9 @@ CALLS = {
 
 
 def run_job(slot: Path, programs: NeededPrograms) -> subprocess.CompletedProcess:
-    write_archive(slot, SCRIPT, MANIFEST, programs.as_members())
+    write_archive(
+        slot, SCRIPT, {**MANIFEST, "local_files": hash_of_name("solver")}, programs.as_members()
+    )
     attachments = JobOptions(reports=True).as_attachments()
     job_input = bytes(16 * len(CALLS)), ([(call,) for call in CALLS], attachments)
     (slot / "in").write_bytes(codec.encode(job_input, "the calls", codec.Registry({})))
@@ -86,6 +102,7 @@ def test_call_reports_only_the_programs_that_it_has_tried_to_start(tmp_path: Pat
     observed = {}
     for index, call in enumerate(CALLS):
         report = CallReport.decode(reports.get(index, b"{}"))
+        assert "solver" not in report.looked_for
         observed[call] = results[index], list(report.not_found), list(report.absent)
     assert observed == CALLS
     assert "calls that raised: 1, first TypeError" in ran.stderr
@@ -94,6 +111,20 @@ def test_call_reports_only_the_programs_that_it_has_tried_to_start(tmp_path: Pat
 def test_job_is_declined_once_its_shell_misses_a_listed_program(tmp_path: Path) -> None:
     ran = run_job(tmp_path, NeededPrograms(possible=("solver", "unused")))
     assert read_missing(ran.stderr) == ("solver",)
+
+
+def test_long_job_leaves_it_to_the_pool_to_require_a_program(monkeypatch) -> None:
+    programs = missed_programs.MissedPrograms("/slot", "/slot/files", ["solver"])
+    programs.not_found.add("solver")
+    assert programs.reasons_to_decline() == ["solver"]
+    monkeypatch.setattr(missed_programs, "_MAX_DECLINE_SECONDS", -1)
+    assert programs.reasons_to_decline() == []
+
+
+def test_command_for_the_shell_of_windows_is_unwrapped(monkeypatch) -> None:
+    monkeypatch.setattr(commands, "os", SimpleNamespace(**{**vars(os), "name": "nt"}))
+    command = commands._parse_event(r'C:\Windows\cmd.exe /c "echo a | solver"', None, None)
+    assert list(command_words(shell_text_of(command))) == ["solver"]
 
 
 def test_job_runs_no_call_without_a_required_program(tmp_path: Path) -> None:

@@ -146,8 +146,7 @@ READS_A_NEW_OUTPUT = """
 """
 
 STARTS_A_SOLVER = """
-    append("rows.txt", "row")
-    status = os.system("test -f solver.rst || ! touch solver.rst")
+    status = os.system("test -f solver.rst && touch done || ! touch solver.rst")
     interrupt_once("once")
     return int(status == 0)
 """
@@ -157,7 +156,7 @@ STARTS_A_SOLVER = """
     ("body", "contents"),
     [
         (CONTINUES_ITS_ROWS, {"rows.txt": b"012"}),
-        (STARTS_A_SOLVER, {"rows.txt": b"row", "solver.rst": b""}),
+        (STARTS_A_SOLVER, {"solver.rst": b"", "done": b""}),
         (READS_A_NEW_OUTPUT, {"rows.txt": b"row", "out.txt": b"row"}),
     ],
     ids=["rows", "solver", "no resumption"],
@@ -176,6 +175,7 @@ WRITES_A_HEADER = 'append("a.csv", "row" if os.path.exists("a.csv") else "header
     [
         'os.mkdir("case")',
         WRITES_A_HEADER,
+        'append("rows.txt", "row") or os.system("touch solver.rst")',
         'os.system("echo row >> rows.txt")',
         'os.path.exists("out.txt") or Path("out.txt").write_text("half")',
     ],

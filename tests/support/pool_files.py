@@ -28,7 +28,8 @@ def call(argument):
 
 if __name__ == "__main__":
     # On a busy computer, hosts would start before the trial ends, and take another route.
-    from pyboinc.executor.remote.trials import function_trial
+    from pyboinc.executor.remote.trials import function_trial, program_trials
+    program_trials._BUDGET_SECONDS = 60
     function_trial.PROBE_SECONDS = function_trial.MAX_WAIT_SECONDS = 60
     with Executor({settings}) as pool:
         print(list(pool.map(call, {arguments})))

@@ -25,6 +25,8 @@ _BASIC_COMMANDS = {
 }
 """Any Unix has these, so they are neither listed nor tried until a host misses one."""
 
+_INTERPRETERS = sys.executable, os.path.realpath(sys.executable)
+
 
 class ProgramNeed(IntEnum):
     """What is known about a program; a higher value overrules.  Archives store the values."""
@@ -55,7 +57,7 @@ class FunctionPrograms:
     def is_installed_here(self, name: str) -> bool:
         """Whether *name* is a program of this computer, other than Python, which jobs bring."""
         is_relative = os.sep in name and not os.path.isabs(name)
-        is_python = os.path.basename(name) in COMMANDS or name == sys.executable
+        is_python = os.path.basename(name) in COMMANDS or name in _INTERPRETERS
         return name.isprintable() and not (is_relative or is_python) and bool(shutil.which(name))
 
     def untried(self) -> set[str]:

@@ -17,7 +17,7 @@ from .commands import ParsedCommand, observe_commands
 from .file_writes import FileWrites, Stamp
 from .job_options import JobOptions
 from .missed_files import MissedFiles
-from .missed_programs import MissedPrograms
+from .missed_programs import HostLacksPrograms, MissedPrograms
 from .shared_directories import SharedDirectories
 from .unsent_files import UNSENT_FILES_ATTACHMENT, UnsentFiles
 from .unsent_variables import UNSENT_VARIABLES_ATTACHMENT, UnsentVariables
@@ -93,8 +93,9 @@ class CallObserver:
             with self._missed_programs.watching(is_initializer):
                 yield
         finally:
-            if not self._options.is_trial:
-                self._missed_programs.decline_job_if_needed()
+            missing = self._missed_programs.reasons_to_decline()
+            if missing and not self._options.is_trial:
+                raise HostLacksPrograms(*missing)
 
     def _on_command(self, command: ParsedCommand) -> None:
         if self._options.is_trial_incomplete:

@@ -8,6 +8,7 @@ import sys
 from typing import Any, Callable, NamedTuple, Sequence
 
 SHELLS = ("sh", "bash", "dash", "zsh")
+_WINDOWS_SHELL_PATTERN = re.compile(r'\S*cmd\.exe /c "(.*)"', re.IGNORECASE | re.DOTALL)
 _OUTPUT_REDIRECTIONS = (">", ">|", ">&", "&>")
 _APPEND_REDIRECTIONS = (">>", "&>>")
 
@@ -58,7 +59,7 @@ def observe_commands(callback: Callable[[ParsedCommand], None]) -> None:
 
     def hook(event: str, arguments: tuple[Any, ...]) -> None:
         if event == "os.system":
-            callback(_parse_event(arguments[0], None, None))
+            callback(_parse_event(["sh", "-c", arguments[0]], None, None))
         elif event == "subprocess.Popen":
             callback(_parse_event(*arguments[1:]))
 
@@ -66,6 +67,9 @@ def observe_commands(callback: Callable[[ParsedCommand], None]) -> None:
 
 
 def _parse_event(command: Any, directory: Any, environment: Any) -> ParsedCommand:
+    # Windows reports any command as one line.
+    if isinstance(command, str) and (match := _WINDOWS_SHELL_PATTERN.fullmatch(command)):
+        command = ["sh", "-c", match[1]]
     words, is_for_shell = _words_of(command)
     try:
         start = os.path.abspath(os.fsdecode(directory or os.curdir))
@@ -87,8 +91,7 @@ def _path_in(directory: str, word: str) -> str:
 def _words_of(command: Any) -> tuple[list[str], bool]:
     """Return the words of *command*, and whether a shell interprets them."""
     if not isinstance(command, (list, tuple)):
-        # Windows reports any command as one line.
-        return _split_line(os.fsdecode(command)), os.name != "nt"
+        return _split_line(os.fsdecode(command)), False
     words = list(map(os.fsdecode, command))
     is_for_shell = words[1:2] == ["-c"] and os.path.basename(words[0]) in SHELLS
     return _split_line(" ".join(words[2:])) if is_for_shell else words, is_for_shell

@@ -32,7 +32,8 @@ class LeftoverFiles:
             path for path, stamp in self._at_restart.items() if stamp != found.get(path)
         }
         self._writes = writes
-        self._may_repeat_rows = False
+        self._may_have_wrong_rows = False
+        self._has_discarded_rows = False
         observe_commands(self._on_command)
 
     def on_file_event(self, event: file_events.FileEvent) -> None:
@@ -41,19 +42,22 @@ class LeftoverFiles:
             return
         self._unused.discard(path)
         is_replaced = event.flags & os.O_TRUNC or Stamp.of(path) != self._at_restart[path]
-        if event.operation != file_events.OPEN or is_replaced:
+        if event.operation not in (file_events.OPEN, file_events.DATABASE) or is_replaced:
             return
         if not event.flags & (os.O_WRONLY | os.O_APPEND):
             self._unused.clear()
         elif path in self._writes.offsets:
             os.truncate(path, self._writes.offsets[path])
+            self._has_discarded_rows = True
         else:  # the file may begin with a header, which the call will not write again
-            self._may_repeat_rows |= path in self._writes.begun
+            self._may_have_wrong_rows |= path in self._writes.begun
 
     def _on_command(self, command: ParsedCommand) -> None:
         self._unused.difference_update(command.overwritten)
-        if not self._unused.isdisjoint(command.appended):
-            self._may_repeat_rows = True
+        # A program may continue from a file unobserved, and then will not write those rows again.
+        may_lose_rows = self._has_discarded_rows and self._unused
+        if may_lose_rows or not self._unused.isdisjoint(command.appended):
+            self._may_have_wrong_rows = True
             raise UnsuitableHost(_PROBLEM)
 
     @contextmanager
@@ -67,7 +71,7 @@ class LeftoverFiles:
             raise UnsuitableHost(_PROBLEM) from error
         # It may have taken a half-written output for a finished one.
         has_done_nothing = self._unused and _stamps_below(self._root) == self._at_restart
-        if self._may_repeat_rows or has_done_nothing:
+        if self._may_have_wrong_rows or has_done_nothing:
             raise UnsuitableHost(_PROBLEM)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import re
+import time
 from contextlib import contextmanager, suppress
 from shutil import which
 from typing import Container, Iterable, Iterator
@@ -20,7 +21,7 @@ from pyboinc.slave.users_programs import expose
 from .callers import is_called_by_user
 from .commands import ParsedCommand
 from .file_writes import UnsuitableHost
-from .shell_text import command_words, shell_text_of
+from .shell_text import command_words, shell_text_of, words_with_fallback
 from .unsent_files import path_exists
 
 _SHIM_FILE = ".shim"
@@ -40,6 +41,12 @@ exit 127
 
 _LOOKUP_COMMANDS = frozenset({"command", "hash", "type", "whereis", "which"})
 """These would take a shim for the program, so a command with one of them gets no shims."""
+
+_MAX_DECLINE_SECONDS = 45.0
+"""A server repeats a declined job to ask the host again, so a long job must not decline.
+
+It returns its report instead, and the pool sends one that checks for the program at its start.
+"""
 
 _LOGIN_SHELL_PATTERN = re.compile(r"\b(ba|z)?sh (-\w*l|--login)")  # its profile may reset PATH
 _NAME_PATTERN = re.compile(r"(?=.*[A-Za-z])\w[\w.+-]{0,99}", re.ASCII)
@@ -65,7 +72,8 @@ class MissedPrograms:
         self._root = root
         self._listed = listed
         self._directory = os.path.join(slot, COMMANDS_DIRECTORY)
-        self._has_shims = False
+        self._shim = os.path.join(self._directory, _SHIM_FILE)
+        self._started_at = time.monotonic()
         self._attempted: set[str] = set()
         self._with_fallback: set[str] = set()
         self._of_initializer: set[str] = set()
@@ -94,10 +102,11 @@ class MissedPrograms:
             if is_initializer:
                 self._of_initializer = self.not_found
 
-    def decline_job_if_needed(self) -> None:
-        """Raise if the last call has lacked a listed program, so that its job goes elsewhere."""
-        if missing := [name for name in self.not_found if name in self._listed and not which(name)]:
-            raise HostLacksPrograms(*missing)
+    def reasons_to_decline(self) -> list[str]:
+        """Return the listed programs that the last call has lacked, if its job has just begun."""
+        if time.monotonic() - self._started_at > _MAX_DECLINE_SECONDS:
+            return []
+        return [name for name in self.not_found if name in self._listed and not which(name)]
 
     def on_command(self, command: ParsedCommand) -> None:
         text = shell_text_of(command)
@@ -110,9 +119,8 @@ class MissedPrograms:
             if is_called_by_user(self._root):
                 self.absent.add(command.executable)
             return
-        for line in re.split("[;\n]", text):
-            self._with_fallback.update(command_words(line.rpartition("||")[0]))
-        missing = self._find_missing(command, words - _LOOKUP_COMMANDS - {"cd"})
+        self._with_fallback.update(words_with_fallback(text))
+        missing = self._find_missing(command, words - _LOOKUP_COMMANDS)
         names = {word for word in missing if not os.path.isabs(word)}
         if names and not has_lookup and self._finds_shims(command, text) and self._add_shims(names):
             missing -= names
@@ -137,12 +145,10 @@ class MissedPrograms:
 
     def _add_shims(self, names: Iterable[str]) -> bool:
         """Return whether this host allows that."""
-        shim = os.path.join(self._directory, _SHIM_FILE)
         try:
-            if not os.access(shim, os.X_OK):
-                write_atomically(shim, _SHIM)
-                os.chmod(shim, 0o755)
-            self._has_shims = True
+            if not os.access(self._shim, os.X_OK):
+                write_atomically(self._shim, _SHIM)
+                os.chmod(self._shim, 0o755)
             for name in names:
                 with suppress(FileExistsError):  # another thread was first
                     os.symlink(_SHIM_FILE, os.path.join(self._directory, name))
@@ -152,9 +158,8 @@ class MissedPrograms:
 
     def _take_log(self) -> list[str]:
         """Remove the shims, and return the names of those that were started."""
-        if not self._has_shims:
+        if not path_exists(self._shim):  # a fork of this process may have written it
             return []
-        self._has_shims = False
         remove_shims(self._slot)
         log = os.path.join(self._directory, _LOG_FILE)
         if not path_exists(log):
@@ -165,7 +170,8 @@ class MissedPrograms:
 
 
 def _is_program(path: str) -> bool:
-    return os.access(path, os.X_OK) and os.path.isfile(path)
+    # If the other tests failed, the call would seem to have missed that file.
+    return path_exists(path) and os.access(path, os.X_OK) and os.path.isfile(path)
 
 
 def _is_caused_by(error: BaseException | None, program: str) -> bool:

@@ -149,7 +149,7 @@ class Recovery:
             return
         self._is_observing = True
         pid = os.getpid()
-        operations = file_events.OPEN, file_events.RENAME, file_events.REMOVE
+        operations = file_events.OPEN, file_events.RENAME, file_events.REMOVE, file_events.DATABASE
         file_events.add_hook(
             self._on_file_event, *operations, is_ignored=lambda _: os.getpid() != pid
         )

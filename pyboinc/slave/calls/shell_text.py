@@ -15,10 +15,16 @@ from .commands import SHELLS, ParsedCommand
 from .unsent_files import path_exists
 
 _KEYWORDS = ("!", "{", "do", "elif", "else", "eval", "exec", "if", "then", "time", "until", "while")
+_BUILTINS = {
+    *("break", "case", "cd", "continue", "done", "echo", "esac", "exit", "export", "fi", "for"),
+    *("local", "read", "return", "set", "shift", "source", "trap", "ulimit", "unset", "wait"),
+    *("date", "dir", "mkdir", "rmdir"),  # of Windows
+}
 _LAUNCHERS = (*SHELLS, "env", "mpiexec", "mpirun", "nice", "nohup", "taskset", "timeout", "xargs")
 
 _COMMENT_PATTERN = re.compile(r"^\s*#.*", re.MULTILINE)
 _SEPARATOR_PATTERN = re.compile(r"[|&;()`\n]")
+_REDIRECTION_PATTERN = re.compile(r"[<>]+&? *[^\s|&;()`]+")
 _NESTED_SHELL_PATTERN = re.compile(
     r"(?<![\w./])(?:/[\w/]*/)?(?:ba|da|z)?sh\b[^|&;\n]{0,40}? -\w*c "
 )
@@ -49,9 +55,20 @@ def command_words(text: str) -> Iterator[str]:
     >>> list(command_words("N=2 timeout 5 solver a.in | bash -lc 'plot $(bc)'"))
     ['timeout', 'solver', 'plot', 'bc']
     """
+    text = _REDIRECTION_PATTERN.sub("", text)
     for command in _SEPARATOR_PATTERN.split(_NESTED_SHELL_PATTERN.sub(";", text)):
         for word in re.findall(r"[^\s'\"<>]+", command):
+            if word in _BUILTINS:
+                break
             if word not in _KEYWORDS and not _PREFIX_PATTERN.fullmatch(word):
                 yield word
                 if os.path.basename(word) not in _LAUNCHERS:
                     break
+
+
+def words_with_fallback(text: str) -> Iterator[str]:
+    """Yield the command words before an ``||`` that does not give up."""
+    for line in text.splitlines():
+        before, _, fallback = line.rpartition("||")
+        if not re.search(r"\b(exit|false|return)\b", fallback):
+            yield from command_words(before.rpartition(";")[2])

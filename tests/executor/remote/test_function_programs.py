@@ -95,6 +95,8 @@ def test_run_lists_its_programs_and_depends_on_their_packages(tmp_path):
     os.system("echo removing /$(namer) >> {tmp_path}/commands")
     if shutil.which("notifier"):
         subprocess.call("notifier")
+    else:
+        os.system("echo installing >> {tmp_path}/commands")
     return subprocess.check_output("solver", text=True)"""
     workdir = script(tmp_path / "job", body, "", [0])
     ran = run(workdir, "fit.py", PATH=search_path, ACTIVATED="old")

@@ -43,6 +43,7 @@ from pyboinc.executor.remote.program.call_encoder import LoadedClassRegistry
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.program.replaced_functions import ImportListing, read_import_listing
 from pyboinc.executor.remote.trials.background import suspend
+from pyboinc.executor.remote.trials.early_exit import has_exited_early
 from pyboinc.executor.remote.trials.imported_variables import read_imported_variables
 from pyboinc.executor.remote.trials.path_records import (
     COMMAND_PATHS,
@@ -457,6 +458,8 @@ class TrialLauncher:
         was_interrupted = not running.is_sandboxed and ended.elapsed >= _seconds_allowed()
         if ended.reason == "time limit" or (ended.exit_status and was_interrupted):
             return trial._replace(stderr="")
+        if has_exited_early(slot):
+            return trial
         if self._is_out_of_memory(ended):
             raise OutOfMemory(self.function.name)
         # The pool's initializer may fail only because it finds no GPU.

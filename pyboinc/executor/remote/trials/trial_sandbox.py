@@ -27,12 +27,14 @@ from pyboinc.executor.remote.program.replaced_functions import (
     add_lazy_imports,
     write_import_listing,
 )
+from pyboinc.executor.remote.trials.early_exit import exit_early
 from pyboinc.executor.remote.trials.imported_variables import record_imported_variables
 from pyboinc.executor.remote.trials.path_records import (
     COMMAND_PATHS,
     HIDDEN_PATHS,
     STARTED_PROGRAMS,
 )
+from pyboinc.executor.remote.trials.program_hider import ProgramHider
 from pyboinc.introspection.user_code import is_shared_folder, is_users_file
 from pyboinc.slave.calls.shared_directories import command_in
 from pyboinc.slave_detection import IN_SLOT
@@ -74,9 +76,9 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
         record_imported_variables(slot, *arguments)
     elif event == "pyboinc.imported":  # before the pool's initializer can patch functions
         if _IS_IMPORT_ONLY:
-            os._exit(0)
+            exit_early()
         if _HIDDEN_PROGRAM:
-            _hide_program(_HIDDEN_PROGRAM)
+            ProgramHider(_HIDDEN_PROGRAM).install()
         _import_listing.update(write_import_listing(slot))
         # Files missing during the import are harmless: the sent variables replace their data.
         HIDDEN_PATHS.clear(slot)
@@ -84,23 +86,6 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
         _check_unobservable_event(event, arguments, slot)
     elif file_event := file_events.decode(event, arguments):
         _check_file_event(file_event, slot)
-
-
-def _hide_program(program: str) -> None:
-    """Keep Python code from finding or starting *program*."""
-    name = os.path.basename(program)
-
-    def refuse(event: str, arguments: tuple[Any, ...]) -> None:
-        if event == "subprocess.Popen" and os.path.basename(os.fsdecode(arguments[0])) == name:
-            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), arguments[0])
-
-    def access(path: Any, mode: int, **options: Any) -> bool:  # shutil.which() calls this
-        is_hidden = mode & os.X_OK and os.path.basename(os.fsdecode(path)) == name
-        return not is_hidden and real_access(path, mode, **options)
-
-    real_access = os.access
-    os.access = access
-    sys.addaudithook(refuse)
 
 
 def _own_directories(slot: str) -> tuple[str, str]:
