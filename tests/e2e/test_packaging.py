@@ -16,7 +16,7 @@ from source import PACKAGE, ROOT, SIMULATOR, modules
 
 pytestmark = pytest.mark.unmeasured
 
-OPTIONAL = {"h5py", "joblib", "pandas", "pytest"}
+OPTIONAL = {"rattler", "h5py", "joblib", "pandas", "pytest"}
 """Packages that PyBOINC imports only for users who have installed them already."""
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -17,6 +18,8 @@ from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.shell_text import command_words, shell_text_of
 from pyboinc.slave.calls.unsent_files import hash_of_name
 from pyboinc.slave.needed_programs import NeededPrograms, read_missing
+
+needs_sh = pytest.mark.skipif(sys.platform == "win32", reason="its commands are for sh")
 
 SCRIPT = """
 import os, shutil, subprocess
@@ -85,16 +88,17 @@ CALLS = {
 }
 
 
-def run_job(slot: Path, programs: NeededPrograms) -> subprocess.CompletedProcess:
+def run_job(slot: Path, programs: NeededPrograms, calls=CALLS) -> subprocess.CompletedProcess:
     write_archive(
         slot, SCRIPT, {**MANIFEST, "local_files": hash_of_name("solver")}, programs.as_members()
     )
     attachments = JobOptions(reports=True).as_attachments()
-    job_input = bytes(16 * len(CALLS)), ([(call,) for call in CALLS], attachments)
+    job_input = bytes(16 * len(calls)), ([(call,) for call in calls], attachments)
     (slot / "in").write_bytes(codec.encode(job_input, "the calls", codec.Registry({})))
     return python(slot, "-m", "pyboinc.slave.runner", "archive.zip", "job.py")
 
 
+@needs_sh
 def test_call_reports_only_the_programs_that_it_has_tried_to_start(tmp_path: Path) -> None:
     ran = run_job(tmp_path, NeededPrograms(required=("sh",)))
     assert ran.returncode == 0, ran.stderr
@@ -108,6 +112,14 @@ def test_call_reports_only_the_programs_that_it_has_tried_to_start(tmp_path: Pat
     assert "calls that raised: 1, first TypeError" in ran.stderr
 
 
+def test_shell_of_any_system_does_not_miss_a_program_quietly(tmp_path: Path) -> None:
+    run_job(tmp_path, NeededPrograms(), ["shell('solver a.in')"])
+    *_, reports = codec.decode((tmp_path / "out").read_bytes(), codec.Registry({}))
+    report = CallReport.decode(reports[0])
+    assert [*report.not_found, *report.absent] == ["solver"]
+
+
+@needs_sh
 def test_job_is_declined_once_its_shell_misses_a_listed_program(tmp_path: Path) -> None:
     ran = run_job(tmp_path, NeededPrograms(possible=("solver", "unused")))
     assert read_missing(ran.stderr) == ("solver",)
@@ -128,7 +140,7 @@ def test_command_for_the_shell_of_windows_is_unwrapped(monkeypatch) -> None:
 
 
 def test_job_runs_no_call_without_a_required_program(tmp_path: Path) -> None:
-    ran = run_job(tmp_path, NeededPrograms(required=("sh", "solver", "/opt/none/mesher")))
+    ran = run_job(tmp_path, NeededPrograms(required=(sys.executable, "solver", "/opt/none/mesher")))
     assert ran.returncode
     assert read_missing(ran.stderr) == ("/opt/none/mesher", "solver")
     assert not list(tmp_path.glob("files/**/fit.py"))

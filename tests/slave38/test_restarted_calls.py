@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,8 @@ from pyboinc.slave.calls.call_report import CallReport
 from pyboinc.slave.calls.job_options import JobOptions
 
 INTERRUPTED = 75
+
+needs_sh = pytest.mark.skipif(sys.platform == "win32", reason="its commands are for sh")
 
 SCRIPT = """
 import os
@@ -152,6 +155,7 @@ STARTS_A_SOLVER = """
 """
 
 
+@needs_sh
 @pytest.mark.parametrize(
     ("body", "contents"),
     [
@@ -170,6 +174,7 @@ def test_only_call_of_a_job_finds_the_files_that_it_has_left(tmp_path, body, con
 WRITES_A_HEADER = 'append("a.csv", "row" if os.path.exists("a.csv") else "header row")'
 
 
+@needs_sh
 @pytest.mark.parametrize(
     "statement",
     [
