@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 from types import SimpleNamespace
 
+import pytest
 from pool_slot import MANIFEST, write_archive
 from slot_python import python
 
