@@ -29,6 +29,7 @@ from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 from pyboinc.analysis.private_keys import has_private_key
+from pyboinc.config.settings_file import is_settings_name
 from pyboinc.filesystem.spellings import is_other_spelling
 from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES, RESERVED_NAMES, is_byproduct_of_run
 from pyboinc.slave.files_left import is_hidden
@@ -38,9 +39,7 @@ MAX_AUTOMATIC_BYTES = 16_000_000
 
 _SECRET_DIRECTORIES = frozenset({".git", ".ssh", ".gnupg", ".aws"})
 #: The names that the rules below compare exactly.  All are in lower case.
-_SPECIAL_NAMES = frozenset(
-    {*_SECRET_DIRECTORIES, *RESERVED_NAMES, *OUTCOME_DIRECTORIES, "pyboinc.toml", ".venv"}
-)
+_SPECIAL_NAMES = frozenset({*_SECRET_DIRECTORIES, *RESERVED_NAMES, *OUTCOME_DIRECTORIES, ".venv"})
 _SECRET_NAME_PATTERN = re.compile(
     r"\.(env|netrc|pgpass|npmrc|pypirc|htpasswd)([._ -].*)?"
     r"|id_(rsa|dsa|ecdsa|ed25519)|.*\.(p12|pfx|kdbx|ppk)"
@@ -148,7 +147,7 @@ def is_pyboinc_file(name: str, path: Path) -> bool:
     *name* is its path in the job directory.
     """
     name = _in_standard_case(name, path)
-    return is_byproduct_of_run(name) or name == "pyboinc.toml" or name.startswith(".venv/")
+    return is_byproduct_of_run(name) or is_settings_name(name) or name.startswith(".venv/")
 
 
 def is_secret(path: Path) -> bool:

@@ -45,6 +45,16 @@ _NAMES_IN_SIMULATE = (
 )
 
 
+def is_settings_name(file_name: str) -> bool:
+    """Whether a file of this name may be read as the settings of the programs beside it."""
+    return _NAME_VARIANT_PATTERN.fullmatch(file_name) is not None
+
+
+def user_settings_directory() -> Path:
+    """Return the directory for what concerns all of the user's programs, such as their lab."""
+    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "pyboinc")
+
+
 def find_settings_file(directory: Path) -> tuple[Path, list[str]]:
     """Return the settings file in *directory*, and warnings about similar files that are ignored.
 
@@ -52,7 +62,7 @@ def find_settings_file(directory: Path) -> tuple[Path, list[str]]:
     accepted if it is the only candidate.
     """
     names = _names_in(directory)
-    variants = [name for name in names if _NAME_VARIANT_PATTERN.fullmatch(name)]
+    variants = list(filter(is_settings_name, names))
     if FILE_NAME not in variants and len(variants) > 1:
         raise ConfigurationError(
             f"{directory} has {' and '.join(variants)}; keep the settings in one, called"
@@ -90,7 +100,7 @@ def _files_in_current_directory(job_directory: Path) -> list[str]:
         return []
     if cwd == job_directory or cwd == job_directory.resolve():
         return []
-    return [str(cwd / name) for name in _names_in(cwd) if _NAME_VARIANT_PATTERN.fullmatch(name)]
+    return [str(cwd / name) for name in _names_in(cwd) if is_settings_name(name)]
 
 
 def settings_from_file(path: Path) -> dict[str, GivenValue]:

@@ -6,9 +6,12 @@ file is sent with a call that names it, and any other call that looks for it fai
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 
 _MAX_REPORTED = 2_000  # each one adds eight bytes to a job's input
+
+_Stamp = tuple[int, int, int]
 
 
 class ReturnedPaths:
@@ -18,6 +21,7 @@ class ReturnedPaths:
         self._order: list[str] = []
         self._first_positions: dict[str, int] = {}
         self._first_jobs: dict[str, int] = {}
+        self._stamps: dict[str, _Stamp | None] = {}  # of the files that hosts have supplied whole
 
     def __len__(self) -> int:
         return len(self._order)
@@ -28,10 +32,19 @@ class ReturnedPaths:
     def __contains__(self, path: str) -> bool:
         return path in self._first_positions
 
-    def add(self, path: str, sequence: int) -> None:
+    def add(self, path: str, sequence: int, is_from_hosts: bool = True) -> None:
+        self._stamps[path] = _stamp_of(path) if is_from_hosts else None
         self._first_jobs.setdefault(path, sequence)
         self._first_positions.setdefault(path, len(self._order))
         self._order.append(path)
+
+    def is_from_hosts(self, path: str) -> bool:
+        """Whether hosts have supplied every byte of *path*, so that sending it reveals nothing.
+
+        That is not so if they have appended to the user's file, or if it has been changed since.
+        """
+        stamp = self._stamps.get(path)
+        return stamp is not None and stamp == _stamp_of(path)
 
     def first_job_of(self, path: str) -> int:
         """Return the sequence of the job that was the first in this run to return *path*."""
@@ -53,6 +66,15 @@ class ReturnedPaths:
         self._order.clear()
         self._first_positions.clear()
         self._first_jobs.clear()
+        self._stamps.clear()
+
+
+def _stamp_of(path: str) -> _Stamp | None:
+    try:
+        status = os.stat(path)
+    except OSError:
+        return None
+    return status.st_ino, status.st_size, status.st_mtime_ns
 
 
 RETURNED_PATHS = ReturnedPaths()

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
-import os
 from pathlib import Path
 from typing import NamedTuple
 
+from pyboinc.config.settings_file import user_settings_directory
 from pyboinc.errors import ConfigurationError, RejectedResult
 from pyboinc.filesystem import disk
 
@@ -23,8 +23,7 @@ class JoinedLab(NamedTuple):
 
 
 def _path() -> Path:
-    directory = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
-    return Path(directory, "pyboinc", "lab.json")
+    return user_settings_directory() / "lab.json"
 
 
 def save_membership(lab: JoinedLab) -> Path:

@@ -82,7 +82,7 @@ class ArchiveBuilder:
         self.programs = FunctionPrograms(settings.programs)
         self.skips_trial = settings.skip_trial or bool(self.programs.missing_here)
         self.reports = HostReports(function, directory.writers)
-        self.requests = FileRequests(function, work_directories, directory.writers)
+        self.requests = FileRequests(function, work_directories, directory.writers, store.guard)
         self.jobs = JobInputs(function, settings, hosts, store.guard, directory, work_directories)
         self._included = IncludeMatches(function, settings)
         self.updates = ArchiveUpdates(

@@ -4,7 +4,10 @@ A host's request is untrusted.  So a file must pass ``analysis/send_policy.py`` 
 must also be one of these:
 
 * a match of a pattern that was derived from the function's inputs;
-* for a private host, a visible file in a work directory, or one that an earlier call has returned.
+* for a private host, a visible file in a work directory, or one that hosts have supplied whole.
+
+A file that would stop a job, as one with a password does, is refused here, where that concerns only
+the call that has asked for it.
 """
 
 from __future__ import annotations
@@ -18,8 +21,10 @@ from itertools import islice
 from pathlib import Path
 
 from pyboinc.analysis.imports import top_level_imports
-from pyboinc.analysis.job_files import MAX_MEMBERS
+from pyboinc.analysis.job_files import MAX_MEMBERS, read_beginning
 from pyboinc.analysis.send_policy import has_suspicious_name
+from pyboinc.archive.credential_guard import CredentialGuard
+from pyboinc.errors import ConfigurationError
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.patterns.derived_inputs import MAX_BYTES_FOR_EACH_HOST
@@ -28,12 +33,12 @@ from pyboinc.executor.remote.program.remote_function import (
     RemoteCall,
     RemoteFunction,
 )
-from pyboinc.executor.remote.work_directories import WorkDirectories, name_below
+from pyboinc.executor.remote.work_directories import WorkDirectories
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir.text_log import TextLog
+from pyboinc.master.slave_archives import credentials_in_large_files
 from pyboinc.slave.calls.output_patterns import matches_outputs
 from pyboinc.slave.calls.unsent_files import MAX_LOCAL_FILES
-from pyboinc.slave.files_left import is_hidden
 
 
 @dataclass
@@ -46,6 +51,7 @@ class FileRequests:
     function: RemoteFunction
     directories: WorkDirectories
     writers: TextLog
+    guard: CredentialGuard
     granted: Counter[str] = field(default_factory=Counter, init=False)
     """For each file, how many calls have got it on request."""
 
@@ -58,8 +64,10 @@ class FileRequests:
             is_excluded = has_suspicious_name(entry.name) or self.is_old_output(
                 entry.path, requirements
             )
+            name = self.function.program.name_of(entry.path)
+            is_excluded = is_excluded or (entry.is_symlink() and not self.is_allowed(name))
             if not is_excluded and os.path.isfile(entry):
-                yield self.function.program.name_of(entry.path)
+                yield name
 
     def is_old_output(self, path: str, requirements: Requirements) -> bool:
         """Whether an earlier run has left *path*, which the calls will probably write again."""
@@ -73,20 +81,26 @@ class FileRequests:
         function = self.function
         if function.derived_inputs.allows_request(name):
             return True
+        if not function.outgoing.are_hosts_private:
+            return False
         path = function.program.path_for(name)
-        return (
-            function.outgoing.are_hosts_private
-            and (path in RETURNED_PATHS or self._is_visible_in_work_directory(path))
-            and bool(function.outgoing.select([name]).sent)
-        )
+        if not (RETURNED_PATHS.is_from_hosts(path) or self.directories.has_visible_input(path)):
+            return False
+        # A link's own name says nothing about the file that would be sent.
+        paths = {path, os.path.realpath(path)} if os.path.islink(path) else {path}
+        return len(function.outgoing.select(paths).sent) == len(paths)
 
-    def _is_visible_in_work_directory(self, path: str) -> bool:
-        directories = self.directories.for_inputs()
-        name = name_below(directories, path)
-        # A link to a directory must not lead a host out of them.
-        real_path = os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
-        real_name = name_below(map(os.path.realpath, directories), real_path)
-        return all(each and not is_hidden(each) for each in (name, real_name))
+    def _can_be_sent(self, name: str) -> bool:
+        """Whether the file *name* is allowed, can be read, and has no credential."""
+        if not self.is_allowed(name):
+            return False
+        path = Path(self.function.program.path_for(name))
+        try:
+            read_beginning(path)
+            self.guard.check(credentials_in_large_files({name: path}))
+        except ConfigurationError:
+            return False
+        return True
 
     def grant(self, call: RemoteCall, names: Iterable[str], are_inputs: bool) -> bool:
         """Give *call* the allowed files among *names*; return whether there are any.
@@ -94,7 +108,7 @@ class FileRequests:
         If they *are_inputs* for certain, all later jobs get files like them too.
         """
         program = self.function.program
-        allowed = self._with_imported_modules(filter(self.is_allowed, names))
+        allowed = self._with_imported_modules(filter(self._can_be_sent, names))
         if not allowed:
             return False
         has_asked_before = any(program.name_of(path) in self.granted for path in call.extra_paths)
@@ -118,8 +132,8 @@ class FileRequests:
         inputs = self.function.derived_inputs
         if new := set(patterns).difference(inputs.patterns):
             matches = inputs.select(new).sent
-            are_allowed = all(map(self.is_allowed, matches))
-            if are_allowed and not self.are_too_many({*matches, *inputs.files()}):
+            are_too_many = self.are_too_many({*matches, *inputs.files()})
+            if not are_too_many and all(map(self._can_be_sent, matches)):
                 extend(inputs.patterns, new)
 
     def _with_imported_modules(self, names: Iterable[str]) -> set[str]:
@@ -133,5 +147,5 @@ class FileRequests:
                 found.add(name)
                 path = Path(program.path_for(name))
                 modules = (f"{path.parent}/{module}.py" for module in top_level_imports(path))
-                pending += filter(self.is_allowed, map(program.name_of, modules))
+                pending += filter(self._can_be_sent, map(program.name_of, modules))
         return found

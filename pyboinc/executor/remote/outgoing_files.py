@@ -61,6 +61,6 @@ class OutgoingFiles:
 
     def _requests_for(self, path: str) -> RequestedBy:
         requested_by = self._requests.get(path, RequestedBy.GUESS)
-        if path in self.in_arguments or path in RETURNED_PATHS:
+        if path in self.in_arguments or RETURNED_PATHS.is_from_hosts(path):
             requested_by |= RequestedBy.CALL
         return requested_by

@@ -1,8 +1,9 @@
 """Finds a function's *work directories*, in which private hosts need no pattern for files.
 
 They are the script's directory, the working directory, and those that the function's arguments or
-variables name.  A constant such as ``"~/data"`` counts as a variable.  A link directly inside one
-of these is a work directory too, as ``out`` may lead to another disk.
+variables name.  A path that the function spells out, such as ``"~/data"`` or ``"../results"``,
+counts as a variable.  A link directly inside one of these is a work directory too, as ``out`` may
+lead to another disk.
 """
 
 from __future__ import annotations
@@ -11,17 +12,27 @@ import os
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from itertools import pairwise
 from pathlib import Path, PurePath
+from typing import NamedTuple
 
 from pyboinc.analysis.send_policy import is_pyboinc_file
 from pyboinc.executor.paths_in_text import directory_for, home_directory
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.introspection.user_code import is_shared_folder, is_users_file
 from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES
+from pyboinc.slave.files_left import is_hidden
 from pyboinc.slave.portable_paths import relative_name
 
 _MAX_NAMED = 100
 """More named directories, as with one for each call, are replaced by their parents."""
+
+
+class _Found(NamedTuple):
+    for_outputs: list[str]
+    for_inputs: list[str]
+    real_inputs: list[str]
+    """The real paths of those directories for inputs that are not there because of a link."""
 
 
 class WorkDirectories:
@@ -33,35 +44,62 @@ class WorkDirectories:
         self._job_directory = program.job_directory
         self._named_paths = function.named_directories.paths  # grows with the calls
         self._roots = {program.include_root, program.working_directory}
-        self._directories: list[str] = []
+        self._found = _Found([], [], [])
         self._named_count: int | None = None
 
     def for_outputs(self) -> list[str]:
         """Return the directories below which a private host's files may be put."""
-        if self._named_count != len(self._named_paths):
-            paths = self._named_paths.copy()
-            self._named_count = len(paths)
-            self._directories = self._find(paths)
-        return self._directories
+        return self._current().for_outputs
 
     def for_inputs(self) -> list[str]:
         """Return those whose files a private host may request; never the home directory."""
-        return list(filter(_is_data_directory, self.for_outputs()))
+        return self._current().for_inputs
 
-    def _find(self, named_paths: Iterable[str]) -> list[str]:
+    def has_visible_input(self, path: str) -> bool:
+        """Whether the file *path* is in a directory for inputs, and no link there misleads.
+
+        The user's link ``genome.fa`` may lead to another disk, for example.  But it must not lead
+        to a file that is hidden, or that lies in the home directory itself.
+        """
+        found = self._current()
+        real_directories = list(map(os.path.realpath, found.for_inputs))
+        parent, file_name = os.path.split(path)
+        location = os.path.join(os.path.realpath(parent), file_name)
+        names = name_below(found.for_inputs, path), name_below(real_directories, location)
+        if not all(name and not is_hidden(name) for name in names):
+            return False
+        target = os.path.realpath(path)
+        if target != location and not _is_data_directory(os.path.dirname(target)):
+            return False
+        return any(not is_hidden(os.path.relpath(target, each)) for each in found.real_inputs)
+
+    def _current(self) -> _Found:
+        if self._named_count != len(self._named_paths):
+            paths = self._named_paths.copy()
+            self._named_count = len(paths)
+            self._found = self._find(paths)
+        return self._found
+
+    def _find(self, named_paths: Iterable[str]) -> _Found:
         roots = {root for root in self._roots if not _is_above_home(root)}
-        named = {_directory_named_by(path) for path in named_paths} - {""}
+        named = set(map(_directory_named_by, named_paths)) - {""}
         if len(named) > _MAX_NAMED:
             named = set(map(_parent_if_allowed, named))
-        directories = roots | named | set(filter(_is_data_directory, self._home_constants()))
-        entries = (entry for directory in directories for entry in _visible_entries(directory))
-        links = (entry.path for entry in entries if entry.is_symlink() and os.path.isdir(entry))
-        return sorted(directories | set(filter(_is_data_directory, links)))
+        spelled_out = set(map(_directory_named_by, self._spelled_out_paths())) - {""}
+        outputs = roots | named | spelled_out
+        inputs = set(filter(_is_data_directory, outputs))
+        return _Found(_with_links(outputs), _with_links(inputs), [*map(os.path.realpath, inputs)])
 
-    def _home_constants(self) -> Iterator[str]:
-        for text in self._function.string_constants():
-            if text.startswith("~/") and text.isprintable():
-                yield os.path.abspath(os.path.expanduser(text))
+    def _spelled_out_paths(self) -> Iterator[str]:
+        working_directory = self._function.program.working_directory
+        constants = filter(str.isprintable, self._function.string_constants())
+        for text, following in pairwise([*constants, ""]):
+            if text.startswith(("~/", "../")):
+                yield os.path.abspath(os.path.join(working_directory, os.path.expanduser(text)))
+            elif text == os.pardir and following.isidentifier():  # as in Path("..", "results")
+                path = os.path.abspath(os.path.join(working_directory, text, following))
+                if os.path.isdir(path):
+                    yield path
 
     def walk(self, directories: Iterable[str]) -> Iterator[os.DirEntry[str]]:
         """Yield the user's visible entries below *directories*, breadth first."""
@@ -90,6 +128,12 @@ def name_below(directories: Iterable[str], path: str) -> str | None:
     prefixes = (os.path.join(directory, "") for directory in directories)
     names = (path.removeprefix(prefix) for prefix in prefixes if path.startswith(prefix))
     return min(names, key=len, default=None)
+
+
+def _with_links(directories: set[str]) -> list[str]:
+    entries = (entry for directory in directories for entry in _visible_entries(directory))
+    links = (entry.path for entry in entries if entry.is_symlink() and os.path.isdir(entry))
+    return sorted(directories | set(filter(_is_data_directory, links)))
 
 
 def _directory_named_by(path: str) -> str:

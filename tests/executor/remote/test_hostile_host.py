@@ -7,12 +7,14 @@ import logging
 import os
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 from zipfile import ZipFile
 
 import pytest
 from pool_files import Landing, script
 from served_pools import run
 
+from pyboinc.archive.credential_guard import CredentialGuard
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.job_output import unpack_output
 from pyboinc.executor.remote.file_requests import FileRequests
@@ -74,6 +76,23 @@ def test_file_that_no_trial_has_allowed_is_left_out(tmp_path, landing, name, rea
 
 EXECUTED = "has a name that tools execute"
 OUTSIDE = "is outside the directories"
+INSTALLED = "is inside a Python or conda installation"
+OURS = "has the name of one of PyBOINC's own files"
+
+INSTALLATION_MARKS = [
+    "a/pyvenv.cfg",
+    "tools/b/conda-meta/history",
+    "c/lib/python3.12/os.py",
+    "../../elsewhere/conda-meta/history",
+]
+LINKS = {
+    "shared": "../../elsewhere",
+    "cache": ".cache",
+    "diary.lnk": "../diary.txt",
+    "hidden.lnk": ".cache/a.txt",
+    "words.lnk": "token.json",
+    "large.lnk": "../../elsewhere/large.dat",
+}
 
 
 @pytest.fixture
@@ -89,11 +108,18 @@ def project(tmp_path, monkeypatch):
     (job / "out").symlink_to(tmp_path / "scratch")
     (job / "up").symlink_to("..")
     (job / "data/mail").symlink_to(tmp_path / "home/mail")
+    for name, target in LINKS.items():
+        (job / name).symlink_to(target)
+    for name in INSTALLATION_MARKS:
+        (job / name).parent.mkdir(parents=True, exist_ok=True)
+        (job / name).touch()
     program = SimpleNamespace(
         job_directory=str(job),
         include_root=str(job),
         working_directory=str(job),
         path_for=lambda name: os.path.normpath(job / name),
+        name_of=lambda path: os.path.relpath(path, job),
+        sources={},
     )
     named = SimpleNamespace(paths={str(tmp_path / "home"), str(tmp_path / "disk")})
     yield SimpleNamespace(program=program, named_directories=named, string_constants=list)
@@ -122,7 +148,13 @@ def project(tmp_path, monkeypatch):
         ("data/.git/hooks/pre-commit", EXECUTED),
         ("venv/bin/activate", EXECUTED),
         (".anything", "is hidden"),
-        ("pyboinc.toml", "PyBOINC's own"),
+        ("pyboinc.toml", OURS),
+        ("data/PyBOINC.toml", OURS),
+        ("a/pip.conf", INSTALLED),
+        ("tools/b/lib/libm.so.6", INSTALLED),
+        ("c/lib/python312.zip", INSTALLED),
+        ("shared/ssl/cacert.pem", INSTALLED),
+        ("tools/lib/table.csv", None),
         ("input.txt", "would replace an input"),
         ("run.txt", "would replace a program"),
         ("link.txt", "would replace a link"),
@@ -140,10 +172,52 @@ def test_file_without_a_pattern_arrives_only_from_a_private_host(
     landing.sent_with(requirements.with_files({"input.txt": ""}), work_directories=directories)
     problems = landing.receive(name, kind=kind)
 
-    reason = reason_if_private if is_private else UNLIKE
+    reason = reason_if_private if is_private or reason_if_private is OURS else UNLIKE
     assert [reason in problem for problem in problems.values()] == ([True] if reason else [])
     has_arrived = (job / name).exists() and b"from a host" in (job / name).read_bytes()
     assert has_arrived == (reason is None)
+
+
+@pytest.mark.parametrize(
+    ("name", "arrives"),
+    [("results/1.csv", True), ("1.csv", True), ("lib/libm.so.6", False), ("pip.conf", False)],
+)
+def test_project_that_is_a_virtual_environment_gets_its_results(project, name, arrives):
+    job = Path(project.program.job_directory)
+    (job / "pyvenv.cfg").touch()
+    landing = Landing(job)
+    requirements = Requirements(returns_any_file=True, are_hosts_private=True)
+    landing.sent_with(requirements, work_directories=["."])
+    landing.receive(name)
+    assert (job / name).exists() == arrives
+
+
+@pytest.mark.parametrize("is_private", [True, False], ids=["private", "public"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "PyBOINC.toml",
+        ".pyboinc.toml",
+        "runs/1/pyboinc.toml",
+        "runs/pyboinc.toml.txt",
+        "runs/pyboinc.toml.toml",
+        "runs/pyboinc.toml/a.txt",
+        "linked.txt",
+        "config/pyboinc/lab.json",
+    ],
+)
+def test_no_pattern_lets_a_host_return_settings(tmp_path, monkeypatch, name, is_private):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    (tmp_path / "pyboinc.toml").symlink_to("linked.txt")
+    landing = Landing(tmp_path)
+    landing.sent_with(Requirements(returns_any_file=True, are_hosts_private=is_private))
+    landing.function.derived_outputs = DerivedOutputs([name])
+    assert [*landing.receive(name, kind=WRITTEN).values()] == [OURS]
+
+    landing.sent_with(Requirements(outputs=[name], are_hosts_private=is_private))
+    with pytest.raises(RejectedResult, match=f"{OURS}|is hidden"):
+        landing.receive(name)
+    assert not (tmp_path / name).exists()
 
 
 @pytest.mark.parametrize("is_private", [True, False], ids=["private", "public"])
@@ -162,17 +236,85 @@ def test_file_without_a_pattern_arrives_only_from_a_private_host(
         ("token.json", False),
         ("passwords.txt", False),
         ("pyboinc.toml", False),
+        ("PyBOINC.toml.txt", False),
+        ("cache/a.txt", False),
+        ("diary.lnk", False),
+        ("hidden.lnk", False),
+        ("words.lnk", False),
+        ("large.lnk", True),
     ],
 )
 def test_file_without_a_pattern_is_sent_on_request_only_to_a_private_host(
     project, name, is_sent_if_private, is_private
 ):
-    job = project.program.job_directory
-    Path(job, name).write_text("1")
-    project.outgoing = OutgoingFiles(job, are_hosts_private=is_private)
+    Path(project.program.job_directory, name).write_text("1")
+    assert requests_of(project, is_private).is_allowed(name) is (is_private and is_sent_if_private)
+
+
+def requests_of(project, is_private=True):
+    project.outgoing = OutgoingFiles(project.program.job_directory, are_hosts_private=is_private)
     project.derived_inputs = DerivedInputs(project.outgoing, DerivedOutputs())
-    requests = FileRequests(project, WorkDirectories(project), writers=None)
-    assert requests.is_allowed(name) is (is_private and is_sent_if_private)
+    guard = CredentialGuard(sends_jobs=lambda: True)
+    return FileRequests(project, WorkDirectories(project), writers=None, guard=guard)
+
+
+@pytest.mark.parametrize("is_private", [True, False], ids=["private", "public"])
+@pytest.mark.parametrize(
+    ("before", "after", "is_hosts_own"),
+    [(None, None, True), ("words", None, False), (None, "words", False)],
+    ids=["new", "appended to the user's", "overwritten by the program"],
+)
+def test_returned_file_is_sent_again_only_if_hosts_supplied_all_of_it(
+    project, before, after, is_hosts_own, is_private
+):
+    path = Path(project.program.job_directory, "token.json")
+    if before:
+        path.write_text(before)
+    landing = Landing(path.parent, outputs=["*.json"])
+    landing.receive(path.name, b"", kind=APPENDED)
+    if after:
+        path.write_text(after)
+    requests = requests_of(project, is_private)
+    assert requests.is_allowed(path.name) is (is_private and is_hosts_own)
+    assert bool(project.outgoing.select([path.name]).sent) is is_hosts_own
+
+
+def test_link_beside_a_script_in_the_home_directory_gives_no_files(tmp_path, project):
+    home = tmp_path / "home"
+    (home / "data").symlink_to(tmp_path / "scratch")
+    project.program.include_root = project.program.working_directory = str(home)
+    directories = WorkDirectories(project)
+    assert str(home / "data") in directories.for_outputs()
+    assert directories.for_inputs() == [str(tmp_path / "disk")]
+
+
+def test_requested_file_with_a_password_reaches_no_job(project):
+    job = Path(project.program.job_directory)
+    (job / "1.ini").write_text("size = 1")
+    (job / "2.ini").write_text("db_pass" + 'word = "dummy-4711-words"')
+    requests = requests_of(project)
+    call = Mock(extra_paths=frozenset())
+    assert not requests.grant(call, ["2.ini"], are_inputs=True)
+    assert requests.grant(call, ["1.ini"], are_inputs=True)
+    assert project.derived_inputs.patterns == []
+
+
+@pytest.mark.parametrize(
+    ("constants", "added"),
+    [
+        (["../results/fit_", ".txt"], ["home/results"]),
+        (["..", "mail", "fit_"], ["home/mail"]),
+        (["~/mail/fit_"], ["home/mail"]),
+        (["..", "absent", "...", "../.config/a"], []),
+    ],
+)
+def test_directory_that_the_function_spells_out_is_a_work_directory(
+    tmp_path, project, constants, added
+):
+    usual = set(WorkDirectories(project).for_outputs())
+    project.string_constants = lambda: constants
+    found = set(WorkDirectories(project).for_outputs())
+    assert found - usual == {str(tmp_path / name) for name in added}
 
 
 def test_host_can_request_nothing_beside_a_script_in_the_home_directory(tmp_path, project):

@@ -16,6 +16,9 @@ from pathlib import Path
 from pyboinc.analysis.file_digests import file_digest
 from pyboinc.analysis.send_policy import is_program, is_pyboinc_file
 from pyboinc.codec.output_files import problem_with_name
+from pyboinc.config.settings_file import FILE_NAME as SETTINGS_FILE
+from pyboinc.config.settings_file import is_settings_name, user_settings_directory
+from pyboinc.executor.remote.results.installations import is_in_installation
 from pyboinc.executor.remote.results.placement_policy import (
     Existing,
     reason_not_to_change,
@@ -47,7 +50,7 @@ class Destinations:
 
     def problem_with(self, file: ReceivedFile) -> str | None:
         """Return why *file* must not be put in place, or None if it may be."""
-        return missing_permission(file) or _problem_with_name(file) or self._conflict(file)
+        return _problem_with_name(file) or missing_permission(file) or self._conflict(file)
 
     def _conflict(self, file: ReceivedFile) -> str | None:
         obstacle = obstacle_to(file.path, file.match.name)
@@ -135,7 +138,11 @@ def missing_permission(file: ReceivedFile) -> str | None:
     if not file.job.requirements.returns_any_file:
         return "does not match the setting outputs"
     relative = file.name_in_work_directory
-    reason = reason_to_need_pattern(relative, bool(file.job.requirements.are_hosts_private))
+    reason = reason_to_need_pattern(
+        relative,
+        are_hosts_private=bool(file.job.requirements.are_hosts_private),
+        is_in_installation=is_in_installation(str(file.path), file.roots),
+    )
     return reason or _problem_with_links(file.path, str(relative).count("/"))
 
 
@@ -155,8 +162,18 @@ def _problem_with_name(file: ReceivedFile) -> str | None:
     name = file.match.name
     if problem := problem_with_name(name, allows_hidden=file.job.requirements.returns_any_file):
         return problem
-    is_ours = is_pyboinc_file(name, file.path)
+    is_ours = is_pyboinc_file(name, file.path) or _is_read_as_settings(file)
     return "has the name of one of PyBOINC's own files" if is_ours else None
+
+
+def _is_read_as_settings(file: ReceivedFile) -> bool:
+    """The user may start a program in any directory, so such a name counts at any depth."""
+    real_path = Path(os.path.realpath(file.path))
+    return (
+        any(map(is_settings_name, file.match.name.split("/")))
+        or real_path == Path(os.path.realpath(Path(file.job.job_directory, SETTINGS_FILE)))
+        or real_path.is_relative_to(os.path.realpath(user_settings_directory()))
+    )
 
 
 def obstacle_to(path: Path, name: str) -> Path | None:

@@ -7,8 +7,10 @@ from both tables.  The first is about its name:
 the file                                               a pattern   no pattern,   no pattern,
                                                        covers it   private host  public host
 =====================================================  ==========  ============  ===========
+would be read as PyBOINC's settings, at any depth      no          no            no
 is PyBOINC's own, Python code, or behind a link        no          no            no
 is outside the work directories                        yes         no            no
+is inside a Python or conda installation               yes         no            no
 has a name that tools execute, such as ``Makefile``    yes         no            no
 is a hidden entry of a work directory, or inside one   yes         no            no
 any other                                              yes         yes           no
@@ -70,7 +72,9 @@ class Existing(Enum):
     OTHER = auto()
 
 
-def reason_to_need_pattern(name: str | None, are_hosts_private: bool = True) -> str | None:
+def reason_to_need_pattern(
+    name: str | None, *, are_hosts_private: bool = True, is_in_installation: bool = False
+) -> str | None:
     """Return why a file that no pattern covers is not put in place, or None if it is.
 
     *name* is its path within a work directory, or None if it is in none.
@@ -82,6 +86,8 @@ def reason_to_need_pattern(name: str | None, are_hosts_private: bool = True) -> 
         return "is unlike any file that the calls have written here"
     if name is None:
         return "is outside the directories that the program works in or names"
+    if is_in_installation:
+        return "is inside a Python or conda installation"
     parts = name.split("/")
     is_for_tool = any(map(_TOOL_ENTRY_PATTERN.fullmatch, parts))
     if is_for_tool or _EXECUTED_FILE_PATTERN.fullmatch(parts[-1]):

@@ -64,7 +64,7 @@ class ReceivedFile:
 
     @cached_property
     def path(self) -> Path:
-        return Path(path_of(self.file, self._roots))
+        return Path(path_of(self.file, self.roots))
 
     @cached_property
     def name(self) -> str:
@@ -81,7 +81,8 @@ class ReceivedFile:
         return self.job.requirements.derived, self.function.derived_outputs
 
     @property
-    def _roots(self) -> list[str]:
+    def roots(self) -> list[str]:
+        """The directories of the program, to which the setting ``outputs`` refers."""
         job_directory = self.job.job_directory
         script_directory = absolute_path(self.job.script_directory, job_directory)
         return [self.function.working_directory, script_directory, job_directory]
@@ -90,7 +91,7 @@ class ReceivedFile:
     def match(self) -> PatternMatch:
         requirements = self.job.requirements
         outputs = self.outputs if requirements.returns_any_file else requirements.outputs
-        if declared := list(matching_patterns(str(self.path), self._roots, outputs)):
+        if declared := list(matching_patterns(str(self.path), self.roots, outputs)):
             _, name = declared[0]
             return PatternMatch([pattern for pattern, other in declared if other == name], name)
         derived = {pattern for each in self.derived for pattern in each.patterns}
@@ -140,5 +141,5 @@ class ReceivedFile:
             return True
         path = str(self.path)
         return self.function.is_named_by_calls(path) and requirements.sends_named_file(
-            path, self._roots
+            path, self.roots
         )

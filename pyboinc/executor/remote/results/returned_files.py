@@ -89,7 +89,7 @@ class ReturnedFiles:
                 self._place(file, position, is_new)
             elif file.name not in file.function.derived_outputs.skipped:
                 may_be_allowed = file.is_append and file.job.requirements.is_trial_incomplete
-                if may_be_allowed or missing_permission(file):
+                if may_be_allowed or problem == missing_permission(file):
                     problem = f"{problem}; {advise_outputs(files)}"
                 left_out[file.display_name] = problem
                 if not is_hidden(file.display_name):
@@ -102,16 +102,19 @@ class ReturnedFiles:
         key = f"{self._directory.run_record.token[:8]} {file.job.sequence} {position} {file.name}"
         may_continue = file.kind in (APPENDED, BEGUN)
         if may_continue and self._appends.claim_start(key, path, file.content):
-            pass  # what other calls have appended since must stay
+            # Nothing is written, because what other calls have appended since must stay.
+            is_from_hosts = self._destinations.is_as_returned(path)
         elif file.is_append or (may_continue and self._appends.has_logged(key)):
-            self._append(key, file, is_new)
+            is_from_hosts = not path.exists() or self._destinations.is_as_returned(path)
+            self._append(key, file, is_new, is_from_hosts)
         else:
+            is_from_hosts = True
             self._appends.forget(path)
             if may_continue:
                 self._appends.note_start(key, path)
             self._write(file, is_new)
         sys.audit("pyboinc.returned", str(path))  # for the simulator, even if it is unchanged
-        RETURNED_PATHS.add(str(path), file.job.sequence)
+        RETURNED_PATHS.add(str(path), file.job.sequence, is_from_hosts)
 
     def _record_new_entries(self, file: ReceivedFile) -> None:
         for entry in takewhile(lambda each: not each.exists(), [file.path, *file.path.parents]):
@@ -119,16 +122,15 @@ class ReturnedFiles:
             if entry != file.path:
                 self._directory.writers.set(f"{entry}/", file.function.name)
 
-    def _append(self, key: str, file: ReceivedFile, is_new: bool) -> None:
+    def _append(self, key: str, file: ReceivedFile, is_new: bool, is_from_hosts: bool) -> None:
         path = file.path
-        is_all_from_hosts = not path.exists() or self._destinations.is_as_returned(path)
-        is_expected = is_all_from_hosts or any(each.is_appended(file.name) for each in file.derived)
+        is_expected = is_from_hosts or any(each.is_appended(file.name) for each in file.derived)
         if is_new and not is_expected and str(path) not in RETURNED_PATHS:
             self._notes.users_file(file, "appended to", self._keep(path))
         header, rows = _header_and_rows(file)
         self._appends.append(key, path, rows, header)
         self._directory.writers.set(str(path), file.function.name)
-        if is_all_from_hosts:
+        if is_from_hosts:
             self._destinations.record_append(path)
 
     def _write(self, file: ReceivedFile, is_new: bool) -> None:
