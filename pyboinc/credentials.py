@@ -141,6 +141,10 @@ _AMBIGUOUS_NAME = (
     r"(^pass$|(^|_)(password|passwd|pwd|secret|token|api_?key|auth|authenticator|credentials?))"
     r"(?!.*_(hash|digest|sha|md|ids?|name|file|path|dir|url|type|pattern|model|format)(_|$))(_|$)"
 )
+_POSSIBLY_SECRET_NAME = (
+    r"pass_?(word|wd|phrase|code)|secret|credential|authoriz|cookie|webhook"
+    r"|(pass|.pwd|token|key|auth|(^|_)(pw|pat|pin|dsn))s?(_|\d|$)"
+)
 
 _PLACEHOLDER = r"""(?xi)
     [<\[{%$].*[>\]}s] | .*(\{\w*\}|\$[{(]|%\(|%s).* | \$[A-Z_]+ | (.)\2* | .*(:|\.\.\.)\s* | \W*
@@ -285,6 +289,15 @@ def kind_of_named_value(name: str, value: str) -> str | None:
     is_mixed = all(re.search(characters, value) for characters in ("[a-z]", "[A-Z]", "[0-9]"))
     is_key = re.search("(^|_)key$", name)
     return _TOKEN if is_key and is_mixed and re.fullmatch("[A-Za-z0-9]{24,}", value) else None
+
+
+def may_name_a_credential(name: str) -> bool:
+    """Whether a variable of this *name* may be secret, however harmless its value looks.
+
+    >>> [may_name_a_credential(name) for name in ("HF_TOKEN", "MYSQL_PWD", "PWD", "AUTHOR")]
+    [True, True, False, False]
+    """
+    return re.search(_POSSIBLY_SECRET_NAME, name, re.IGNORECASE) is not None
 
 
 @lru_cache(maxsize=1024)

@@ -19,7 +19,8 @@ import click
 from pyboinc.backend_api import Attempt, Failure
 from pyboinc.backend_api.attempts import OUTVOTED
 from pyboinc.cli.common.options import directory_argument, echo, echo_json, json_flag
-from pyboinc.cli.common.raised_calls import call_keys, find_raised_calls
+from pyboinc.cli.common.raised_calls import find_raised_calls
+from pyboinc.cli.common.replaced_jobs import find_replaced_jobs
 from pyboinc.cli.common.stored_batch import StoredBatch, open_to_read
 from pyboinc.introspection.user_code import is_users_file
 from pyboinc.master.failure_advice import advice_after_failures, advice_prefix, suggested_settings
@@ -67,16 +68,8 @@ def command(directory: Path, as_json: bool, show_all: bool) -> None:
 
 
 def _collect_errors(batch: StoredBatch, show_all: bool) -> BatchErrors:
-    # A pool repeats the calls of a failed job in new jobs.  So a failed job is listed only if none
-    # of its calls, which are recognized by their keys, has failed again in a later job.
     reports = batch.failures_by_job()
-    keys_by_job = {job: call_keys(batch, job).values() for job in sorted(reports)}
-    latest_job_by_key = {key: job for job in keys_by_job for key in keys_by_job[job]}
-    failed = [
-        reports[job]
-        for job in keys_by_job
-        if all(latest_job_by_key[key] == job for key in keys_by_job[job])
-    ]
+    failed = [reports[job] for job in reports.keys() - find_replaced_jobs(batch)]
     failed.sort(key=lambda failure: failure.index)
     raised = list(_raised_exceptions(batch))
     under_way: list[Failure] = []

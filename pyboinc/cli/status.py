@@ -20,6 +20,7 @@ from pyboinc.backend_api.measurements import BatchMeasurements
 from pyboinc.backend_api.pace import counts_text, percent_text, rate_text, recent_rate, time_left
 from pyboinc.cli.common.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.common.raised_calls import find_raised_calls
+from pyboinc.cli.common.replaced_jobs import find_replaced_jobs
 from pyboinc.cli.common.stored_batch import StoredBatch, open_to_read
 from pyboinc.config.soft_limits import DEFAULTS, as_given, is_soft
 from pyboinc.filesystem import disk
@@ -54,6 +55,7 @@ class BatchStatus:
     measurements: BatchMeasurements = field(default_factory=BatchMeasurements)
     wait_reasons: Sequence[WaitReason] = ()
     has_run_failed: bool = False  # whether an exception has ended a pool's last run
+    replaced_jobs: int = 0  # those that a pool has cancelled or replaced; they count as done
     # The rest is known only while the master is running.
     elapsed: float | None = None
     rate: float | None = None  # jobs per second
@@ -102,6 +104,7 @@ class BatchStatus:
             "jobs": {**jobs, "handled": self.handled},
             "transfers": {"downloading": self.jobs.downloading, "uploading": self.jobs.uploading},
             "raised": {"calls": self.jobs.raised_calls, "jobs": self.jobs.raised_jobs},
+            "replaced": self.replaced_jobs,
             "has_run_failed": self.has_run_failed,
             "waiting": waiting.to_data(self.wait_reasons),
             "uses_old_calls": _uses_old_calls(batch),
@@ -126,7 +129,10 @@ def status_of(batch: StoredBatch, now: float) -> BatchStatus:
     pid = locks.lock_holder(paths.lock)
     quarantined = disk.listing_if_any(paths.quarantine)
     counts = batch.counts().without_late_successes(journal.handled.failures)
+    replaced = min(len(find_replaced_jobs(batch)), counts.failed) if counts.failed else 0
+    counts = replace(counts, done=counts.done + replaced, failed=counts.failed - replaced)
     status = BatchStatus(
+        replaced_jobs=replaced,
         handled=len(journal.handled),
         jobs=_with_raised_calls(counts, batch),
         has_run_failed=_has_run_failed(batch),
@@ -206,6 +212,8 @@ def describe(status: BatchStatus, batch: StoredBatch, now: float) -> str:
         lines.append(
             f"  these are jobs, which may hold several calls; {raised} raised an exception"
         )
+        if status.replaced_jobs:
+            lines.append(f"  {status.replaced_jobs} of those done were cancelled or replaced")
         if status.has_run_failed and not status.running:
             lines.append("  the program's last run has ended with an exception")
         lines.append(f"  {_describe_cache(batch)}")

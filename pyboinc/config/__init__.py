@@ -155,6 +155,7 @@ class Settings:
     include: tuple[str, ...]
     outputs: tuple[str, ...]
     programs: tuple[str, ...]
+    optional_programs: tuple[str, ...]
     send_env: tuple[str, ...]
     public_hosts: bool
     trust_results: bool

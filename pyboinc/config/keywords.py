@@ -56,6 +56,7 @@ class SettingKeywords(LimitKeywords, total=False):
     include: Iterable[PurePath | str] | PurePath | None
     outputs: Iterable[PurePath | str] | PurePath | None
     programs: Iterable[PurePath | str] | None
+    optional_programs: Iterable[str] | None
     send_env: Iterable[str] | None
     public_hosts: bool | str | None
     trust_results: bool | str | None

@@ -333,6 +333,16 @@ SETTINGS: tuple[Setting, ...] = (
         default_text="none; for a pool, those that its calls start",
     ),
     Setting(
+        "optional_programs",
+        readers.file_names,
+        default=(),
+        help="programs that a pool's calls start, but can do without",
+        metavar="NAME",
+        multiple=True,
+        yields_to_program=True,
+        default_text="none",
+    ),
+    Setting(
         "send_env",
         readers.file_names,
         default=(),

@@ -203,8 +203,20 @@ class LabBatch:
         self.poll()
         return count
 
+    def withdraw(self, sequences: list[int]) -> None:
+        """Cancel jobs that the program no longer needs, which does not cancel the batch."""
+        self.open().withdraw(sequences)
+        if sequences:
+            self._update_metadata(has_withdrawn=True)
+
+    @property
+    def was_cancelled(self) -> bool:
+        """Whether a person has cancelled its jobs, rather than its program some of them."""
+        return bool(self.jobs_by_state()["cancelled"]) and not self.metadata.get("has_withdrawn")
+
     def _cancel(self, backend: Backend, person: str) -> int:
         count = backend.cancel()
+        self._update_metadata(has_withdrawn=False)
         log.info("%s is cancelled by %s: %s", self, person, pluralize(count, "job"))
         return count
 

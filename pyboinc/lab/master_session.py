@@ -259,7 +259,7 @@ class MasterSession:
                 self._repair(archives, revision, settled, received)
             case requests.Withdraw(arguments=[sequences]):
                 job_count = len(self._directory.spool)
-                backend.withdraw(sorted({job for job in sequences if job < job_count}))
+                self._batch.withdraw(sorted({job for job in sequences if job < job_count}))
             case requests.Cancel():
                 result = self._batch.cancel(self._batch.person)
         self._last_command_id = command.number

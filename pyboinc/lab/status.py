@@ -103,6 +103,7 @@ class ProgramStatus:
     problem: str
     """Why it is paused, if it is."""
     is_cancelling: bool
+    was_cancelled: bool
     unfetched: int
     """How many of its outcomes its master has not fetched yet."""
     raised_calls: int
@@ -113,7 +114,7 @@ class ProgramStatus:
         if self.is_finished:
             waiting = f", {pluralize(self.unfetched, 'result')} to fetch" if self.unfetched else ""
             end = "finished with failures" if self.jobs["failed"] else "finished"
-            return ("cancelled" if self.jobs["cancelled"] else end) + waiting
+            return ("cancelled" if self.was_cancelled else end) + waiting
         if self.is_cancelling:
             return "to be cancelled"
         if self.problem:
@@ -376,6 +377,7 @@ def _program(batch: LabBatch, unfetched: int) -> ProgramStatus:
         longest=hosted.longest_task() if hosted else None,
         problem=batch.problem,
         is_cancelling=batch.directory.paths.lab.cancellation.exists(),
+        was_cancelled=batch.was_cancelled,
         unfetched=unfetched,
         raised_calls=batch.counts.raised_calls,
         wait_reasons=hosted.wait_reasons() if hosted else [],

@@ -145,17 +145,42 @@ def _make_commands(slot: str) -> str:
     """
     directory = os.path.join(slot, COMMANDS_DIRECTORY)
     _make_directory(directory)
-    # Started through a link, the interpreter would not find its virtual environment.
-    escaped = sys.executable.replace("'", "'\\''")
-    script = os.fsencode(f"#!/bin/sh\nexec '{escaped}' \"$@\"\n")
     for name in COMMANDS:
         path = os.path.join(directory, name)
-        if not (os.access(path, os.R_OK | os.X_OK) and read_bytes(path) == script):
-            write_atomically(path, script)
-            os.chmod(path, 0o755)
+        _write_command(path)
     # The file system may forbid programs.
     is_usable = os.access(path, os.X_OK) and os.pathsep not in directory
     return directory if is_usable else os.path.dirname(sys.executable)
+
+
+def leave_installed_scripts_to(name: str, search_path: str, slot: str) -> None:
+    """Make the command *name* run a script from outside the job with the one on *search_path*.
+
+    A tool that begins with ``#!/usr/bin/env python3`` needs the packages of its own Python.
+    """
+    from shutil import which
+
+    directory = os.path.join(slot, COMMANDS_DIRECTORY)
+    others = [each for each in search_path.split(os.pathsep) if each != directory]
+    interpreter = None if _IS_WINDOWS else which(name, path=os.pathsep.join(others))
+    if interpreter:
+        own = [slot, os.path.realpath(slot), os.environ.get("TMPDIR", ""), *sys.path]
+        patterns = "|".join(f"{_quote(each)}/*" for each in own if os.path.isabs(each))
+        choice = f'case $1 in {patterns}) ;; /*) exec {_quote(interpreter)} "$@" ;; esac\n'
+        _write_command(os.path.join(directory, name), choice)
+
+
+def _write_command(path: str, first_lines: str = "") -> None:
+    # Started through a link, the interpreter would not find its virtual environment.
+    script = os.fsencode(f'#!/bin/sh\n{first_lines}exec {_quote(sys.executable)} "$@"\n')
+    if not (os.access(path, os.R_OK | os.X_OK) and read_bytes(path) == script):
+        write_atomically(path, script)
+        os.chmod(path, 0o755)
+
+
+def _quote(text: str) -> str:
+    """Like ``shlex.quote``, whose import would slow down the start of a slave."""
+    return "'" + text.replace("'", "'\\''") + "'"
 
 
 def _make_windows_commands(slot: str) -> str:

@@ -12,7 +12,7 @@ from shlex import quote
 from typing import Iterable
 
 from pyboinc.slave.files import write_bytes
-from pyboinc.slave.job_environment import COMMANDS, COMMANDS_DIRECTORY
+from pyboinc.slave.job_environment import COMMANDS, COMMANDS_DIRECTORY, leave_installed_scripts_to
 from pyboinc.slave.needed_programs import NeededPrograms, exit_if_missing
 from pyboinc.slave_detection import USERS_PATH
 from pyboinc.system.short_paths import random_name
@@ -24,8 +24,14 @@ done
 """
 
 
-def require_programs(archive: str, slot: str) -> None:
-    """End the job in *slot* unless it can start the programs of the unpacked *archive*."""
+def require_programs(archive: str, slot: str, other_pythons: Iterable[str] = ()) -> None:
+    """End the job in *slot* unless it can start the programs of the unpacked *archive*.
+
+    On the user's computer, the commands *other_pythons* do not start the program's interpreter.
+    """
+    users_path = os.environ.get(USERS_PATH)
+    for name in COMMANDS if users_path else other_pythons:
+        leave_installed_scripts_to(name, users_path or os.environ.get("PATH", ""), slot)
     programs = NeededPrograms.listed_in(archive)
     expose(programs.names, slot)
     exit_if_missing(programs.required)

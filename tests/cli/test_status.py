@@ -94,6 +94,7 @@ def test_status_as_json_has_the_documented_keys(finished_app: Path) -> None:
         "raised": {"calls": 0, "jobs": 0},
         "transfers": {"downloading": 0, "uploading": 0},
         "waiting": [],
+        "replaced": 0,
         "has_run_failed": False,
         "retries": 2,
         "backups": 0,

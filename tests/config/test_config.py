@@ -69,6 +69,7 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
     "include": st.lists(st.sampled_from(["a.csv", "data/**/*.txt"]), min_size=1).map(tuple),
     "outputs": st.lists(st.sampled_from(["*.h5", "plots/"]), min_size=1).map(tuple),
     "programs": st.lists(st.sampled_from(["bc", "xtb=6.7"]), min_size=1).map(tuple),
+    "optional_programs": st.just(("nvidia-smi",)),
     "send_env": st.lists(st.sampled_from(["RATE", "MODEL_*"]), min_size=1).map(tuple),
     "public_hosts": st.booleans(),
     "trust_results": st.booleans(),

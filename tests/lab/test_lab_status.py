@@ -64,6 +64,15 @@ def test_job_that_waits_at_a_computer_is_queued(bench: LabBench) -> None:
     )
 
 
+def test_batch_whose_program_has_withdrawn_jobs_is_finished_rather_than_cancelled(
+    bench: LabBench,
+) -> None:
+    batch = bench.submit("ann", 2)
+    bench.call(batch.withdraw, [0, 1])
+    bench.call(batch.poll)
+    assert bench.status().programs[0].state == "finished"
+
+
 def test_cancelled_is_not_failed(bench: LabBench) -> None:
     batch = bench.submit("ann", 4, max_errors=1)
     client = bench.client(cpus=4)

@@ -148,7 +148,7 @@ def test_probe_declines_a_job_only_if_no_warning_is_possible(tmp_path: Path, rep
 
 
 def test_long_job_leaves_it_to_the_pool_to_require_a_program(monkeypatch) -> None:
-    programs = missed_programs.MissedPrograms("/slot", "/slot/files", ["solver"])
+    programs = missed_programs.MissedPrograms("/slot", "/slot/files", ["solver"], JobOptions())
     programs.not_found.add("solver")
     assert programs.reasons_to_decline() == ["solver"]
     monkeypatch.setattr(missed_programs, "_MAX_DECLINE_SECONDS", -1)

@@ -38,7 +38,7 @@ def area(number):
 """
 
 
-def run_to_end(slot: Path, body: str, numbers: list[int], outputs=()):
+def run_to_end(slot: Path, body: str, numbers: list[int], outputs=(), moves=False):
     """Run a job until it is not interrupted; return its results, files and printed text."""
     manifest = {**MANIFEST, "local_files": bytes(8), "needs": {"outputs": list(outputs)}}
     write_archive(slot, SCRIPT + body, manifest)
@@ -50,6 +50,8 @@ def run_to_end(slot: Path, body: str, numbers: list[int], outputs=()):
     while status == INTERRUPTED:
         ran = python(slot, "-m", "pyboinc.slave.runner", "archive.zip", "job.py")
         status = ran.returncode
+        if moves:
+            slot = slot.rename(f"{slot}+")
     assert status == 0, ran.stderr
     results, errors, files, *reports = codec.decode((slot / "out").read_bytes(), codec.Registry({}))
     assert not errors
@@ -188,3 +190,20 @@ WRITES_A_HEADER = 'append("a.csv", "row" if os.path.exists("a.csv") else "header
 def test_job_fails_if_its_call_cannot_cope_with_those_files(tmp_path, statement) -> None:
     with pytest.raises(AssertionError, match="files of its interrupted attempt"):
         run_to_end(tmp_path, f"    {statement}\n    interrupt_once('once')", [0])
+
+
+@pytest.mark.parametrize(("state", "resumes"), [("1", True), ("os.getcwd()", False)])
+def test_call_resumes_in_a_moved_slot_unless_its_checkpoint_names_the_old_one(
+    tmp_path: Path, state: str, resumes: bool
+) -> None:
+    body = f"""
+    has_resumed = pyboinc_load_checkpoint() is not None
+    if not has_resumed:
+        append("log.txt", "begun")
+        pyboinc_save_checkpoint({state})
+        interrupt_once("after its checkpoint")
+    return has_resumed
+"""
+    (tmp_path / "slot").mkdir()
+    results, files, _ = run_to_end(tmp_path / "slot", body, [0], moves=True)
+    assert (results, files) == ([resumes], [{(APPENDED, "log.txt", b"begun")}])

@@ -10,7 +10,7 @@ Jobs that ran in forks of the program had all the user's files, and pass every c
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from typing import cast
 
 from pyboinc.backend_api import Job
@@ -29,10 +29,13 @@ from pyboinc.executor.remote.function_programs import (
 )
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
 from pyboinc.executor.remote.program.remote_function import RemoteCall
+from pyboinc.executor.remote.refusals import note_withheld
 from pyboinc.executor.remote.results.host_reports import stored_warnings
+from pyboinc.executor.remote.results.placement_summary import PlacementSummary
 from pyboinc.executor.remote.results.received_file import ReceivedFile
 from pyboinc.executor.remote.results.returned_files import ReturnedFiles
 from pyboinc.executor.remote.results.sent_jobs import SentJob, SentJobs
+from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir.text_log import TextLog
 from pyboinc.master.batch import MasterBatch
 from pyboinc.slave.file_report import FileReport
@@ -47,7 +50,10 @@ _RESENT = "resent"
 class HostResults:
     """The results of hosts for *batch*.  *earlier* returns the cache, which settings replace."""
 
-    def __init__(self, batch: MasterBatch, earlier: Callable[[], EarlierResults]) -> None:
+    def __init__(
+        self, batch: MasterBatch, earlier: Callable[[], EarlierResults], summary: PlacementSummary
+    ) -> None:
+        self._summary = summary
         self._batch = batch
         self._earlier = earlier
         self._directory = batch.directory
@@ -120,6 +126,7 @@ class HostResults:
         returned = ReturnedCall(call, sent.full_requirements, output, position)
         if logged == _RESENT or (job.is_cached and returned.error):
             queue.review.grant_missed_files(returned)  # its next job may not have been made
+            queue.review.grant_missed_variables(returned, is_news=False)
             queue.review.require_missed_programs(returned, is_news=False)
             call.has_raised_before |= logged != _RESENT
             return CallVerdict.RESEND
@@ -175,10 +182,16 @@ class HostResults:
             for file in output.returned_files[position]
         ]
         lost = self._returned_files.put_in_place(files, position, is_new=not job.is_cached)
+        for file in files:
+            if file.display_name not in lost and str(file.path) in RETURNED_PATHS:
+                self._summary.add(file)
         for name, problem in lost.items():
             if output.result_or_error(position) is None and may_be_result(name):
                 error = SlaveError(describe_loss(job.queue.name, name, problem))
                 return output._replace(exceptions={**output.exceptions, position: error})
+        if only := _only_output_withheld(files, lost):
+            text = f"the only output of {job.queue.name}() is left out: {only} {lost[only]}"
+            note_withheld(job.calls[position].future, SlaveError(text))
         return output
 
     def reason_not_to_reuse(
@@ -247,6 +260,21 @@ class HostResults:
         )
         warnings = stored_warnings(str(self._directory.state), job.archive) if wants_more else {}
         return "left" in warnings or "disputed" in warnings
+
+
+def _only_output_withheld(files: Sequence[ReceivedFile], lost: Container[str]) -> str | None:
+    """Name one of a call's *files* if all are *lost* just for lying outside the work directories.
+
+    A file that is refused for its name, such as ``run.sh``, is more likely a scratch file.
+    """
+    outputs = [file for file in files if may_be_result(file.display_name)]
+    are_withheld = all(
+        file.display_name in lost
+        and file.job.requirements.are_hosts_private
+        and file.name_in_work_directory is None
+        for file in outputs
+    )
+    return outputs[0].display_name if outputs and are_withheld else None
 
 
 def _calls_of(job: PendingJob) -> list[RemoteCall]:

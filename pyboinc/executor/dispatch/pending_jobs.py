@@ -32,6 +32,7 @@ from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.local.finished_calls import CallLogs
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.executor.remote.call_review import CallVerdict
+from pyboinc.executor.remote.results.placement_summary import PlacementSummary
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.failures_text import group_by_cause
@@ -45,7 +46,9 @@ _MAX_TIMEOUTS = 3
 class PendingJobs:
     """The jobs of *batch* whose results have not been delivered, by sequence."""
 
-    def __init__(self, batch: MasterBatch, earlier: EarlierResults) -> None:
+    def __init__(
+        self, batch: MasterBatch, earlier: EarlierResults, summary: PlacementSummary
+    ) -> None:
         self.earlier = earlier
         self.computed_jobs = 0
         """How many results this run has had to wait for."""
@@ -61,7 +64,7 @@ class PendingJobs:
         self._call_logs = CallLogs(batch.directory.state)
         self._jobs: dict[int, PendingJob] = {}
         self._delivery = ResultDelivery(batch, lambda: self.earlier)
-        self._hosts = HostResults(batch, lambda: self.earlier)
+        self._hosts = HostResults(batch, lambda: self.earlier, summary)
         self._private = PrivateChanges(batch, self._jobs, self._retry)
         self._provisional: dict[int, PendingJob] = {}  # those among the jobs that await a trial
         self._held: list[PendingJob] = []  # finished jobs, each with its calls that await a trial

@@ -24,6 +24,7 @@ from pyboinc.executor.dispatch.pending_jobs import PendingJobs
 from pyboinc.executor.job_output import JobOutput, unpack_output
 from pyboinc.executor.pickles import create_secret_key
 from pyboinc.executor.remote.results.host_pickles import HostPickles
+from pyboinc.executor.remote.results.placement_summary import PlacementSummary
 from pyboinc.jobdir import cleaning
 from pyboinc.jobdir.archive_store import write_if_changed
 from pyboinc.jobdir.compact import CallJobMap
@@ -64,6 +65,9 @@ class PoolBatch(MasterBatch):
         """Random bytes that stay the same in later runs.  They seed the random generators that the
         user has not seeded, whose states would otherwise differ in each run."""
         self._jobs: PendingJobs | None = previous._jobs if previous else None
+        self._placements: PlacementSummary = (
+            previous._placements if previous else PlacementSummary()
+        )
         self.is_open = False
         """Whether the backend has been opened with the current settings."""
         self._must_cancel_uncalled = True
@@ -135,7 +139,7 @@ class PoolBatch(MasterBatch):
             create_secret_key(directory.state)
             copy_socket.forget_addresses(str(directory.state))
             write_if_changed(directory.state / _RANDOM_SALT_FILE, self.random_salt)
-            self._jobs = PendingJobs(self, earlier)
+            self._jobs = PendingJobs(self, earlier, self._placements)
             self._jobs.jobs_of_earlier_masters = (
                 set() if previous is None else previous.jobs_of_run()
             )
@@ -214,6 +218,11 @@ class PoolBatch(MasterBatch):
         if self._jobs is not None:
             with suppress(OSError, PyboincError):  # as above
                 self._jobs.earlier.history.record_exit(has_failed)
+
+    def mention_returned_files(self) -> None:
+        """Say how many files hosts have put in place without a pattern, and where."""
+        if (line := self._placements.take_line()) and not self.settings.quiet:
+            say(f"pyboinc: {line}")
 
     def mention_outdated_results(self) -> None:
         """Tell the user how to free the space of outdated results, if it is much."""

@@ -38,6 +38,6 @@ class ProgramWait:
         if texts and self._waited_seconds >= _MAX_WAIT_SECONDS:
             raise ConfigurationError(
                 f"{texts[0]}, and run the script again; if calls can do without the program, "
-                "start it only if shutil.which() finds it; to wait for a host instead, name it "
+                "name it with optional_programs=[...]; to wait for a host instead, name it "
                 "with programs=[...]"
             )

@@ -80,6 +80,7 @@ class RemoteCallQueue(CallQueue):
             builder.requests,
             builder.reports,
             builder.programs,
+            builder.variables,
             builder.outputs,
             batch.show_notes,
         )
@@ -197,17 +198,18 @@ class RemoteCallQueue(CallQueue):
         for archive in self._archives:
             if archive.has_all_definitions():
                 current = self._with_current_files(archive, calls)
-                return self._with_current_programs(current)
+                return self._with_current_needs(current)
         try:
             added = self._add_archive(calls, outdated[0] if outdated else None, others)
-            return self._with_current_programs(added)
+            return self._with_current_needs(added)
         except ConfigurationError as error:
             self._build_error = error
             raise
 
-    def _with_current_programs(self, archive: FunctionArchive) -> FunctionArchive:
-        """Return *archive*, or its replacement if more is known about the calls' programs now."""
-        if archive.requirements.programs == self.builder.programs.needs:
+    def _with_current_needs(self, archive: FunctionArchive) -> FunctionArchive:
+        """Return *archive*, or its replacement if calls have missed programs or variables."""
+        has_programs = archive.requirements.programs == self.builder.programs.needs
+        if has_programs and self.builder.variables.are_all_in(archive.requirements):
             return archive
         replacement = self.builder.repack(archive, archive.requirements)
         replacement.inherited = archive.inherited

@@ -78,6 +78,7 @@ class Session:
         with self._lock:
             if self._thread is None:
                 self.master.batch.close()
+        self.master.batch.mention_returned_files()
         uncaught = getattr(sys, "last_value", None)
         if not isinstance(uncaught, KeyboardInterrupt):
             self._record_finished_run(is_exiting=True)
@@ -185,6 +186,7 @@ class Session:
                     # A notebook has no end, so each busy period counts as a run.
                     if self.caller.program is None:
                         self._record_finished_run()
+                        self.master.batch.mention_returned_files()
                     with self._lock:
                         if not self._inbox.futures():
                             self._thread = None

@@ -45,6 +45,7 @@ from pyboinc.executor.remote.program.remote_function import (
 )
 from pyboinc.executor.remote.program.separate_values import values_in
 from pyboinc.executor.remote.results.host_reports import HostReports
+from pyboinc.executor.remote.variable_requests import VariableRequests
 from pyboinc.executor.remote.work_directories import WorkDirectories
 from pyboinc.filesystem import disk
 from pyboinc.jobdir import JobDirectory
@@ -79,11 +80,14 @@ class ArchiveBuilder:
         self.store = store
         self.outputs = declared_outputs(settings, function.program.job_directory)
         self.call_time = CallTime()
-        self.programs = FunctionPrograms(settings.programs)
+        self.programs = FunctionPrograms(settings.programs, settings.optional_programs)
         self.skips_trial = settings.skip_trial or bool(self.programs.missing_here)
         self.reports = HostReports(function, directory.writers)
         self.requests = FileRequests(function, work_directories, directory.writers, store.guard)
-        self.jobs = JobInputs(function, settings, hosts, store.guard, directory, work_directories)
+        self.variables = VariableRequests(hosts.are_private)
+        self.jobs = JobInputs(
+            function, settings, hosts, store.guard, directory, work_directories, self.programs
+        )
         self._included = IncludeMatches(function, settings)
         self.updates = ArchiveUpdates(
             function, settings, self._included, self.reports, self.jobs.written_by_trials
@@ -125,7 +129,7 @@ class ArchiveBuilder:
         revision = function.definitions.revision
         pickles = function.pickles()
         moment = next_moment()
-        requirements = self._with_current_states(requirements)
+        requirements = self._with_current_states(self.variables.add_to(requirements))
         self.store.classes.add_installed(function.definitions.classes())
         self.store.guard.check(find_credentials(function, requirements))
         available = self.requests.list_available(requirements)

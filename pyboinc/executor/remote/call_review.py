@@ -6,7 +6,8 @@ Nothing here runs a call.  The first row that applies gives the :class:`CallVerd
 The call                                                               Verdict
 =====================================================================  =========
 has appended to a file, and another call may show that it is shared    hold
-has missed a file that its host may get                                resend
+has missed a file or a variable that its host may get                  resend
+has succeeded without a program that takes no input                    follow up
 has missed a program that this computer has                            resend
 has run before its function's trial has ended                          hold
 has started a program, but has left none of its usual files            an error
@@ -42,6 +43,7 @@ from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.executor.remote.results.installations import is_in_installation
 from pyboinc.executor.remote.results.placement_policy import reason_to_need_pattern
 from pyboinc.executor.remote.shared_appends import SharedAppends
+from pyboinc.executor.remote.variable_requests import VariableRequests
 from pyboinc.executor.remote.work_directories import name_below
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.messages.shell_errors import not_found_by_shell
@@ -109,6 +111,7 @@ class CallReview:
     requests: FileRequests
     reports: HostReports
     programs: FunctionPrograms
+    variables: VariableRequests
     outputs: Sequence[str]
     warn: Callable[[str], None]
     shared_appends: SharedAppends = field(default_factory=SharedAppends, init=False)
@@ -119,8 +122,10 @@ class CallReview:
         unclear_files = list(self._begun_without_users_copy(returned))
         if unclear_files and (awaits_trial or self.shared_appends.start_waiting(returned.call)):
             return CallVerdict.HOLD
-        if self.grant_missed_files(returned):
+        if self.grant_missed_files(returned) | self.grant_missed_variables(returned):
             return CallVerdict.RESEND
+        if self.programs_in_doubt(returned):
+            return CallVerdict.FOLLOW_UP
         if self.require_missed_programs(returned):
             return CallVerdict.RESEND
         if awaits_trial:
@@ -175,10 +180,19 @@ class CallReview:
 
     # Programs.
 
+    def programs_in_doubt(self, returned: ReturnedCall) -> set[str]:
+        """Return the missed programs that the call may have started only to log their answer."""
+        if returned.error or returned.requirements.is_trial_incomplete:
+            return set()
+        names = returned.programs_not_found.intersection(returned.report.programs_without_input)
+        return set(filter(self.programs.is_undecided, names))
+
     def require_missed_programs(self, returned: ReturnedCall, is_news: bool = True) -> bool:
         """Make later jobs check for the programs that the call lacked; return if there are any."""
         absent = returned.report.absent[:_MAX_NAMES]
         not_found = returned.programs_not_found
+        if returned.error is None:
+            not_found = not_found - self.programs.optional
         if absent and (self.lacks_expected_files(returned) or _has_left_nothing(returned)):
             not_found = not_found.union(absent)  # the call has not coped without them
         missed = self.programs.needed_among(not_found, absent)
@@ -195,11 +209,20 @@ class CallReview:
 
     def _absent_programs(self, returned: ReturnedCall) -> list[str]:
         names = {*returned.programs_not_found, *returned.report.absent[:_MAX_NAMES]}
+        names -= self.programs.declared_optional
         if self.programs.missing_here:  # any of them may belong to a declared package
             return sorted(names)
         return sorted(filter(self.programs.is_installed_here, names))
 
     # Inputs.
+
+    def grant_missed_variables(self, returned: ReturnedCall, is_news: bool = True) -> bool:
+        """Give later jobs the missed variables that hosts may get; return if there are any."""
+        known = set(self.variables.granted)
+        names = self.variables.grant(returned.report.missing_variables[:1], returned.requirements)
+        if is_news and not known.issuperset(names):
+            self.warn(notes.granted_variable(self.function.name, names[0]))
+        return bool(names)
 
     def grant_missed_files(self, returned: ReturnedCall) -> bool:
         """Give the call the missed files that its host may get; return whether there are any."""

@@ -2,6 +2,7 @@
 
 A program in a tried call's command is at first only *possible*.  It becomes *required* when a call
 goes wrong without it, in the sandbox or on a host.  From then on, jobs check for it at their start.
+It is *optional* if the user says so, or if a host without it has returned the right result.
 """
 
 from __future__ import annotations
@@ -38,10 +39,12 @@ class ProgramNeed(IntEnum):
 class FunctionPrograms:
     """The programs of one function, besides the *entries* of the setting ``programs``."""
 
-    def __init__(self, entries: Iterable[str]) -> None:
+    def __init__(self, entries: Iterable[str], optional: Iterable[str] = ()) -> None:
         self.declared = DeclaredPrograms(entries)
         self.missing_here = self.declared.missing_here()
         self.needs: dict[str, int] = {}
+        self.declared_optional = set(optional)
+        self.optional = set(optional)
 
     def update(self, needs: Mapping[str, int]) -> None:
         for name, need in needs.items():
@@ -60,6 +63,11 @@ class FunctionPrograms:
         is_python = os.path.basename(name) in COMMANDS or name in _INTERPRETERS
         return name.isprintable() and not (is_relative or is_python) and bool(shutil.which(name))
 
+    def is_undecided(self, name: str) -> bool:
+        """Whether *name* is installed here, and is neither required nor optional so far."""
+        is_decided = name in self.optional or self.needs.get(name) == ProgramNeed.REQUIRED
+        return not is_decided and self.is_installed_here(name)
+
     def untried(self) -> set[str]:
         """Return the programs of which it is unknown whether calls need them."""
         possible = {name for name, need in self.needs.items() if need == ProgramNeed.POSSIBLE}
@@ -75,6 +83,18 @@ class FunctionPrograms:
             if self.is_installed_here(name) or name in self.declared.packages:
                 needed.add(name)
         return needed
+
+
+def other_pythons() -> list[str]:
+    """Return which of ``python`` and ``python3`` start another interpreter than the program's."""
+
+    def identity(path: str) -> tuple[str, str]:
+        # Virtual environments link to one binary, and differ in their directories.
+        return os.path.realpath(os.path.dirname(path)), os.path.realpath(path)
+
+    paths = {name: shutil.which(name) for name in COMMANDS}
+    own = identity(sys.executable)
+    return [name for name, path in paths.items() if path and identity(path) != own]
 
 
 def programs_for_archive(entries: Iterable[str], needs: Mapping[str, int]) -> NeededPrograms:

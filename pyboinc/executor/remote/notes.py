@@ -13,6 +13,7 @@ from pyboinc.backend_api import Hosts
 from pyboinc.executor.remote.patterns.file_patterns import with_any_stem
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.messages.formatting import Alert, Remark, printable_line, shorten_list
+from pyboinc.slave.calls.unsent_variables import COMMAND_LINE
 
 _MAX_PATTERNS_SHOWN = 5
 
@@ -101,6 +102,13 @@ def granted_request(function: RemoteFunction, names: Sequence[str]) -> Remark:
     return Remark(printable_line(text))
 
 
+def granted_variable(function: str, name: str) -> Remark:
+    text = f"{function}() has missed {name} on a host, and is sent again with it"
+    if name == COMMAND_LINE:
+        return Remark(f"{text}; to spare that wait, read it in the main program")
+    return Remark(f"{text}; to spare that wait, give the pool send_env={[name]!r}")
+
+
 def refused_request(function: RemoteFunction, names: Sequence[str]) -> str:
     shown = [function.program.name_for_include(name) for name in names[:_MAX_PATTERNS_SHOWN]]
     return (
@@ -128,6 +136,13 @@ def missed_programs(function: str, names: Sequence[str]) -> Remark:
     return Remark(
         f"{function}() has not found the program {shorten_list(names)} on a host, and is sent "
         f"again; to spare that wait, give the pool programs={names!r}"
+    )
+
+
+def comparing_without(function: str, programs: Sequence[str]) -> Remark:
+    return Remark(
+        f"running a call of {function}() here too, to see whether it needs the program "
+        f"{shorten_list(programs)}, which its host lacks"
     )
 
 

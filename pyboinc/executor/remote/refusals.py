@@ -8,15 +8,17 @@ Such errors reach the script through each call's future, but many scripts ignore
         except Exception:
             continue
 
-There are two kinds of error:
+There are three kinds of error:
 
 * A *refusal*: PyBOINC would not run a call, for example because an argument cannot be sent.  If
   exactly one refusal was raised in the script, it has stopped at the first error, as ``map`` does.
   Otherwise the refusal counts as *overlooked*, and the pool raises it again at shutdown.
 * A job that has failed on its hosts.  It is overlooked if the script has checked none of the
   failed futures.  The script may still do so after the shutdown, so nothing is raised there.
+* A call's only output that was withheld.  Its future has a result, so this is always overlooked.
 
-An error that is still overlooked when the script ends determines its exit code.
+An error that is still overlooked when the script ends determines its exit code, unless the script
+chooses one itself.
 """
 
 from __future__ import annotations
@@ -30,6 +32,7 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from pyboinc.errors import ConfigurationError, EncodeError, JobsFailed, PyboincError, SlaveError
+from pyboinc.executor.script_exit import SCRIPT_EXIT
 from pyboinc.master.exits import has_shown_error
 from pyboinc.messages.formatting import printable
 from pyboinc.messages.log import say
@@ -51,6 +54,12 @@ def note_passed_on(error: BaseException) -> None:
     """Record that a library such as joblib is responsible for raising *error* in the script."""
     if isinstance(error, PyboincError):
         _passed_on.add(error)
+
+
+def note_withheld(future: Future[Any], error: PyboincError) -> None:
+    """Record that none of the files of a call is in place, although its *future* succeeds."""
+    if isinstance(future, _WatchedFuture):
+        future.refusals.withheld = future.refusals.withheld or error
 
 
 def peek_exception(future: Future[Any]) -> BaseException | None:
@@ -87,8 +96,10 @@ class Refusals:
     """Tracks the refusals and failed jobs among the futures given to :meth:`watch`."""
 
     def __init__(self) -> None:
+        SCRIPT_EXIT.find_script()
         self.first: BaseException | None = None
         """The first refusal."""
+        self.withheld: BaseException | None = None
         # Each refusal with its original traceback, by id.  A changed traceback means it was raised.
         self._refusals: dict[int, tuple[BaseException, TracebackType | None]] = {}
         self._checked_at_shutdown = 0
@@ -120,6 +131,8 @@ class Refusals:
 
     def raise_if_overlooked(self) -> None:
         """Raise an overlooked refusal at shutdown, unless that would mask another exception."""
+        if self.overlooked():
+            SCRIPT_EXIT.observe()
         has_new_refusals = len(self._refusals) > self._checked_at_shutdown
         self._checked_at_shutdown = len(self._refusals)
         is_handling_error = sys.exc_info()[1] is not None
@@ -129,10 +142,10 @@ class Refusals:
     def overlooked(self) -> BaseException | None:
         """Return the error of a refused or failed call, if the program has overlooked these."""
         if self.first:
-            return self._overlooked_refusal()
+            return self._overlooked_refusal() or self.withheld
         if self._failed and not any(future.was_checked() for future in self._failed):
             return peek_exception(self._failed[0])
-        return None
+        return self.withheld
 
 
 def copy_error(error: _Error) -> _Error:
@@ -153,7 +166,7 @@ def report_at_exit(groups: Sequence[Refusals], may_set_exit_code: bool) -> bool:
     if error is None or has_shown_error():
         return False
     say(f"pyboinc: calls have failed: {printable(str(error))}")
-    if not (overlooked and may_set_exit_code):
+    if not (overlooked and may_set_exit_code) or SCRIPT_EXIT.has_chosen_code():
         return False
     code = getattr(overlooked, "exit_code", 1)
     say(f"pyboinc: the script has gone on without their results, so the exit code is {code}")

@@ -47,7 +47,7 @@ class CallObserver:
         self._variables = UnsentVariables(variables, program.root)
         self._shared = SharedDirectories(options.shared_directories)
         listed = NeededPrograms.listed_in(program.archive).names
-        self._missed_programs = MissedPrograms(slot, program.root, listed, options.reports)
+        self._missed_programs = MissedPrograms(slot, program.root, listed, options)
         self._programs: set[str] = set()
         self._named_in_commands: set[str] = set()
 
@@ -67,7 +67,7 @@ class CallObserver:
     @contextmanager
     def watching_initializer(self) -> Iterator[None]:
         is_untried = self._options.is_trial_incomplete
-        variables = self._variables.watching() if is_untried else nullcontext()
+        variables = self._variables.watching_initializer() if is_untried else nullcontext()
         self._variables.watch_command_line()  # the import has set it
         self.writes.begin_initializer()
         programs = self._watching_programs(is_initializer=True)
@@ -122,6 +122,7 @@ class CallObserver:
             missed=self._missed.names(),
             read=self._names(self.writes.read),
             not_found=sorted(self._missed_programs.not_found),
+            missing_variables=self._variables.missing(),
         )
         if not options.reports:  # the rest may differ between the hosts of a quorum
             return report._replace(looked_for=self.unsent.missed_by_call())
@@ -130,6 +131,7 @@ class CallObserver:
             overwritten=self._overwritten_unread(),
             programs=sorted(self._programs),
             absent=sorted(self._missed_programs.absent),
+            programs_without_input=sorted(self._missed_programs.without_input),
             unset=sorted(self._variables.read_by_libraries),
         )
 

@@ -19,6 +19,8 @@ _NAME_LISTS = (
     "unset",
     "not_found",
     "absent",
+    "programs_without_input",
+    "missing_variables",
 )
 
 
@@ -49,6 +51,10 @@ class CallReport(NamedTuple):
     not_found: Sequence[str] = ()
     #: other programs in its commands that its host does not have
     absent: Sequence[str] = ()
+    #: those of the programs not found that would have got no file and no standard input
+    programs_without_input: Sequence[str] = ()
+    #: the environment variable for which it was stopped, or ``sys.argv``
+    missing_variables: Sequence[str] = ()
 
     def encode(self, max_bytes: float = MAX_REPORT_BYTES) -> bytes:
         """Return the report, shortened to *max_bytes*; empty if nothing is left of it."""

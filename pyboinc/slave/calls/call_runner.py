@@ -14,6 +14,7 @@ from contextlib import closing
 from typing import Any, Callable, Mapping, Sequence
 
 from pyboinc import slave
+from pyboinc.errors import SlaveError
 from pyboinc.slave import job_environment
 from pyboinc.slave.call_format import Call, calls_and_attachments, split_keys
 from pyboinc.slave.files import (
@@ -69,7 +70,7 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     remove_shims(slot)  # of an interrupted attempt
     if sent_path := program.manifest["environment"].get("PATH"):
         job_environment.add_variables({"PATH": sent_path}, requested=())
-    require_programs(archive, slot)
+    require_programs(archive, slot, program.manifest.get("other_pythons", ()))
     try:
         return _run_program(job, job_input, program, slot)
     except HostLacksPrograms as error:  # only now is stderr no longer captured
@@ -118,7 +119,8 @@ class _CallRunner:
         self._options = options
         self._observer = observer
         self._messages = messages
-        self._lacked_programs: set[int] = set()  # the server must not count these calls as errors
+        # Calls that have lacked something are sent again, so the server must not count them.
+        self._to_be_resent: set[int] = set()
 
         load_plain_data = CallDecoder(program, (), {}, values).persistent_load
         self._reader = VariableReader(program.directory, load_value=load_plain_data)
@@ -210,19 +212,21 @@ class _CallRunner:
         _fail_if_disk_is_full(error, self._job.slot)
         sys.audit(CALL_RAISED_EVENT, error)
         self._output.add_exception(index, error)
+        if isinstance(error, SlaveError) and self._options.stops_at_miss:
+            self._to_be_resent.add(index)
 
     def _add_report(self, index: int, report: CallReport) -> None:
         left = self._files.left_by_call if self._options.is_trial else {}
         report = self._observer.add_to(report._replace(left=left))
         self._output.add_report(index, report)
         if report.not_found:
-            self._lacked_programs.add(index)
+            self._to_be_resent.add(index)
 
     def finish(self, last_index: int) -> Any:
         """Write the job's reports to stderr, and return its output."""
         self._files.end_calls(last_index)
         value = self._output.finish()
-        report_raised_calls(self._results.describe_exceptions(self._lacked_programs))
+        report_raised_calls(self._results.describe_exceptions(self._to_be_resent))
         file_report = self._observer.unsent.report()
         file_report._replace(with_host_paths=self._files.names_with_host_paths()).write()
         report_files_left(self._files.names_left(), is_slave=False)

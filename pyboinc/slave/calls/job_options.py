@@ -44,6 +44,8 @@ class JobOptions(NamedTuple):
     known_outputs: Sequence[str] = ()
     #: whether no trial has seen such calls to their end, so that the host must observe more
     is_trial_incomplete: bool = False
+    #: the programs without which a call that succeeds is taken to be right
+    optional_programs: Sequence[str] = ()
     has_quorum: bool = False
     is_trial: bool = False
 

@@ -5,7 +5,9 @@ its words are started.  So each candidate that this host lacks gets a *shim*: a 
 that logs its name, and then fails as the shell would.
 
 A call needs a program that would have *handled data*: one of its streams is a pipe or a file, or an
-argument names a file.  Of any other, such as ``clear``, the call sees only the exit status.
+argument names a file.  Of any other, such as ``clear``, the call sees only the exit status.  A
+program that takes no input, such as ``nvidia-smi``, may be asked only for the record.  The call is
+then returned, so that the pool can compare its result with that of a local run.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from pyboinc.system.descriptors import standard_stream_paths
 from .callers import is_called_by_user
 from .commands import ParsedCommand
 from .file_writes import UnsuitableHost
+from .job_options import JobOptions
 from .shell_text import command_words, shell_text_of, words_with_fallback
 from .unsent_files import path_exists
 
@@ -32,6 +35,8 @@ _SHIM_FILE = ".shim"
 _LOG_FILE = ".not-found"
 _WITHOUT_DATA = "-"
 """Precedes the name in the log if the program would have handled no data."""
+_WITHOUT_INPUT = "+"
+"""Precedes it if the program's only data would have been its output."""
 
 # The command may have extended PATH, so the shim searches that first.
 _SHIM = rf"""#!/bin/sh
@@ -42,11 +47,12 @@ for pyboinc_path in $PATH; do
         exec "$pyboinc_path" "$@"
 done
 pyboinc_mark={_WITHOUT_DATA}
-for pyboinc_stream in 0 1 2; do
+for pyboinc_stream in 2 1 0; do
     for pyboinc_path in /dev/null JOB_STREAMS; do
         [ /dev/fd/$pyboinc_stream -ef "$pyboinc_path" ] && continue 2
     done
-    pyboinc_mark=
+    pyboinc_mark={_WITHOUT_INPUT}
+    [ $pyboinc_stream = 0 ] && pyboinc_mark=
 done
 for pyboinc_path in "$@"; do
     if [ -e "$pyboinc_path" ] || [ -e "${{pyboinc_path#*=}}" ]; then pyboinc_mark=; fi
@@ -84,14 +90,15 @@ def remove_shims(slot: str) -> None:
 class MissedPrograms:
     """Watches the job in *slot*.  The user has the *listed* programs, and code below *root*.
 
-    Unless its reports let the pool warn (*can_warn*), every program counts as handling data.
+    Unless its *options* ask for reports, from which the pool can warn, every program counts as
+    handling data.
     """
 
-    def __init__(self, slot: str, root: str, listed: Container[str], can_warn: bool = True) -> None:
+    def __init__(self, slot: str, root: str, listed: Container[str], options: JobOptions) -> None:
         self._slot = slot
         self._root = root
         self._listed = listed
-        self._can_warn = can_warn
+        self._options = options
         self._shim_text = _SHIM.replace(b"JOB_STREAMS", " ".join(standard_stream_paths()).encode())
         self._directory = os.path.join(slot, COMMANDS_DIRECTORY)
         self._shim = os.path.join(self._directory, _SHIM_FILE)
@@ -104,15 +111,17 @@ class MissedPrograms:
         """The programs that a subprocess has not found, or for which the call has failed."""
         self.absent: set[str] = set()
         """Other missing programs in its commands, which it may not need."""
+        self.without_input: set[str] = set()
+        """Those not found that would have got no input, if the call has succeeded."""
 
     @contextmanager
     def watching(self, is_initializer: bool = False) -> Iterator[None]:
         self._take_log()  # what the import has computed is replaced by the sent variables
         self._attempted.clear()
-        self._with_fallback.clear()
+        self._with_fallback = set(self._options.optional_programs)
         self.absent = set(self._absent_in_initializer)
         self.not_found = set(self._of_initializer)
-        may_do_without = self._can_warn
+        may_do_without = self._options.reports
         try:
             yield
         except BaseException as error:
@@ -127,9 +136,12 @@ class MissedPrograms:
                 self._absent_in_initializer = self.absent
 
     def _add_started(self, log: set[str], may_do_without: bool) -> None:
-        started = {entry.lstrip(_WITHOUT_DATA) for entry in log}
-        with_data = started & log
-        needed = (with_data if may_do_without else started) - self._with_fallback
+        started = {entry.lstrip(_WITHOUT_DATA + _WITHOUT_INPUT) for entry in log}
+        with_input = started & log
+        with_output = {name for name in started if _WITHOUT_INPUT + name in log}
+        needed = (with_input | with_output if may_do_without else started) - self._with_fallback
+        can_be_compared = may_do_without and not self._options.is_trial_incomplete
+        self.without_input = needed - with_input - self.not_found if can_be_compared else set()
         self.not_found |= needed
         self.absent |= started - needed
 
@@ -137,7 +149,8 @@ class MissedPrograms:
         """Return the listed programs that the last call has lacked, if its job has just begun."""
         if time.monotonic() - self._started_at > _MAX_DECLINE_SECONDS:
             return []
-        return [name for name in self.not_found if name in self._listed and not which(name)]
+        lacked = self.not_found - self.without_input
+        return [name for name in lacked if name in self._listed and not which(name)]
 
     def on_command(self, command: ParsedCommand) -> None:
         text = shell_text_of(command)

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from _thread import RLock
 from contextlib import contextmanager, nullcontext, suppress
 from typing import Any, Dict, Iterator, NamedTuple, cast
@@ -44,6 +45,18 @@ class SavedCall(NamedTuple):
     partial_files: list[str]
     has_checkpoint: bool = False
 
+    def moved_to(self, root: str) -> SavedCall:
+        def move(path: str) -> str:
+            return root + path[len(self.root) :] if path.startswith(self.root) else path
+
+        return self._replace(
+            root=root,
+            found={move(path): stamp for path, stamp in self.found.items()},
+            offsets={move(path): offset for path, offset in self.offsets.items()},
+            begun=list(map(move, self.begun)),
+            partial_files=list(map(move, self.partial_files)),
+        )
+
     def has_rewritten_input(self) -> bool:
         """A call that starts again would apply its change twice."""
         return any(
@@ -61,12 +74,23 @@ def prepare_slot(job: slave.Instance, call_count: int, root: str) -> SavedCall |
         keeps_files = has_checkpoint or (call_count == 1 and not saved.has_rewritten_input())
         if saved.root == root and keeps_files:
             return saved._replace(has_checkpoint=has_checkpoint)
+        if has_checkpoint and _may_resume_elsewhere(saved, job.slot):
+            return saved.moved_to(root)._replace(has_checkpoint=True)
     for name in (_CURRENT_CALL_FILE, slave.CHECKPOINT):
         with suppress(FileNotFoundError):
             os.unlink(f"{job.slot}/{name}")
     if os.path.isdir(root):
         _empty_directory(root)
     return None
+
+
+def _may_resume_elsewhere(saved: SavedCall, slot: str) -> bool:
+    """Whether the checkpoint still holds after its slot was moved, as with its job directory."""
+    old_slot = os.path.dirname(saved.root)
+    if os.fsencode(old_slot) not in read_bytes(f"{slot}/{slave.CHECKPOINT}"):
+        return True
+    sys.stderr.write(f"pyboinc: the call starts again: its checkpoint has paths in {old_slot}\n")
+    return False
 
 
 def _empty_directory(directory: str) -> None:

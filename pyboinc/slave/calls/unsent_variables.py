@@ -1,8 +1,8 @@
 """Notices when a call reads an environment variable that the user has set, but has not sent.
 
-The call would silently use a default instead.  A value may be a secret, so no host gets it on
-request.  If the user's own code reads the variable, the call fails at once.  Libraries read many
-that do not affect results, so those are only reported.  ``sys.argv`` counts as such a variable.
+The call would silently use a default instead.  So if the user's own code reads the variable, the
+call stops at once and reports its name; the pool may then send it again with the value.  Libraries
+read many that do not affect results, so those calls continue.  ``sys.argv`` counts as a variable.
 """
 
 from __future__ import annotations
@@ -64,6 +64,7 @@ class UnsentVariables:
         self._root = root
         self._is_watching = False
         self._read_by_user = ""
+        self._read_by_initializer = ""
         self.read_by_libraries: set[str] = set()
 
     def install(self) -> None:
@@ -89,14 +90,30 @@ class UnsentVariables:
         unsent = (name for name in command.variables if hash_of_name(name) in self._hashes)
         self.read_by_libraries.update(unsent)
 
+    def missing(self) -> list[str]:
+        """Return the name of the variable for which the last call was stopped, if any."""
+        return [self._read_by_user] if self._read_by_user else []
+
+    @contextmanager
+    def watching_initializer(self) -> Iterator[None]:
+        """Stop the initializer like a call.  Only calls have reports, so each of them fails."""
+        try:
+            with self.watching():
+                yield
+        except SlaveError:
+            if not self._read_by_user:
+                raise
+            self._read_by_initializer = self._read_by_user
+
     @contextmanager
     def watching(self) -> Iterator[None]:
         """Raise ``SlaveError`` if the user's code in the ``with`` block reads such a variable."""
-        self._read_by_user = ""
+        self._read_by_user = self._read_by_initializer
         self.read_by_libraries.clear()
         self._is_watching = True
         try:
-            yield
+            if not self._read_by_user:
+                yield
         finally:
             self._is_watching = False
             if name := self._read_by_user:  # even if the call has caught the exception

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import sys
 from contextlib import nullcontext
 from itertools import count, cycle
 from types import SimpleNamespace
@@ -17,9 +19,9 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.executor.dispatch.program_wait import ProgramWait
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.remote.call_review import CallReview, ReturnedCall
-from pyboinc.executor.remote.function_programs import FunctionPrograms, ProgramNeed
+from pyboinc.executor.remote.function_programs import FunctionPrograms, ProgramNeed, other_pythons
 from pyboinc.executor.remote.trials.launcher import Trial, TrialPair
-from pyboinc.executor.remote.trials.program_trials import has_gone_wrong
+from pyboinc.executor.remote.trials.program_trials import does_the_same, has_gone_wrong
 from pyboinc.slave.calls.call_report import CallReport
 from pyboinc.slave.needed_programs import NeededPrograms
 
@@ -162,9 +164,74 @@ def test_untried_call_that_ignores_a_missing_program_is_sent_again(tmp_path):
 )
 def test_absent_program_is_needed_if_the_call_lacks_its_output(result, files_of_trial, is_needed):
     function = Mock(derived_outputs=Mock(patterns=files_of_trial, varying=[]))
-    review = CallReview(function, Mock(), Mock(), FunctionPrograms([]), [], Mock())
+    review = CallReview(function, Mock(), Mock(), FunctionPrograms([]), Mock(), [], Mock())
     requirements = Mock(is_trial_incomplete=False, needed_programs=NeededPrograms)
     output = JobOutput([result], reports={0: CallReport(absent=["sort"])})
     assert (
         review.require_missed_programs(ReturnedCall(Mock(), requirements, output, 0)) is is_needed
     )
+
+
+ON_ANOTHER_COMPUTER = """if "-try-" not in os.getcwd():
+        os.environ.pop("PYBOINC_SLOT_USERS_PATH", None)
+        Path(os.environ.get("PYBOINC_SLOT", ""), "pyboinc..bin/solver").unlink(missing_ok=True)
+    answer = os.popen("solver").read()
+    """
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("settings", "is_compared"),
+    [("", True), ("skip_trial=True, optional_programs=['solver']", False)],
+)
+def test_call_that_only_logs_a_programs_answer_runs_without_it(tmp_path, settings, is_compared):
+    body = f"{ON_ANOTHER_COMPUTER}print(answer, file=__import__('sys').stderr); return argument"
+    workdir = script(tmp_path / "job", body, settings, [1])
+    ran = run(workdir, "fit.py", PATH=install_program(tmp_path / "env", "solver"))
+    assert ran.stdout == "[1]\n"
+    assert len(list((workdir / "old").iterdir())) == 1
+    assert ("to see whether it needs the program solver" in ran.stderr) == is_compared
+    assert (
+        "its results may be wrong" in ran.stderr.partition("without the program")[2]
+    ) == is_compared
+
+
+@pytest.mark.parametrize(
+    ("here", "there", "is_same"),
+    [
+        (trial(1), trial(1), True),
+        (trial(1), trial(2), False),
+        (trial(None), trial(None), False),
+        (trial(), trial(1), False),
+        (trial(1, raises=True), trial(1), False),
+        (trial(1), trial(1, content=b"only there"), False),
+    ],
+)
+def test_program_is_optional_only_if_a_local_run_confirms_the_hosts_result(here, there, is_same):
+    program = Mock(job_directory="/job", path_for="/job/{}".format, name_of=os.path.basename)
+    returned = ReturnedCall(Mock(), Mock(), there.output, 0)
+    assert does_the_same(Mock(program=program), returned, here) is is_same
+
+
+@pytest.mark.slow
+def test_installed_tool_runs_with_its_own_python_and_a_helper_with_the_jobs(tmp_path):
+    search_path = install_program(tmp_path / "env", "solver")
+    (tmp_path / "env/bin/solver").write_text("#!/usr/bin/env python3\n")
+    (tmp_path / "env/bin/python3").write_text("#!/bin/sh\necho own\n")
+    (tmp_path / "env/bin/python3").chmod(0o755)
+    body = """return os.popen("solver; python3 $PWD/helper.py").read().split()"""
+    workdir = script(tmp_path / "job", body, "skip_trial=True, include=['helper.py']", [0])
+    (workdir / "helper.py").write_text("print('job')")
+    assert run(workdir, "fit.py", PATH=search_path).stdout == "[['own', 'job']]\n"
+
+
+@pytest.mark.parametrize("is_activated", [True, False])
+def test_other_pythons_are_those_outside_the_programs_environment(
+    tmp_path, monkeypatch, is_activated
+):
+    for name in ("own", "other"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "python3").symlink_to(sys.executable)
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "own/python3"))
+    monkeypatch.setenv("PATH", str(tmp_path / ("own" if is_activated else "other")))
+    assert other_pythons() == ([] if is_activated else ["python3"])

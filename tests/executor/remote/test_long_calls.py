@@ -116,7 +116,7 @@ def test_fully_tried_call_replaces_an_old_output_that_it_has_tested(tmp_path):
 
 
 def test_refused_file_is_placed_by_the_advised_setting_without_a_new_job(tmp_path):
-    body = "Path('../elsewhere/a.txt').write_text('a'); Path('Makefile').touch()"
+    body = "(Path.cwd().parent / 'elsewhere/a.txt').write_text('a'); Path('Makefile').touch()"
     (tmp_path / "elsewhere").mkdir()
     workdir = project(tmp_path / "job", body, rounds=[[0]])
     stderr = run(workdir, "fit.py", code=1, **NO_TRIAL).stderr
@@ -150,16 +150,42 @@ def test_call_stops_at_each_missed_file_and_is_sent_again_with_it(tmp_path):
     assert "unrelated" not in ran.stderr
 
 
-def test_call_stops_at_a_variable_that_was_not_sent(tmp_path):
+def test_file_arrives_in_a_directory_that_the_function_spells_out(tmp_path):
+    body = "compute(); Path(f'../results/fit_{argument}.txt').touch(); return argument"
+    (tmp_path / "results").mkdir()
+    stderr = run(project(tmp_path / "scripts", body), "fit.py").stderr
+    assert sorted(path.name for path in tmp_path.glob("results/*")) == ["fit_0.txt", "fit_1.txt"]
+    assert stderr.endswith("pyboinc: 2 files came back without a pattern, in ../results/\n")
+
+
+PUBLIC = {"PYBOINC_PUBLIC_HOSTS": "1"}
+
+
+def test_public_hosts_call_stops_at_a_variable_that_was_not_sent(tmp_path):
     workdir = project(tmp_path, "return os.getenv('COLOUR') or time.sleep(600)", rounds=[[0]])
-    assert "send_env=['COLOUR']" in run(workdir, "fit.py", code=1, COLOUR="red", **NO_TRIAL).stderr
-    ran = run(workdir, "fit.py", COLOUR="red", PYBOINC_SEND_ENV="COLOUR", **NO_TRIAL)
-    assert ran.stdout == "['red']\n"
+    environ = {"COLOUR": "red", **PUBLIC, **NO_TRIAL}
+    assert "send_env=['COLOUR']" in run(workdir, "fit.py", code=1, **environ).stderr
+    assert run(workdir, "fit.py", PYBOINC_SEND_ENV="COLOUR", **environ).stdout == "['red']\n"
 
 
-def test_call_stops_at_a_command_line_that_was_not_sent(tmp_path):
+def test_public_hosts_call_stops_at_a_command_line_that_was_not_sent(tmp_path):
     workdir = project(tmp_path, "return '--fast' in sys.argv", rounds=[[0]])
-    assert "reads sys.argv" in run(workdir, "fit.py", "--fast", code=1, **NO_TRIAL).stderr
+    assert "reads sys.argv" in run(workdir, "fit.py", "--fast", code=1, **PUBLIC, **NO_TRIAL).stderr
+
+
+def test_private_host_gets_a_variable_and_the_command_line_on_request(tmp_path):
+    workdir = project(tmp_path, "return os.getenv('COLOUR'), '--fast' in sys.argv", rounds=[[0]])
+    for colour in ("red", "blue"):
+        ran = run(workdir, "fit.py", "--fast", COLOUR=colour, **NO_TRIAL)
+        assert ran.stdout == f"[({colour!r}, True)]\n"
+
+
+def test_initializer_gets_a_variable_on_request(tmp_path):
+    workdir = project(tmp_path, "return colour", rounds=[[0]])
+    source = (workdir / "fit.py").read_text().replace("Executor()", "Executor(initializer=begin)")
+    begin = "def begin():\n    global colour\n    colour = os.getenv('COLOUR')\n\ndef place"
+    (workdir / "fit.py").write_text(source.replace("def place", begin))
+    assert run(workdir, "fit.py", COLOUR="red", **NO_TRIAL).stdout == "['red']\n"
 
 
 def test_existing_table_is_continued_or_replaced_as_it_would_be_locally(tmp_path):

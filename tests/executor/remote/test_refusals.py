@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from concurrent.futures import Future
@@ -9,6 +10,7 @@ from contextlib import nullcontext, suppress
 
 import pytest
 from masters import TIMEOUT, Workdir
+from pool_files import script
 from served_masters import install_keys
 from variants import sweep_only
 
@@ -106,6 +108,7 @@ JOBLIB_FALLS_BACK = """from joblib import Parallel, delayed
         sweep_only(BAD_HOSTS, "with Pool() as pool: pool.apply_async(fit, [1]).wait()", 1),
         sweep_only(BAD_HOSTS, "pool = Pool(); pool.imap(fit, [1]); pool.close(); pool.join()", 1),
         sweep_only(BAD_HOSTS, CATCHES_EACH, 0),
+        (BAD_HOSTS, JOINS.format("") + "; raise SystemExit(0)", 0),
         (NO_BACKEND, CATCHES_EACH, 2),
         pytest.param(NO_BACKEND, JOBLIB_FALLS_BACK, 0, id="joblib"),
         (NO_BACKEND, FALLS_BACK.format("imap"), 0),
@@ -123,3 +126,57 @@ def test_exit_code_tells_of_calls_that_the_script_has_overlooked(tmp_path, flags
     assert (ran.returncode, ran.stdout) == (code, "handler\n"), ran.stderr
     assert (f"so the exit code is {code}" in ran.stderr) == bool(code)
     assert (workdir / "unclosed").read_text() == "kept"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "code"), [("../results/a.txt", 1), ("run.sh", 0)])
+def test_run_fails_if_a_calls_only_output_is_withheld(tmp_path, name, code):
+    (tmp_path / "results").mkdir()
+    body = f"Path(' {name}'.strip()).touch(); return 7"
+    workdir = script(tmp_path / "job", body, "skip_trial=True", [0])
+    install_keys(workdir / ".pyboinc/local")
+    command = [sys.executable, "fit.py", "--serve=127.0.0.1:0", "--workers=1"]
+    ran = subprocess.run(
+        command, cwd=workdir.path, capture_output=True, text=True, check=False, timeout=TIMEOUT
+    )
+    assert (ran.returncode, ran.stdout) == (code, "[7]\n"), ran.stderr
+    assert "PYBOINC_OUTPUTS=" in ran.stderr
+
+
+ENDING = """
+import atexit, sys
+from pyboinc.executor.script_exit import SCRIPT_EXIT
+
+def main():
+    SCRIPT_EXIT.find_script()
+    if sys.argv[1] == "True":
+        SCRIPT_EXIT.observe()
+
+atexit.register(lambda: print(SCRIPT_EXIT.has_chosen_code()))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("ending", "is_observed", "has_chosen"),
+    [
+        ("main()", True, False),
+        ("main()", False, False),
+        ("main(); sys.exit(0)", True, True),
+        ("main(); exit(0)", True, True),
+        ("main(); raise SystemExit(75)", True, True),
+        ("main(); sys.exit(75)", False, True),
+        ("sys.exit(main())", True, False),
+        ("import click; click.command(main)([])", True, False),
+        ("main()\ntry: sys.exit(75)\nexcept SystemExit: pass", True, False),
+    ],
+)
+def test_only_an_explicit_exit_code_is_the_scripts_choice(
+    tmp_path, ending, is_observed, has_chosen
+):
+    (tmp_path / "fit.py").write_text(ENDING + ending)
+    # Coverage's tracer would take the place of the one that observes the exit.
+    environ = {name: value for name, value in os.environ.items() if "COVERAGE" not in name}
+    command = [sys.executable, "fit.py", str(is_observed)]
+    ran = subprocess.run(command, cwd=tmp_path, env=environ, capture_output=True, check=False)
+    assert ran.stdout.decode() == f"{has_chosen}\n", ran.stderr

@@ -36,6 +36,7 @@ from pyboinc.archive.job_kind import JobKind
 from pyboinc.archive.packing import PackedArchive
 from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.executor.paths_in_text import home_directory
+from pyboinc.executor.remote.function_programs import other_pythons
 from pyboinc.executor.remote.packing.data_files import (
     describe_large_files,
     files_to_send,
@@ -228,6 +229,7 @@ def _manifest(
         "imported_variables": requirements.imported_variables,
         "result_classes": function.definitions.installed_result_classes(),
         "output_folders": requirements.output_folders,
+        "other_pythons": other_pythons(),
         "own_entries_of_home": own_entries_of_home(function),
         "executable": [
             program.archive_path(name)

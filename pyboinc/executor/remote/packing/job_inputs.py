@@ -14,6 +14,7 @@ from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError, EncodeError
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.executor.remote import notes
+from pyboinc.executor.remote.function_programs import FunctionPrograms
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive, PreparedJob
 from pyboinc.executor.remote.packing.value_packer import ValuePacker
@@ -55,6 +56,7 @@ class JobInputs:
     guard: CredentialGuard
     directory: JobDirectory
     work_directories: WorkDirectories
+    programs: FunctionPrograms
     written_by_trials: set[str] = field(default_factory=set)
     """What trials have left among the real files.  Their calls must not find it on a host."""
     _existing: list[str] = field(default_factory=list, init=False)
@@ -100,6 +102,7 @@ class JobInputs:
             starts_program=requirements.starts_program
             or (requirements.is_trial_incomplete and self.has_quorum),
             is_trial_incomplete=requirements.is_trial_incomplete,
+            optional_programs=sorted(self.programs.optional) or (),
             has_quorum=self.has_quorum,
             only=self._stable_patterns(archive),
         )

@@ -68,6 +68,8 @@ class Requirements:
     """The variables that a GPU job computes by importing the script; None for other jobs."""
     home: str = ""
     """The name of the user's home directory, if ``~`` is to lead to its copy on a host."""
+    shares_home: bool = False
+    """Whether ``~`` instead keeps its path, for hosts that mount the user's home directory."""
     are_hosts_private: bool | None = None
     """Whether the files were selected for private hosts; None in archives of earlier releases."""
     trusts_results: bool = False
@@ -137,8 +139,8 @@ def variables_matching(patterns: Sequence[str]) -> list[str]:
 def environment_of(requirements: Requirements) -> dict[str, str]:
     """Return the environment variables to send: those that the call read by name, and ``TZ``."""
     names = of_kind(requirements.reads, ReadKind.ENVIRONMENT)
-    if "HOME" not in requirements.named_variables:  # a host translates it
-        names.pop("HOME", None)
+    if not (requirements.shares_home or "HOME" in requirements.named_variables):
+        names.pop("HOME", None)  # a host translates it
     variables = {name: os.environ[name] for name in names if name in os.environ}
     return variables | {"TZ": os.environ.get("TZ") or _time_zone()}
 

@@ -97,6 +97,7 @@ def with_inherited(
         or (read.kind is ReadKind.PATH and os.path.isfile(path_for(read.name)))
     }
     directories = {name for name in inherited.output_folders if os.path.isdir(path_for(name))}
+    shares_home = requirements.shares_home or inherited.shares_home
     return replace(
         requirements,
         reads=reads | requirements.reads,
@@ -104,5 +105,6 @@ def with_inherited(
         sends_named_files=requirements.sends_named_files or inherited.sends_named_files,
         sends_arguments=requirements.sends_arguments or inherited.sends_arguments,
         reads_outputs=requirements.reads_outputs or inherited.reads_outputs,
-        home=requirements.home or inherited.home,
+        home="" if shares_home else requirements.home or inherited.home,
+        shares_home=shares_home,
     )

@@ -234,23 +234,24 @@ class CallComparer:
     ) -> tuple[TrialPair, MissingFiles]:
         """Rerun the sandbox while files are missing; return the last trials and the added files."""
 
-        def run(job: PreparedJob) -> TrialPair:
+        def run(job: PreparedJob) -> tuple[TrialPair, MissingFiles]:
+            # While the sandbox runs, a host's request may give the same calls further files.
+            sent = archive.names_sent(calls)
             remote = early.take(archive, calls, local) if early else None
-            return TrialPair(self.function.name, local, remote or self._run_job(job))
+            trials = TrialPair(self.function.name, local, remote or self._run_job(job))
+            sent.update(map(self.function.program.name_of, self.jobs.written_by_trials))
+            return trials, trial_files.find_missing_files(archive, calls, trials, sent)
 
         supplied = MissingFiles.none()
-        trials = run(first_job)
+        trials, missing = run(first_job)
         for _ in range(_MAX_REPEATS):
-            missing = trial_files.find_missing_files(
-                archive, calls, trials, self.jobs.written_by_trials
-            )
             if not (missing.names and self._should_supply(archive, trials, calls, missing)):
                 break
             larger_job = self._job_with(archive, calls, missing)
             if larger_job is None:
                 break
-            trials = run(larger_job)
             supplied = supplied.joined(missing)
+            trials, missing = run(larger_job)
         return trials, supplied
 
     def _should_supply(

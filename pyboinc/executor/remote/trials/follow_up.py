@@ -17,6 +17,7 @@ from functools import partial
 from pyboinc.errors import ConfigurationError, EncodeError, SlaveError
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.call_review import CallReview, CallVerdict, ReturnedCall
+from pyboinc.executor.remote.function_programs import ProgramNeed
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.patterns.derived_outputs import extend
 from pyboinc.executor.remote.program.remote_function import RemoteCall
@@ -26,6 +27,7 @@ from pyboinc.executor.remote.trials.background import BackgroundTask
 from pyboinc.executor.remote.trials.comparison import CallComparer
 from pyboinc.executor.remote.trials.launcher import OutOfMemory, Trial, time_limit
 from pyboinc.executor.remote.trials.output_trials import OutputTrials, SandboxedCall
+from pyboinc.executor.remote.trials.program_trials import does_the_same
 from pyboinc.slave.files_left import may_be_result
 
 _MAX_FRUITLESS_TRIALS = 3
@@ -55,6 +57,10 @@ class FollowUpTrials:
         if self._host_error and self.review.lacks_expected_files(returned):
             raise copy_error(self._host_error)
         if self.task:
+            return CallVerdict.HOLD
+        if programs := self.review.programs_in_doubt(returned):
+            self.show_note(notes.comparing_without(self.comparer.function.name, sorted(programs)))
+            self.task = BackgroundTask(partial(self._decide_on_programs, programs, returned))
             return CallVerdict.HOLD
         has_given_up = self._fruitless_trials >= _MAX_FRUITLESS_TRIALS
         if call.was_tried_here or has_given_up or self.comparer.builder.skips_trial:
@@ -102,6 +108,17 @@ class FollowUpTrials:
             self._calls_to_resend.add(returned.call)
         elif not needed_pattern or self.review.needs_pattern(returned):
             self._fruitless_trials += 1
+
+    def _decide_on_programs(self, names: set[str], returned: ReturnedCall) -> None:
+        """Make the programs optional if the call, which has lacked them, does the same here."""
+        try:
+            local = self.comparer.run_locally([returned.call])
+        except (ConfigurationError, EncodeError, OutOfMemory):
+            local = Trial.empty()
+        if does_the_same(self.comparer.function, returned, local):
+            self.review.programs.optional.update(names)
+        else:
+            self.review.programs.update(dict.fromkeys(names, ProgramNeed.REQUIRED))
 
     def _try_call(self, archive: FunctionArchive, returned: ReturnedCall) -> bool:
         """Learn from a trial of the call; return whether it has got further inputs."""

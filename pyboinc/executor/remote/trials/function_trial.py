@@ -16,9 +16,13 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from pathlib import Path
 
 from pyboinc.analysis.job_files import ArchiveTooLarge
 from pyboinc.errors import ConfigurationError
+from pyboinc.executor.call_reads import Dependency
+from pyboinc.executor.named_directories import own_directories_of
+from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
@@ -46,6 +50,7 @@ from pyboinc.executor.remote.trials.launcher import (
 from pyboinc.executor.remote.trials.output_trials import OutputTrials
 from pyboinc.executor.remote.trials.program_trials import programs_named_in, try_without_programs
 from pyboinc.executor.remote.trials.trial_files import MissingFiles
+from pyboinc.reuse.record import ReadKind
 
 MAX_WAIT_SECONDS = 10
 """How long hosts wait for a trial of slow calls."""
@@ -54,6 +59,8 @@ PROBE_SECONDS = 4
 """The time limit of a probe.  Two fit into the wait: those of the first and of the last call."""
 
 _MAX_SAMPLE_SIZE = 32
+
+_HOME = Dependency(ReadKind.ENVIRONMENT, "HOME")
 
 
 @dataclass
@@ -215,6 +222,11 @@ class FunctionTrial:
                 comparison.trials.differing_package_settings()
             ):
                 archive, comparison = attempt(requirements)
+            # A directory is not sent just because a command names it, but hosts may share it.
+            if comparison.problem and requirements.starts_program and _HOME in requirements.reads:
+                shared = attempt(replace(requirements, home="", shares_home=True))
+                if _passes_with_shared_home(shared[1]):
+                    return shared
         return archive, comparison
 
     def _run_first_call(self, early: EarlySandbox) -> Trial:
@@ -323,6 +335,14 @@ class FunctionTrial:
         if archive.requirements.programs == self.builder.programs.needs:
             return archive
         return self.builder.repack(archive, archive.requirements)
+
+
+def _passes_with_shared_home(comparison: CallComparison) -> bool:
+    """A command must name the directory, so that a host can fail the call if it lacks that."""
+    directories = map(Path, own_directories_of(comparison.trials.remote.command_paths))
+    return not comparison.problem and any(
+        directory.is_relative_to(home_directory()) for directory in directories
+    )
 
 
 def sample(calls: Sequence[RemoteCall], count: int = _MAX_SAMPLE_SIZE) -> list[RemoteCall]:

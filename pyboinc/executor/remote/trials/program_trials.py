@@ -12,12 +12,17 @@ import time
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.call_reads import of_kind
+from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.remote import notes
+from pyboinc.executor.remote.call_review import ReturnedCall
 from pyboinc.executor.remote.function_programs import ProgramNeed
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
+from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.comparison import CallComparer, TriedCalls
 from pyboinc.executor.remote.trials.launcher import Trial, TrialPair
 from pyboinc.reuse.record import ReadKind
+from pyboinc.slave.files_left import may_be_result
 
 _BUDGET_SECONDS = 10.0
 """No further program is tried after this time.  Hosts report it if they miss one of the rest."""
@@ -59,6 +64,25 @@ def has_gone_wrong(trials: TrialPair, without: Trial) -> bool:
         return False
     # A call that ends early, or writes fewer files, has given up.
     return not usual.results or _count_files(without) < _count_files(trials.remote)
+
+
+def does_the_same(function: RemoteFunction, returned: ReturnedCall, local: Trial) -> bool:
+    """Whether a *local* run has the result and the files of a call that a host has *returned*.
+
+    A call with neither has left nothing to compare.
+    """
+    if local.was_cut_short or not local.has_only_results:
+        return False
+    result = returned.output.results[returned.position]
+    files = returned.output.returned_files.get(returned.position, ())
+    output = JobOutput([result], returned_files={0: files})
+    if TrialPair("", local, Trial.empty()._replace(output=output)).describe_difference():
+        return False
+    here = trial_files.written_locally(function, returned.requirements, local)
+    there = trial_files.returned_by_host(function, output)
+    paths = [path for path in {*here, *there} if may_be_result(function.program.name_of(path))]
+    are_equal = all(here.get(path) and here[path] == there.get(path) for path in paths)
+    return are_equal and (result is not None or bool(paths))
 
 
 def _has_other_result(trials: TrialPair, without: Trial) -> bool:

@@ -442,13 +442,12 @@ def find_missing_files(
     archive: FunctionArchive,
     calls: Sequence[RemoteCall],
     trials: TrialPair,
-    written_by_trials: Set[str],
+    sent: Set[str],
 ) -> MissingFiles:
-    """Return the unsent files that *calls* read locally or looked for in the sandbox."""
+    """Return the files besides those *sent* that *calls* read locally or sought in the sandbox."""
     function = archive.function
     name_of = function.program.name_of
     remote = trials.remote.output
-    sent = archive.names_sent(calls) | set(map(name_of, written_by_trials))
     outputs = written_unread(function, trials.local)
 
     by_call = []
@@ -469,7 +468,7 @@ def find_missing_files(
 
 
 def _request_exact_lookups(
-    function: RemoteFunction, output: JobOutput, position: int, sent: set[str]
+    function: RemoteFunction, output: JobOutput, position: int, sent: Set[str]
 ) -> set[str]:
     """Request and return the unsent files that a sandboxed call looked up by exact name.
 
@@ -483,7 +482,7 @@ def _request_exact_lookups(
     return _allowed_in_sandbox(function, names)
 
 
-def _find_unsent(function: RemoteFunction, patterns: Iterable[str], sent: set[str]) -> list[str]:
+def _find_unsent(function: RemoteFunction, patterns: Iterable[str], sent: Set[str]) -> list[str]:
     directories = (function.program.job_directory, os.sep)
     return find_missed_files(directories, patterns, sent, is_users_file)
 

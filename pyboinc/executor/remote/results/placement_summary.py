@@ -1,0 +1,42 @@
+"""Tells the user which of their directories hosts have written to without a pattern."""
+
+from __future__ import annotations
+
+import os
+
+from pyboinc.executor.remote.results.received_file import ReceivedFile
+from pyboinc.messages.formatting import pluralize, printable_line, shorten_list
+
+
+class PlacementSummary:
+    """Collects the files that were put in place although nothing had named them."""
+
+    def __init__(self) -> None:
+        self._names: set[str] = set()
+
+    def add(self, file: ReceivedFile) -> None:
+        if not file.match.patterns:
+            self._names.add(file.display_name)
+
+    def take_line(self) -> str | None:
+        """Describe the files since the last call; return None if there are none."""
+        if not self._names:
+            return None
+        places = shorten_list(sorted(set(map(_place_of, self._names))))
+        line = f"{pluralize(len(self._names), 'file')} came back without a pattern, in {places}"
+        self._names.clear()
+        return printable_line(line)
+
+
+def _place_of(name: str) -> str:
+    """Return the outermost directory that tells the user something.
+
+    >>> [_place_of(name) for name in ("a.csv", "runs/1/a.csv", "../results/1/a.csv")]
+    ['./', 'runs/', '../results/']
+    """
+    place = ""
+    for part in name.split("/")[:-1]:
+        place += f"{part}/"
+        if part != os.pardir:
+            break
+    return place or "./"

@@ -1,0 +1,75 @@
+"""Finds out whether the script has chosen its exit code, which Python tells no exit handler.
+
+``sys.exit(75)`` and ``sys.exit(0)`` choose one.  ``sys.exit(None)`` does not, nor does a library
+such as click, which exits with 0 whenever the user's function returns.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from opcode import opname
+from traceback import walk_tb
+from types import FrameType
+from typing import Any
+
+from pyboinc.introspection.user_code import is_users_file
+
+
+class ScriptExit:
+    """Holds the top-level frame of the running script, which outlives its end."""
+
+    def __init__(self) -> None:
+        self._frame: FrameType | None = None
+        self._last_exit_is_default = False
+
+    def find_script(self) -> None:
+        """Call this while the script is running."""
+        self._frame = _top_level_frame() or self._frame
+
+    def observe(self) -> None:
+        """Trace the script's top level from now on, to see the value of its ``SystemExit``.
+
+        Tracing slows the script down, so call this only when the exit code is at stake.
+        """
+        is_main_thread = threading.current_thread() is threading.main_thread()
+        if self._frame and is_main_thread and sys.gettrace() is None:  # no debugger is active
+            self._frame.f_trace_lines = False
+            self._frame.f_trace = self._on_event
+            sys.settrace(lambda *_: None)
+
+    def has_chosen_code(self) -> bool:
+        """Call this at exit, unless the script has ended with a traceback.
+
+        A ``SystemExit`` that was not observed counts as a choice.
+        """
+        if self._frame is None:
+            return False
+        last_instruction = opname[self._frame.f_code.co_code[self._frame.f_lasti]]
+        return not (last_instruction.startswith("RETURN_") or self._last_exit_is_default)
+
+    def _on_event(self, frame: FrameType, event: str, details: Any) -> Any:
+        if event == "exception" and isinstance(details[1], SystemExit):
+            _, error, traceback = details
+            *_, (origin, _) = walk_tb(traceback)
+            is_by_user = is_users_file(origin.f_code.co_filename) or _is_builtin_exit(origin)
+            self._last_exit_is_default = error.code is None or not (error.code or is_by_user)
+        return self._on_event
+
+
+def _is_builtin_exit(frame: FrameType) -> bool:
+    return frame.f_globals.get("__name__") == "_sitebuiltins"
+
+
+def _top_level_frame() -> FrameType | None:
+    main = vars(sys.modules["__main__"])
+    frame = sys._current_frames().get(threading.main_thread().ident or 0)
+    outermost = None
+    while frame is not None:
+        if frame.f_globals is main:
+            outermost = frame
+        frame = frame.f_back
+    return outermost
+
+
+SCRIPT_EXIT = ScriptExit()

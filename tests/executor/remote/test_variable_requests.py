@@ -1,0 +1,40 @@
+"""Tests which environment variables a host gets on request."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyboinc.executor.remote import variable_requests
+from pyboinc.executor.remote.packing.requirements import Requirements
+from pyboinc.executor.remote.variable_requests import VariableRequests
+
+
+@pytest.mark.parametrize("is_private", [True, False], ids=["private", "public"])
+@pytest.mark.parametrize(
+    ("name", "value", "is_sent_if_private"),
+    [
+        ("USER", "ann", True),
+        ("PWD", "/study", True),
+        ("TOKENIZERS_PARALLELISM", "false", True),
+        ("HF_TOKEN", "words", False),
+        ("PGPASSWORD", "x", False),
+        ("SERVICE_KEY_2", "words", False),
+        ("DATABASE_URL", "postgres://ann:" + "dummy4711words@db/study", False),
+        ("PYBOINC_LAB", "1", False),
+        ("NOT_SET_HERE", None, False),
+        ("sys.argv", "--fast", True),
+        ("sys.argv", "--api-key=words", False),
+    ],
+)
+def test_only_a_private_host_gets_a_variable_and_never_a_secret_one(
+    monkeypatch, name, value, is_sent_if_private, is_private
+):
+    monkeypatch.setattr(variable_requests, "program_arguments", lambda: [value])
+    if value and name != "sys.argv":
+        monkeypatch.setenv(name, value)
+    requests = VariableRequests(is_private)
+    assert requests.grant([name], Requirements()) == [name] * (is_private and is_sent_if_private)
+
+    with_it = requests.add_to(Requirements())
+    assert requests.are_all_in(with_it)
+    assert requests.grant([name], with_it) == []  # or a host could have a call resent forever
