@@ -40,7 +40,6 @@ from pyboinc.executor.remote.program.remote_function import (
     RemoteFunction,
 )
 from pyboinc.executor.remote.results.host_reports import HostReports
-from pyboinc.executor.remote.results.installations import is_in_installation
 from pyboinc.executor.remote.results.placement_policy import reason_to_need_pattern
 from pyboinc.executor.remote.shared_appends import SharedAppends
 from pyboinc.executor.remote.variable_requests import VariableRequests
@@ -325,12 +324,9 @@ class CallReview:
         return matches_outputs(program.path_for(name), program.output_roots, self.outputs)
 
     def _is_placeable(self, name: str) -> bool:
-        program = self.function.program
-        path = program.path_for(name)
-        return not reason_to_need_pattern(
-            name_below(self.requests.directories.for_outputs(), path),
-            is_in_installation=is_in_installation(path, program.output_roots),
-        )
+        """An installation is not considered: no host's file should prompt a pattern for one."""
+        path = self.function.program.path_for(name)
+        return not reason_to_need_pattern(name_below(self.requests.directories.for_outputs(), path))
 
     def lacks_expected_files(self, returned: ReturnedCall) -> bool:
         """Whether the call has written nothing, unlike the calls that ran to their end here."""
