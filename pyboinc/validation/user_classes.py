@@ -56,8 +56,11 @@ class UserClasses:
 
     def add_installed(self, classes: Iterable[type]) -> None:
         """Allow *classes* from installed packages, which the program's own calls use."""
-        self._installed_classes |= {(cls.__module__, cls.__qualname__): cls for cls in classes}
-        self._registry = None
+        for cls in classes:
+            name = cls.__module__, cls.__qualname__
+            if self._installed_classes.get(name) is not cls:
+                self._installed_classes[name] = cls
+                self._registry = None
 
     def import_modules(self) -> None:
         """Import all modules that define classes, whether a value needs them or not."""

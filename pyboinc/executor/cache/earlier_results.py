@@ -184,7 +184,12 @@ class EarlierResults:
     def _examine_job(self, sequence: int, workers: WorkersView) -> CachedJob:
         job = self.stored.directory.spool.call(sequence)
         archive = self.stored.archive_of(job)
+        # The job has the key of a call of this run, which may thus return the same classes.
+        self.stored.allow_classes(archive)
         output = self.stored.read_output(sequence) or JobOutput()
+        change = self.changes.change_of_job(job)
+        if not output.results and (name := self.stored.find_unknown_class(sequence)):
+            change = change or FoundChange(f"the class {name} cannot be loaded")
         finished_run = self.history.finished.get(sequence) if archive.is_local else None
         if archive.is_local:
             has_finished = finished_run is not None
@@ -197,7 +202,7 @@ class EarlierResults:
             is_local=archive.is_local,
             finished_run=finished_run,
             results=results,
-            change=self.changes.change_of_job(job),
+            change=change,
         )
 
     def _examine_local_calls(

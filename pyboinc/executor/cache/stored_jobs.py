@@ -15,12 +15,14 @@ from functools import cache, cached_property
 from hashlib import sha256
 from itertools import chain
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any, NamedTuple
 from zipfile import ZipFile
 
 from pyboinc import codec
 from pyboinc.analysis.file_digests import file_digest
 from pyboinc.archive.job_kind import JobKind
+from pyboinc.codec.load_context import UnknownClass
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.call_reads import Reads, reads_in
 from pyboinc.executor.function_version import VersionHeader
@@ -70,6 +72,17 @@ class StoredArchive(NamedTuple):
     def function_digest(self) -> str:
         return VersionHeader.of(self.version).function_digest
 
+    def import_classes(self) -> Iterator[type]:
+        """Yield the classes that its jobs were allowed to return, as far as they still exist.
+
+        The program itself has listed them when it packed the archive; no host can add a name.
+        Earlier releases listed only those of the trial's result.
+        """
+        for name in self.manifest.get("allowed_classes", self.manifest.get("result_classes", ())):
+            with suppress(Exception):  # importing a library may raise anything
+                if isinstance(cls := resolve_name(name), type):
+                    yield cls
+
 
 class StoredJobs:
     """The pools' jobs in *directory* when this run began.  *unpack* decodes a job's output.
@@ -84,6 +97,8 @@ class StoredJobs:
         self._unpack = unpack
         self.load_pickles: Callable[[int, JobOutput], JobOutput] = lambda sequence, output: output
         """Loads the pickles in a job's output, if its host is trusted.  Only a pool sets this."""
+        self.allow_classes: Callable[[StoredArchive], None] = lambda archive: None
+        """Lets outputs have the classes of an archive.  Likewise."""
         self.count: int = previous.count if previous else len(directory.spool)
         self.last_run: Set[int] = previous.last_run if previous else {*directory.program.jobs()}
         """The sequences of the jobs that the previous run of the program asked for."""
@@ -123,9 +138,23 @@ class StoredJobs:
         """Return the output of a job, or what it finished before a kill; None if there is none."""
         if sequence in self._call_logs:
             return output_from_records(longest_log(self._call_logs[sequence]))
+        with suppress(RejectedResult):
+            return self._decode_output(sequence)
+        return None
+
+    def find_unknown_class(self, sequence: int) -> str | None:
+        """Return the name of a class that keeps the output of a job from being read."""
+        try:
+            self._decode_output(sequence)
+        except RejectedResult as refusal:
+            if isinstance(unknown := refusal.__cause__, UnknownClass):
+                return f"{unknown.module}.{unknown.name}"
+        return None
+
+    def _decode_output(self, sequence: int) -> JobOutput | None:
         budget = results_budget(self.directory.run_record.max_output)
         if path := self._path_of_output(sequence):
-            with suppress(FileNotFoundError, RejectedResult):
+            with suppress(FileNotFoundError):
                 return self._unpack(codec.decode(path.read_bytes(), codec.Registry({}), budget))
         return None
 

@@ -20,6 +20,7 @@ from pyboinc.errors import ConfigurationError, DirectoryBusy, PyboincError
 from pyboinc.executor import simulation_hooks
 from pyboinc.executor.cache.earlier_results import EarlierResults
 from pyboinc.executor.cache.outdated_results import find_outdated
+from pyboinc.executor.cache.stored_jobs import StoredArchive
 from pyboinc.executor.dispatch.pending_jobs import PendingJobs
 from pyboinc.executor.job_output import JobOutput, unpack_output
 from pyboinc.executor.pickles import create_secret_key
@@ -86,6 +87,9 @@ class PoolBatch(MasterBatch):
     def unpack(self, raw_output: Any) -> JobOutput:
         return unpack_output(self.directory, self.calls.classes.decode, raw_output)
 
+    def _allow_classes(self, archive: StoredArchive) -> None:
+        self.calls.classes.add_installed(archive.import_classes())
+
     def adopt_settings(self, other: PoolBatch) -> None:
         """Run the next phases with the settings of *other*, which has not been opened.
 
@@ -135,6 +139,7 @@ class PoolBatch(MasterBatch):
         previous_results = None if previous is None else previous.earlier
         earlier = EarlierResults(directory, self.unpack, self.settings.reuse, previous_results)
         earlier.stored.load_pickles = pickles.load_if_trusted
+        earlier.stored.allow_classes = self._allow_classes
         if self.phase == 1:
             create_secret_key(directory.state)
             copy_socket.forget_addresses(str(directory.state))

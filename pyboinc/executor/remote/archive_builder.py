@@ -214,6 +214,7 @@ class ArchiveBuilder:
             values = {name: function.encoder.values.reload(name, digests[name]) for name in digests}
         except FileNotFoundError:
             return None
+        self.store.classes.add_installed(function.definitions.classes())
         self.programs.update(requirements.programs)
         self.jobs.packer.adopt(stored.path, self.jobs.directory.large_files)
         with suppress(FileNotFoundError):
