@@ -303,7 +303,10 @@ class Pool(multiprocessing.pool.Pool):
             self._state = _stdlib.CLOSE
 
     def terminate(self) -> None:
-        """Stop the workers immediately.  Finished results are kept for the program's next run."""
+        """Stop the workers immediately.  Finished results are kept for the program's next run.
+
+        This cancels the jobs on other computers, unless it follows Ctrl-C.
+        """
         self._state = _stdlib.TERMINATE
         self._executor._note_interruption()
         self._results.stop()
@@ -317,6 +320,7 @@ class Pool(multiprocessing.pool.Pool):
         # The simulator listens for this audit event, because it delays results until the program
         # waits for them.
         sys.audit("pyboinc.pool_join", self, self._results.is_idle)
+        self._executor._stop_after_ctrl_c(wants_results=True)
         self._results.wait_until_idle()
         self._results.stop()
         self._executor._refusals.raise_if_overlooked()
@@ -324,6 +328,7 @@ class Pool(multiprocessing.pool.Pool):
     def __exit__(self, error_type: Any, error: BaseException | None, trace: Any) -> None:
         try:
             if isinstance(error, KeyboardInterrupt):  # the executor explains how to resume
+                self._executor._note_interruption()
                 self._results.request_stop()
                 self._executor.__exit__(error_type, error, trace)
         finally:

@@ -9,6 +9,7 @@ so ``batch.calls`` and the journal count jobs, not the pool's calls.
 from __future__ import annotations
 
 import secrets
+import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -21,6 +22,7 @@ from pyboinc.executor import simulation_hooks
 from pyboinc.executor.cache.earlier_results import EarlierResults
 from pyboinc.executor.cache.outdated_results import find_outdated
 from pyboinc.executor.cache.stored_jobs import StoredArchive
+from pyboinc.executor.ctrl_c import CTRL_C
 from pyboinc.executor.dispatch.pending_jobs import PendingJobs
 from pyboinc.executor.job_output import JobOutput, unpack_output
 from pyboinc.executor.pickles import create_secret_key
@@ -206,8 +208,21 @@ class PoolBatch(MasterBatch):
         record.files = {}
         ProgramVariables(self.directory).record_changes(edition, self.phase)
 
+    def has_ctrl_c(self) -> bool:
+        """Whether jobs go to hosts, and Ctrl-C was pressed since the program submitted calls."""
+        return CTRL_C.was_pressed() and self.sends_jobs()
+
+    def stop_if_requested(self) -> None:
+        # Python waits for the master's thread at exit, even if no pool has been shut down.
+        if not threading.main_thread().is_alive() and self.has_ctrl_c():
+            handled, total = self._owner.handled_and_total()
+            self.must_stop |= handled < total
+        super().stop_if_requested()
+
     def cancel_uncalled_once(self) -> None:
         if self._must_cancel_uncalled and self.uncalled:
+            if self.has_ctrl_c():  # the program may have been about to ask for them
+                return
             self.uncalled.withdraw_unfinished(self.phase)
         self._must_cancel_uncalled = False
 

@@ -22,6 +22,7 @@ from weakref import WeakSet
 from pyboinc.config import PoolSize
 from pyboinc.config.limits import GPU_LIMITS
 from pyboinc.errors import ConfigurationError, Interrupted, PyboincError
+from pyboinc.executor.ctrl_c import CTRL_C
 from pyboinc.executor.dispatch.call_replay import SLOT_VARIABLE, PoolReplay
 from pyboinc.executor.dispatch.inbox import AbandonedPool, Announcement, CallInbox, Submission
 from pyboinc.executor.dispatch.pool_master import PoolMaster
@@ -30,6 +31,7 @@ from pyboinc.executor.local.program_copy import MASTER_THREAD_NAME
 from pyboinc.executor.remote.refusals import Refusals, copy_error, report_at_exit
 from pyboinc.master.background_work import run_before_master
 from pyboinc.master.caller import Caller
+from pyboinc.master.exits import has_shown_error
 from pyboinc.master.next_command import LOCATION_SETTINGS
 from pyboinc.reuse.listener import LISTENER
 
@@ -79,6 +81,8 @@ class Session:
             if self._thread is None:
                 self.master.batch.close()
         self.master.batch.mention_returned_files()
+        if isinstance(self.error, Interrupted) and self.has_ctrl_c() and not has_shown_error():
+            self.master.batch.show_notes(str(self.error))
         uncaught = getattr(sys, "last_value", None)
         if not isinstance(uncaught, KeyboardInterrupt):
             self._record_finished_run(is_exiting=True)
@@ -142,6 +146,18 @@ class Session:
     @property
     def has_cancelled_calls(self) -> bool:
         return self.master.progress.cancelled > 0
+
+    @property
+    def has_unfinished_calls(self) -> bool:
+        return bool(self.master.progress.unfinished or self._inbox.futures())
+
+    def watch_for_ctrl_c(self) -> None:
+        """In a notebook, an interruption concerns only its cell, so the signal is not watched."""
+        if self.caller.program is not None:
+            CTRL_C.watch()
+
+    def has_ctrl_c(self) -> bool:
+        return self.master.batch.has_ctrl_c()
 
     def submit(self, submissions: Sequence[Submission]) -> None:
         if self.replay:

@@ -1,0 +1,83 @@
+"""Remembers that the user has pressed Ctrl-C, so that ending a pool then cancels no job on hosts.
+
+A script may catch the ``KeyboardInterrupt``, or have a signal handler of its own, and terminate its
+pool only later.  So the signal itself is observed, through Python's wakeup descriptor, which leaves
+the script's handlers alone.  Where that is impossible, only the exception is noticed.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import threading
+from contextlib import suppress
+
+
+class _CtrlC:
+    def __init__(self) -> None:
+        self._was_pressed = False
+        self._pipe: tuple[int, int] | None = None
+        self._lock = threading.RLock()  # reentrant, because a signal handler may end a pool
+        os.register_at_fork(after_in_child=self._stop_watching)
+
+    def watch(self) -> None:
+        """Observe the signal from now on, unless an event loop has the wakeup descriptor."""
+        if self._pipe or not _is_main_thread():
+            return
+        self._pipe = os.pipe()
+        for descriptor in self._pipe:
+            os.set_blocking(descriptor, False)
+        previous = signal.set_wakeup_fd(self._pipe[1], warn_on_full_buffer=False)
+        if previous != -1:
+            signal.set_wakeup_fd(previous)
+
+    def _stop_watching(self) -> None:
+        """In a fork: do not report its signals to the program, nor take the program's."""
+        self._lock = threading.RLock()
+        if self._pipe:
+            current = signal.set_wakeup_fd(-1)
+            if current != self._pipe[1]:
+                signal.set_wakeup_fd(current)
+            for descriptor in self._pipe:
+                os.close(descriptor)
+            self._pipe = None
+
+    def forget(self) -> None:
+        """If called in the main thread, take it that the program has gone on after any Ctrl-C."""
+        if _is_main_thread():
+            self._read_signals()
+            self._was_pressed = False
+
+    def was_pressed(self) -> bool:
+        """Whether Ctrl-C was pressed.  Once one thread has noticed that, all threads know it."""
+        self._read_signals()
+        # At a prompt, an uncaught exception may be long past.
+        uncaught = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
+        if is_caused_by_interrupt(sys.exc_info()[1]) or is_caused_by_interrupt(uncaught):
+            self._was_pressed = True
+        return self._was_pressed
+
+    def _read_signals(self) -> None:
+        with self._lock, suppress(OSError):  # the pipe is empty
+            while self._pipe and (numbers := os.read(self._pipe[0], 4096)):
+                if signal.SIGINT in numbers:
+                    self._was_pressed = True
+
+
+CTRL_C = _CtrlC()
+
+
+def is_caused_by_interrupt(error: BaseException | None) -> bool:
+    while error is not None and not isinstance(error, KeyboardInterrupt):
+        error = error.__context__
+    return error is not None
+
+
+def has_own_handler() -> bool:
+    """Whether Ctrl-C calls a function of the program's, instead of raising an exception."""
+    return signal.getsignal(signal.SIGINT) is not signal.default_int_handler
+
+
+def _is_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
