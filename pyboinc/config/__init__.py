@@ -160,6 +160,7 @@ class Settings:
     public_hosts: bool
     trust_results: bool
     skip_trial: bool
+    keep_generators: bool
     allow_credentials: tuple[str, ...]
     reuse: str
     fresh: bool

@@ -61,6 +61,7 @@ class SettingKeywords(LimitKeywords, total=False):
     public_hosts: bool | str | None
     trust_results: bool | str | None
     skip_trial: bool | str | None
+    keep_generators: bool | str | None
     allow_credentials: Iterable[PurePath | str] | PurePath | None
     reuse: str | None
     fresh: bool | str | None

@@ -73,11 +73,8 @@ class PoolCall:
     """Whether it is being made again because it raised an exception in an earlier run."""
     has_disagreed: bool = False
     """Whether it is being made again without its files, because hosts did not agree."""
-    needs_reseeding: bool = False
-    """Whether an earlier call received the same random generator object as an argument.
-
-    Each call gets a duplicate of it, so without a new seed both would draw the same numbers.
-    """
+    reseeded: dict[int, str] | None = None
+    """The digests of the shared random generators in its arguments, bound ones too, by ``id``."""
     array_bytes: int = 0
     """The size of the large arrays that were saved to files for this call and no earlier one."""
 

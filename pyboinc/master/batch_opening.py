@@ -68,7 +68,7 @@ class BatchOpener:
         settings = self.settings
         for note in settings.notes:
             self.display.note(note)
-        self._warn_if_trust_has_no_effect()
+        self._warn_of_settings_for_pools()
         open_backend = find_backend(backend_name(settings))
         directory.lock()
         must_discard = fresh and self._load_for_fresh_start()
@@ -114,12 +114,17 @@ class BatchOpener:
             on_error.pop_all()
         return backend
 
-    def _warn_if_trust_has_no_effect(self) -> None:
-        if self.settings.trust_results and not self.is_pool:
-            say(
-                f"pyboinc: trust_results ({self.settings.origin('trust_results')}) has no effect "
-                "in this run: it is for pools, and a slave's output must be plain data"
-            )
+    def _warn_of_settings_for_pools(self) -> None:
+        reasons = {
+            "trust_results": "a slave's output must be plain data",
+            "keep_generators": "a slave's generators are never reseeded",
+        }
+        for name, reason in reasons.items():
+            if getattr(self.settings, name) and not self.is_pool:
+                say(
+                    f"pyboinc: {name} ({self.settings.origin(name)}) has no effect in this run: "
+                    f"it is for pools, and {reason}"
+                )
 
     def _warn_of_unused_server(self) -> None:
         """Warn if ``pyboinc serve`` runs in the working directory, but not in the job directory."""

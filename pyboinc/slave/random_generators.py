@@ -111,6 +111,8 @@ class _TorchAdapter(GeneratorAdapter):
         return self.generator.get_state()
 
     def restore(self, state: Any) -> None:
+        if type(state) is list:
+            state = self.generator.get_state().new_tensor(state)
         self.generator.set_state(state)
 
     def is_seed_chosen(self) -> bool:

@@ -1,10 +1,14 @@
 """Gives each call submitted to an ``Executor`` its own reproducible stream of random numbers.
 
-Before each call, all of the program's generators are reseeded with a hash of the call's key (which
-identifies it) and the generator's state in the submitting program.  Calls are thus independent of
-one another, and draw the same numbers in every run and on every host, whatever ran before them.
-Generators with equal states draw equal numbers, as they would in a plain loop.  A generator is
-reseeded in place, because other objects may refer to it.
+Before each call, the generators that it shares with other calls are reseeded with a hash of the
+call's key (which identifies it) and the generator's state in the submitting program.  Calls are
+thus independent of one another, and draw the same numbers for the same key on every host, whatever
+ran before them.  Generators with equal states draw equal numbers, as they would in a plain loop.  A
+generator is reseeded in place, because other objects may refer to it.
+
+Those in the program's variables are always shared.  For those in a call's arguments, the program
+decides (``executor/local/shared_generators.py``).  Under the setting ``keep_generators``, none is
+reseeded, and each process starts with the states that a fork of the program would have.
 
 For a given seed, ``random.random()``, numpy's ``RandomState`` and numpy's bit generators give the
 same numbers in all versions of Python and numpy.  The other functions of ``random`` and the methods
@@ -25,7 +29,7 @@ from __future__ import annotations
 import json
 import sys
 from hashlib import blake2b
-from typing import Any, Callable, Collection, Mapping
+from typing import Any, Callable, Collection, Iterable, Mapping, Sequence
 
 from pyboinc.slave.random_generators import (
     GeneratorAdapter,
@@ -36,6 +40,9 @@ from pyboinc.slave.random_generators import (
 
 _SYSTEM_SEED_MARK = "?"
 """Precedes the digest of a generator that the program did not seed.  Stored jobs contain it."""
+
+_INHERITED = "numpy", "torch"  # in a fork, `random` and numba seed themselves anew
+_LIBRARIES = (*_INHERITED, "random", "numba", "numba.numpy")
 
 _CONTAINERS = dict, list, set, tuple
 _MAX_CONTAINER_ITEMS = 10_000
@@ -71,10 +78,12 @@ class Streams:
     @property
     def seeds(self) -> dict[str, str]:
         """The seeds that results depend on, by name: a digest, or "" for a system seed."""
-        return {
-            name: "" if digest.startswith(_SYSTEM_SEED_MARK) else digest
-            for name, digest in self.digests.items()
-        }
+        return {name: chosen_seed(digest) for name, digest in self.digests.items()}
+
+    def digests_of(self, generators: Iterable[object]) -> dict[int, str]:
+        """Return the digests of those *generators* that it tracks, by their ``id``."""
+        tracked = {id(item.generator): name for name, item in self._generators.items()}
+        return {key: self.digests[tracked[key]] for key in map(id, generators) if key in tracked}
 
     def replace_system_seeds(self, salt: bytes) -> None:
         """Replace each system seed with one derived from *salt*, so that a rerun can repeat it."""
@@ -112,8 +121,8 @@ class Streams:
         """Return the `seeds` of the generators that were used since `begin`."""
         return {
             name: self.seeds[name]
-            for name, generator in self._generators.items()
-            if generator.fingerprint() != self._fingerprints[name]
+            for name, fingerprint in self._fingerprints.items()
+            if self._generators[name].fingerprint() != fingerprint
         }
 
 
@@ -122,9 +131,39 @@ def state_digest(generator: object) -> str:
     return _digest(adapt(generator))
 
 
-def seed_for_call(generator: object, digest: str, call_key: bytes) -> None:
-    """Reseed *generator*, which had this *digest* in the submitting program, for one call."""
-    adapt(generator).seed(_stream_seed(digest, call_key))
+def chosen_seed(digest: str) -> str:
+    """Return *digest* if the program has seeded its generator, and otherwise ""."""
+    return "" if digest.startswith(_SYSTEM_SEED_MARK) else digest
+
+
+def seeds_of_variables(digests: Mapping[str, str]) -> dict[str, str]:
+    """Return the `Streams.seeds` for these *digests*, without the libraries' global generators."""
+    of_libraries = {digests[name] for name in _LIBRARIES if name in digests}
+    return {name: chosen_seed(item) for name, item in digests.items() if item not in of_libraries}
+
+
+def reseed_arguments(arguments: object, digests: Sequence[str], call_key: bytes) -> None:
+    """Reseed the shared generators in the *arguments* of one call.
+
+    *digests* has an item for each of ``generators_in(arguments)``; "" leaves a generator as it is.
+    """
+    if any(digests):
+        for generator, digest in zip(generators_in(arguments), digests):
+            if digest:
+                adapt(generator).seed(_stream_seed(digest, call_key))
+
+
+def inherited_states() -> dict[str, str]:
+    """Return the states of the libraries' global generators that a fork inherits, as JSON."""
+    generators = global_generators()
+    return {name: _state_text(generators[name]) for name in _INHERITED if name in generators}
+
+
+def restore_states(states: Mapping[str, str]) -> None:
+    """Give the global generators of the imported libraries the program's `inherited_states`."""
+    for name, generator in global_generators().items():
+        if name in states:
+            generator.restore(json.loads(states[name]))
 
 
 def _generators_of(modules: Collection[str]) -> dict[int, object]:
@@ -141,9 +180,12 @@ def _generators_of(modules: Collection[str]) -> dict[int, object]:
     return {id(generator): generator for item in small for generator in generators_in(item)}
 
 
+def _state_text(generator: GeneratorAdapter) -> str:
+    return json.dumps(generator.state(), sort_keys=True, default=lambda array: array.tolist())
+
+
 def _digest(generator: GeneratorAdapter) -> str:
-    text = json.dumps(generator.state(), sort_keys=True, default=lambda array: array.tolist())
-    digest = blake2b(text.encode(), digest_size=8).hexdigest()
+    digest = blake2b(_state_text(generator).encode(), digest_size=8).hexdigest()
     return digest if generator.is_seed_chosen() else _SYSTEM_SEED_MARK + digest
 
 

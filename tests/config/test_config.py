@@ -74,6 +74,7 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
     "public_hosts": st.booleans(),
     "trust_results": st.booleans(),
     "skip_trial": st.booleans(),
+    "keep_generators": st.booleans(),
     "allow_credentials": st.lists(st.sampled_from(["fit.py", "TOKEN"]), min_size=1).map(tuple),
     "reuse": st.sampled_from(["verify", "trust", "resume"]),
     "fresh": st.booleans(),

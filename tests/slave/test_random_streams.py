@@ -28,7 +28,7 @@ from pyboinc.slave.random_generators import (
     is_generator,
     new_generator,
 )
-from pyboinc.slave.random_streams import Streams, seed_for_call, state_digest
+from pyboinc.slave.random_streams import Streams, reseed_arguments, state_digest
 from pyboinc.slave.seeds import _seed_digest
 
 
@@ -166,11 +166,11 @@ def test_generator_argument_gets_stream_per_call() -> None:
     numbers = []
     for number in (1, 2, 1):
         generator = np.random.default_rng(1)
-        seed_for_call(generator, state_digest(generator), call_key(number))
+        reseed_arguments([generator], [state_digest(generator)], call_key(number))
         numbers.append(generator.random())
     assert numbers[0] == numbers[2] != numbers[1]
     with pytest.raises(TypeError, match="int is not a random generator"):
-        seed_for_call(1, "", b"call")
+        state_digest(1)
 
 
 def test_generator_is_found_beside_a_list_that_defines_addition() -> None:

@@ -14,6 +14,7 @@ from pyboinc.executor.job_output import JobOutput, Unpack
 from pyboinc.executor.program_calls import is_plain
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.hashing import digest, text_of
+from pyboinc.slave.random_streams import seeds_of_variables
 
 
 class CachedResult(NamedTuple):
@@ -39,6 +40,8 @@ class CachedJob(NamedTuple):
     """Empty if the job has not finished.  A job may end before it has made all its calls."""
     change: FoundChange | None
     """A change that affects all its calls."""
+    seeds_sent: Mapping[str, str] = {}
+    """The seeds in the variables that a host got.  It does not report which of them calls use."""
 
 
 class CacheEntry(NamedTuple):
@@ -50,12 +53,13 @@ class CacheEntry(NamedTuple):
 
     def find_change(self, seeds: Mapping[str, str]) -> FoundChange | None:
         """Return why it is outdated, if it is.  *seeds* are those of the function's generators."""
-        if self.job.change or self.result is None:
+        if self.job.change:
             return self.job.change
-        for name, seed in self.result.seeds_drawn.items():
+        result = self.result or CachedResult()
+        for name, seed in (self.job.seeds_sent or result.seeds_drawn).items():
             if seeds.get(name, "") != seed:
                 return FoundChange(f"the seed of {name} was changed")
-        return self.result.change
+        return result.change
 
 
 class EarlierResults:
@@ -203,6 +207,7 @@ class EarlierResults:
             finished_run=finished_run,
             results=results,
             change=change,
+            seeds_sent=seeds_of_variables(archive.manifest.get("generator_states", {})),
         )
 
     def _examine_local_calls(

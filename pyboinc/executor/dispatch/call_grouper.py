@@ -91,6 +91,8 @@ class CallGrouper:
             if function not in self.functions_of_phase:
                 self.functions_of_phase.add(function)
                 function.announce_copy()
+            if function.generators.has_reseeded_chosen_seed:
+                self._batch.mention_reseeding(function.name)
             working_directories.add(function.working_directory)
             if function not in self.queues:
                 self.queues[function] = self._new_queue(function)

@@ -74,6 +74,7 @@ class PoolBatch(MasterBatch):
         self.is_open = False
         """Whether the backend has been opened with the current settings."""
         self._must_cancel_uncalled = True
+        self._has_mentioned_reseeding: bool = bool(previous and previous._has_mentioned_reseeding)
 
     def _load_random_salt(self) -> bytes:
         if not self.settings.fresh:
@@ -243,6 +244,16 @@ class PoolBatch(MasterBatch):
         """Say how many files hosts have put in place without a pattern, and where."""
         if (line := self._placements.take_line()) and not self.settings.quiet:
             say(f"pyboinc: {line}")
+
+    def mention_reseeding(self, function: str) -> None:
+        """Say, once in a run, that the numbers of *function* differ from those in Python's pool."""
+        if not self._has_mentioned_reseeding:
+            self._has_mentioned_reseeding = True
+            self.show_notes(
+                f"calls of {function}() share a seeded random generator in their arguments, so it "
+                "is reseeded to give each call other numbers (to leave generators as Python's "
+                "pools do: keep_generators=True or PYBOINC_KEEP_GENERATORS=1)"
+            )
 
     def mention_outdated_results(self) -> None:
         """Tell the user how to free the space of outdated results, if it is much."""

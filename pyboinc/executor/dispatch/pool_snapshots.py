@@ -102,6 +102,8 @@ class PoolSnapshots:
             options = self._options_of_workers()
         else:
             options = WorkerOptions()  # each job gets a fresh fork, so the options don't apply
+        if batch.settings.keep_generators:
+            live.keep_generators()
         live.runner.random_streams.replace_system_seeds(batch.random_salt)
         number = session.count_function(function_name(function))
         if is_local:

@@ -17,6 +17,7 @@ from __future__ import annotations
 import os
 from collections import Counter
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
@@ -27,6 +28,7 @@ from pyboinc.executor.exceptions import append_advice
 from pyboinc.executor.local.constant_arguments import ConstantArguments, argument_label, by_name
 from pyboinc.executor.local.dependency_hashes import find_dependencies
 from pyboinc.executor.local.shared_arguments import CallObjects, SharedArguments
+from pyboinc.executor.local.shared_generators import SharedGenerators
 from pyboinc.executor.local.variable_watch import VariableWatch
 from pyboinc.executor.pickles import (
     dumps_saving_arrays,
@@ -40,7 +42,7 @@ from pyboinc.reuse.hashing import digest, text_of
 from pyboinc.reuse.object_keys import Dependencies
 from pyboinc.reuse.package_versions import hash_of_package
 from pyboinc.slave.call_format import KEY_BYTES
-from pyboinc.slave.random_streams import state_digest
+from pyboinc.slave.random_generators import generators_in
 
 
 class _SavedFunction(NamedTuple):
@@ -49,6 +51,7 @@ class _SavedFunction(NamedTuple):
     function: Any
     path: str
     digest: bytes
+    has_generators: bool = False
 
 
 _INVALIDATION_SUFFIX = b" whole functions"
@@ -66,6 +69,7 @@ class CallPickler:
 
     Large arrays, other functions and the hashes of packages are saved in *values*.
     *call_counts* counts this run's calls by key, so that a repeated call gets a new key.
+    *generators* decides which random generators are reseeded.
     """
 
     def __init__(
@@ -74,6 +78,7 @@ class CallPickler:
         dependencies: Dependencies,
         values: ValueStore,
         call_counts: Counter[bytes],
+        generators: SharedGenerators,
     ) -> None:
         self._values = values
         self._package_hashes: dict[str, bytes] = {}
@@ -87,7 +92,7 @@ class CallPickler:
         self._call_counts = call_counts
         self._first_state: bytes | None = None  # the digest of a callable object at its first call
         self._saved_arrays: set[str] = set()
-        self._generators_passed: dict[int, Any] = {}  # by id
+        self._generators = generators
         self.on_dependencies: Callable[[Dependencies], object] = lambda _: None
         """Is called with what the objects of each call refer to, once the call has its key."""
         self.first_arguments: dict[str, str] = {}
@@ -103,14 +108,19 @@ class CallPickler:
         code as the original, but may be a different object: a method of another instance, a closure
         with other variables, or a library's wrapper.
         """
+        arguments = list(arguments)
         try:
-            saved = self._save_unless_in_copy(function)
+            saved = self._save_unless_in_copy(function, is_single_call=len(arguments) == 1)
         except Exception as error:  # noqa: BLE001  # pickling the user's objects may raise anything
             return [_failed_call(error) for _ in arguments]
         shared = SharedArguments(saved.function, saved.path, self._values)
-        return [self._pickle_call(saved, shared, *call) for call in arguments]
+        calls = [self._pickle_call(saved, shared, *call) for call in arguments]
+        if saved is _IN_COPY and (bound := self._generators.share_bound()):
+            for call in calls:
+                call.reseeded = bound | call.reseeded if call.reseeded else bound
+        return calls
 
-    def _save_unless_in_copy(self, function: Any) -> _SavedFunction:
+    def _save_unless_in_copy(self, function: Any, is_single_call: bool) -> _SavedFunction:
         original = self._original()
         if function is original and isinstance(function, FunctionType | type):
             self._variables.check_bindings(function)
@@ -125,12 +135,20 @@ class CallPickler:
             state = dependencies.key()  # a callable object may have changed since its first call
             self._first_state = self._first_state or state
             if state == self._first_state:
+                suits_copy = self._generators.suit_program_copy(function, is_single_call)
+                # Only the program copy has shared memory, and whatever cannot be pickled.
+                if not (suits_copy or dependencies.special.has_shared_memory):
+                    with suppress(Exception):
+                        return self._save(function, dependencies)
                 return _IN_COPY
+        return self._save(function, dependencies)
+
+    def _save(self, function: Any, dependencies: Dependencies) -> _SavedFunction:
         pickled, _ = dumps_saving_arrays(function, self._values, LARGE_VALUE_BYTES)
         path = save_pickle(pickled, self._values.directory)
         identity = self._hash_dependencies(dependencies) + _invalidation_suffix(function)
         self.on_dependencies(dependencies)
-        return _SavedFunction(function, path, identity)
+        return _SavedFunction(function, path, identity, bool(generators_in(function)))
 
     def _pickle_call(
         self,
@@ -144,7 +162,10 @@ class CallPickler:
         if are_plain and not shared.repeats_long_text(arguments):
             return PoolCall(arguments, self._unique_key(text_of(arguments)))
         objects = shared.objects_of(arguments, keywords)
-        states, seeds = self._track_generators(objects.generators)
+        reseeded, seeds = self._generators.receive(objects.generators)
+        # A worker also needs to know of a bound generator that it must leave as it is.
+        listed = objects.generators if reseeded or saved.has_generators else []
+        states = [reseeded.get(id(generator), "") for generator in listed]
         try:
             content, file_sizes = shared.pickle_call(objects, arguments, keywords, states)
         except Exception as error:  # noqa: BLE001  # pickling the user's objects may raise anything
@@ -154,7 +175,7 @@ class CallPickler:
         else:
             identity = saved.digest + self._hash_arguments(objects, arguments, keywords) + seeds
             identity += _INVALIDATION_SUFFIX if objects.were_pickled_wrongly else b""
-        call = PoolCall(content, self._unique_key(identity), needs_reseeding=bool(states))
+        call = PoolCall(content, self._unique_key(identity), reseeded=reseeded or None)
         call.array_bytes = sum(file_sizes[path] for path in file_sizes.keys() - self._saved_arrays)
         self._saved_arrays.update(file_sizes)
         return call
@@ -181,26 +202,6 @@ class CallPickler:
                 dependencies.add_by_attribute(argument_label(name), value)
         hashes = {name: key.hex() for name, key in dependencies.keys.items()}
         return hashes or {"its arguments": ""}
-
-    def _track_generators(self, found: list[Any]) -> tuple[list[str], bytes]:
-        """Remember the random generators that were *found* in a call.
-
-        Return the digests of the generators that the worker process must reseed, and the bytes that
-        the generators add to the call's key.
-
-        A call is reseeded only if an earlier call received one of the same generator objects.
-        Each call gets a copy of a generator, so otherwise both would draw the same numbers.
-        Separate generators with equal seeds still draw equal numbers, as they would in a loop.
-        """
-        generators = {id(generator): generator for generator in found}
-        if not generators:
-            return [], b""
-        states = [state_digest(generator) for generator in generators.values()]
-        were_passed_before = not self._generators_passed.keys().isdisjoint(generators)
-        self._generators_passed.update(generators)
-        # The digest of a generator that the user has not seeded starts with "?".
-        seeds = ["" if state.startswith("?") else state for state in states]
-        return states if were_passed_before else [], f"{seeds} {were_passed_before}".encode()
 
     def _unique_key(self, identity: bytes) -> bytes:
         """Return a key for the call with this *identity*; repeats of a call get distinct keys."""

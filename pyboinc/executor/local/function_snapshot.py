@@ -51,6 +51,7 @@ from pyboinc.executor.local.fresh_import import start_fresh_process
 from pyboinc.executor.local.local_runner import LocalRunner, writable_directories
 from pyboinc.executor.local.program_copy import CopiedFunction, ProgramCopy
 from pyboinc.executor.local.recording.native_use import DATABASE_SUFFIXES, is_data_or_script
+from pyboinc.executor.local.shared_generators import SharedGenerators
 from pyboinc.executor.local.workers import WorkerOptions
 from pyboinc.executor.pickles import has_wrapper_or_attributes, loads
 from pyboinc.executor.program_calls import Arguments, PoolCall, split_callable
@@ -67,7 +68,7 @@ from pyboinc.reuse.process_settings import MODULES_WITH_SETTINGS
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.calls import FUNCTION_VERSION_FILE
-from pyboinc.slave.random_streams import Streams
+from pyboinc.slave.random_streams import Streams, inherited_states
 from pyboinc.worker import copy_socket
 
 IMPORTS_FILE = "imports.json"
@@ -109,6 +110,20 @@ class LiveFunction:
         if self.dependencies.special.has_database:
             self.runner.databases = list(PROGRAM_READS.databases.signatures)
 
+    def keep_generators(self) -> None:
+        """Let no random generator be reseeded, and make all results depend on their seeds."""
+        runner = self.runner
+        runner.kept_states = inherited_states()
+        special = self.dependencies.special
+        keys = self.dependencies.keys
+        keys["the setting keep_generators"] = digest(b"on")
+        for name, seed in runner.random_streams.seeds.items():
+            if seed and (name in runner.kept_states or name in special.generators):
+                keys[f"the seed of {name}"] = digest(seed.encode())
+        # A generator that has no name here is pickled with its state.
+        special.generators = {}
+        runner.random_streams = Streams({})
+
     def depend_on_files(self, patterns: Iterable[str]) -> None:
         """Make all results depend on the files that match *patterns*, or are below a match."""
         for pattern in patterns:
@@ -138,8 +153,11 @@ class FunctionSnapshot:
         self.seeds = live.runner.random_streams.seeds
         """The seed of each random generator that the function uses, by name."""
         self.values = ValueStore(f"{self.state_directory}/{PARTS_DIRECTORY}")
+        self.generators = SharedGenerators(
+            live.runner.function, live.runner.random_streams, live.runner.kept_states is not None
+        )
         self._pickler = CallPickler(
-            live.runner.function, live.dependencies, self.values, call_counts
+            live.runner.function, live.dependencies, self.values, call_counts, self.generators
         )
         self.constant_arguments = self._pickler.constant_arguments
         self.version, self.version_without_comments = (

@@ -19,9 +19,9 @@ from _thread import start_new_thread
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
-from functools import cache, cached_property, partial
+from functools import cached_property, lru_cache, partial
 from pathlib import Path
-from typing import Any, Literal, NamedTuple, cast
+from typing import Any, Literal, NamedTuple, Protocol, cast
 
 from pyboinc import slave
 from pyboinc.executor.call_reads import MISSING, UNKNOWN, Dependency, as_record
@@ -50,8 +50,8 @@ from pyboinc.reuse.function_keys import function_dependencies
 from pyboinc.reuse.object_keys import is_users_module
 from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.call_format import calls_and_attachments, split_keys
-from pyboinc.slave.random_generators import GeneratorAdapter, adapt, generators_in
-from pyboinc.slave.random_streams import Streams, seed_for_call, state_digest
+from pyboinc.slave.random_generators import GeneratorAdapter, adapt
+from pyboinc.slave.random_streams import Streams, reseed_arguments, state_digest
 from pyboinc.system.process_table import descendants
 from pyboinc.worker.run_request import RunRequest
 
@@ -66,8 +66,13 @@ for PyBOINC's commands to display.  This is the most that the preview uses for e
 
 _NO_DETAILS = CallRecord("plain", None)[2:]
 
-_Loader = Callable[[str], Any]
-"""Returns the function that was pickled to a path, or the runner's own function for ``""``."""
+
+class _Loader(Protocol):
+    def __call__(self, path: str, /) -> Any:
+        """Return the function that was pickled to *path*, or the runner's own for ``""``."""
+
+    def cache_clear(self) -> None:
+        """Stop sharing the functions that were loaded for earlier calls."""
 
 
 def writable_directories(job_directory: Path) -> list[str]:
@@ -118,6 +123,9 @@ class LocalRunner:
     """Whether a call waits to overwrite a file until other calls that overwrote it have ended."""
     databases: list[str] = field(default_factory=list)
     """The SQLite databases that the function may use through the program's open connections."""
+    kept_states: dict[str, str] | None = None
+    """Under ``keep_generators``, what a process that is not a fork must pass to ``restore_states``.
+    Otherwise None, and the ``random_streams`` are reseeded for each call."""
     process: _ProcessState = field(default_factory=_ProcessState)
 
     logs_calls = True
@@ -312,14 +320,15 @@ class LocalRunner:
         keys, job_input = job.get_input()
         calls, attachments = calls_and_attachments(job_input)
         is_shared = self.private_files or SHARED_FUNCTION in attachments
-        load: _Loader = cache(self._load_function) if is_shared else self._load_function
+        load = lru_cache(maxsize=None if is_shared else 0)(self._load_function)
         self.random_streams.local_generators = self.process.generators
         recorder = self.process.recorder = self.process.recorder or self._begin_process(view)
         call_log = self._open_call_log(instance, len(calls))
         output_bytes = 0
         for position, (key, content) in enumerate(zip(split_keys(keys), calls, strict=True)):
             slave.set_current(LocalCallInstance(job, position, len(calls)))
-            self.random_streams.begin(key)
+            if self.kept_states is None:
+                self.random_streams.begin(key)
             outcome = self._execute_call(content, key, recorder, load)
             record = self._end_call(recorder, view, outcome)
             if self.process.turns:
@@ -403,20 +412,17 @@ class LocalRunner:
             return _CallOutcome("raised", _pickle_exception(error), unhandled_lock(error))
 
     def _unpickle_call(self, content: bytes, key: bytes, load: _Loader) -> tuple[Any, Any, Any]:
-        """Return a call's function, arguments and keywords.
-
-        A random generator that other calls also got is reseeded, or they would draw equal numbers.
-        """
+        """Return a call's function, arguments and keywords, with shared generators reseeded."""
         parts = loads(content)
         # A very large call is saved in a file, and the content only has the path of that file.
         if len(parts) == 3:
             parts = load_saved_pickle(parts[0])
-        function_path, arguments, keywords, generator_states = parts
+        function_path, arguments, keywords, digests = parts
+        if function_path and "" in digests:  # an earlier call may have drawn from that generator
+            load.cache_clear()
         function = load(function_path)
-        if generator_states:
-            generators = generators_in((function, arguments, keywords))
-            for generator, state in zip(generators, generator_states, strict=True):
-                seed_for_call(generator, state, key)
+        # The generators of the runner's own function are among its `random_streams`.
+        reseed_arguments((function if function_path else None, arguments, keywords), digests, key)
         return function, arguments, keywords
 
     def _on_error(self, error: BaseException) -> None:

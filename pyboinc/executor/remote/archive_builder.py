@@ -54,6 +54,7 @@ from pyboinc.jobdir.paths import PARTS_DIRECTORY, JobPaths
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.messages.formatting import Alert
 from pyboinc.reuse.record import ReadKind
+from pyboinc.slave.random_streams import chosen_seed
 
 _MANY_ARCHIVES = 50
 
@@ -189,6 +190,9 @@ class ArchiveBuilder:
         if not (requirements.is_tested and self._matches_settings(requirements)):
             return None
         if programs_in(stored.path) != requirements.needed_programs():
+            return None
+        digests = stored.manifest["generator_states"]
+        if {name: chosen_seed(digests[name]) for name in digests} != function.seeds:
             return None
         extend(function.derived_inputs.patterns, requirements.input_patterns)
         if not self._has_current_files(stored, requirements):

@@ -12,8 +12,7 @@ from pyboinc.codec.registry import new_rebuilder
 from pyboinc.errors import RejectedResult
 from pyboinc.slave import ModuleRegistry, portable_paths
 from pyboinc.slave.call_format import CALLS_BUDGET, Call
-from pyboinc.slave.random_generators import generators_in
-from pyboinc.slave.random_streams import seed_for_call
+from pyboinc.slave.random_streams import reseed_arguments
 
 from .by_value import VariableReader
 from .job_values import JobValues, UnsignedInput
@@ -81,10 +80,8 @@ class CallDecoder(ModuleRegistry):
     def decode_call(self, call: Call, key: bytes) -> tuple[Any, Sequence[Any], dict[str, Any]]:
         """Return (the call's own function or None, args, kwargs).
 
-        An encoded call also has its :class:`ArgumentForm`.
-        For each random generator among the arguments, it has a digest of the state that the
-        generator had when the call was submitted.  The generator is reseeded from that digest and
-        *key*.
+        An encoded call also has its :class:`ArgumentForm`, and the digests from which the shared
+        random generators among its arguments are reseeded for this *key*.
         """
         if not isinstance(call, bytes):
             return None, call, {}
@@ -95,9 +92,7 @@ class CallDecoder(ModuleRegistry):
             args, kwargs = replace_items([args, kwargs], _restore)
         elif form == ArgumentForm.ONE_VALUE:
             args, kwargs = args[0]
-        if digests:
-            for generator, digest in zip(generators_in([args, kwargs]), digests):
-                seed_for_call(generator, digest, key)
+        reseed_arguments([args, kwargs], digests, key)
         return function, args, kwargs
 
     def persistent_load(self, name: str) -> Any:

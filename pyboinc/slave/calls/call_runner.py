@@ -23,6 +23,7 @@ from pyboinc.slave.files import (
 from pyboinc.slave.files_left import report_files_left
 from pyboinc.slave.needed_programs import exit_for_missing
 from pyboinc.slave.raised_calls import report_raised_calls
+from pyboinc.slave.random_streams import restore_states
 from pyboinc.slave.users_programs import require_programs
 
 from . import (
@@ -127,6 +128,8 @@ class _CallRunner:
         self._function, self._initializer = self._load(VARIABLES_FILE)
         definitions, installed_classes = self._load(DEFINITIONS_FILE)
         self._random_streams = self._reader.streams(program.manifest["generator_states"])
+        self._kept_states = program.manifest.get("kept_states")  # see `LocalRunner.kept_states`
+        restore_states(self._kept_states or {})
         messages.configure_logging()
 
         write_files(attachments, options.executable, program)
@@ -204,7 +207,8 @@ class _CallRunner:
 
     def _begin_call(self, instance: CallInstance, key: bytes) -> None:
         slave.set_current(instance)
-        self._random_streams.begin(key)  # reseeds the program's random generators
+        if self._kept_states is None:
+            self._random_streams.begin(key)  # reseeds the program's random generators
         self._observer.writes.begin_call()
         self._messages.begin_call()
 

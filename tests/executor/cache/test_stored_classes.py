@@ -75,3 +75,25 @@ def test_stored_result_cannot_choose_a_module_to_import(tmp_path):
     again = workdir.run(command=[sys.executable, "fit.py"])
     assert again.stdout == ANSWER
     assert "the class intruder.TopologicalSorter cannot be loaded" in again.stderr
+
+
+ECHO = """
+from string import Template
+from pyboinc import Pool
+
+def echo(value):
+    return value
+
+if __name__ == "__main__":
+    with Pool() as pool:
+        print(pool.map(echo, [1, Template("text")])[1].template)
+"""
+
+
+@pytest.mark.slow
+def test_class_that_only_a_later_call_returns_is_reused(tmp_path):
+    workdir = Workdir(tmp_path, {"fit.py": ECHO})
+    run(workdir, "fit.py")
+    again = run(workdir, "fit.py", PYBOINC_SERVE="")
+    assert again.stdout == "text\n"
+    assert "2 from the cache" in again.stderr

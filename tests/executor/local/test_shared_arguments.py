@@ -12,10 +12,12 @@ import pytest
 from pyboinc.errors import EncodeError
 from pyboinc.executor.cache.outdated_results import _parts_named_by
 from pyboinc.executor.local.call_pickler import CallPickler
+from pyboinc.executor.local.shared_generators import SharedGenerators
 from pyboinc.executor.pickles import loads
 from pyboinc.executor.value_store import LARGE_VALUE_BYTES, ValueStore
 from pyboinc.reuse import array_memory
 from pyboinc.reuse.function_keys import function_dependencies
+from pyboinc.slave.random_streams import Streams
 
 ITEMS = LARGE_VALUE_BYTES // 8
 
@@ -25,7 +27,9 @@ def work(*arguments):
 
 
 def new_pickler(directory, function=work):
-    return CallPickler(function, function_dependencies(function), ValueStore(directory), Counter())
+    dependencies = function_dependencies(function)
+    generators = SharedGenerators(function, Streams({}), keeps_generators=False)
+    return CallPickler(function, dependencies, ValueStore(directory), Counter(), generators)
 
 
 def submit(pickler, rows, function=work):

@@ -33,7 +33,7 @@ from pyboinc.reuse.process_settings import settings_as_variables
 from pyboinc.reuse.reachable_variables import UNSET
 from pyboinc.slave.calls.by_value import VariableReader
 from pyboinc.slave.calls.script import add_late_imports, skipped_statements
-from pyboinc.slave.random_streams import Streams
+from pyboinc.slave.random_streams import Streams, restore_states
 
 _USE_MAIN_BLOCK = 'do that under `if __name__ == "__main__":`'
 
@@ -73,6 +73,7 @@ class ProgramImporter:
         self._reader = VariableReader(os.sep, is_same=is_same_value)
         function, initializer = self._load(state.first_update)
         _apply_settings(state)
+        restore_states(runner.kept_states or {})
         self.runner = replace(runner, initializer=initializer)
         self.runner = self._runner_for(function, state.first_update)
         if imported.changed_files:

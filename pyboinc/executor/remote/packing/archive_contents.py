@@ -222,12 +222,16 @@ def _manifest(
         "arguments": program_arguments() if requirements.sends_arguments else [],
         "environment": environment_of(requirements),
         "generator_states": dict(function.live.runner.random_streams.digests),
+        "kept_states": function.live.runner.kept_states,
         # Mainly for later runs, which may reuse the archive.
         "needs": requirements.as_stored(),
         # The variables of installed packages that the program has changed.
         "package_settings": list(function.definitions.package_settings),
         "imported_variables": requirements.imported_variables,
         "result_classes": function.definitions.installed_result_classes(),
+        "allowed_classes": sorted(
+            f"{cls.__module__}:{cls.__qualname__}" for cls in function.definitions.classes()
+        ),
         "output_folders": requirements.output_folders,
         "other_pythons": other_pythons(),
         "own_entries_of_home": own_entries_of_home(function),

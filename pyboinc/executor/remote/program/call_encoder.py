@@ -122,8 +122,7 @@ class CallEncoder(DefinitionRegistry):
 
         *function* is None if the host is to call the function in the archive.  Otherwise it is the
         object to call instead, such as another closure with the same code.
-        *generator_states* has a digest for each random generator in *arguments* that the host must
-        reseed.
+        *generator_states* are the digests for ``reseed_arguments``.
         """
 
         def call_with(form: int, arguments: Arguments) -> tuple[Any, ...]:

@@ -67,7 +67,6 @@ from pyboinc.reuse.object_keys import is_users_module
 from pyboinc.slave.calls import DEFINITIONS_FILE, VARIABLES_FILE
 from pyboinc.slave.calls.log_records import describe_loggers
 from pyboinc.slave.random_generators import generators_in
-from pyboinc.slave.random_streams import state_digest
 
 _NUMBER_TYPES = frozenset({int, float, complex, bool, type(None)})
 
@@ -291,9 +290,8 @@ class RemoteFunction(FunctionSnapshot):
         if are_numbers and positional == local.content:
             return call  # a tuple of numbers needs no encoding, neither locally nor for hosts
         try:
-            # If an earlier call got the same random generator, this call needs a seed of its own.
-            generators = generators_in(arguments) if local.needs_reseeding else []
-            states = list(map(state_digest, generators))
+            digests = local.reseeded
+            states = [digests.get(id(g), "") for g in generators_in(arguments)] if digests else []
             encoded = self.encoder.encode(arguments, self.name, variant, states)
         except EncodeError as error:
             call.future.set_exception(error)

@@ -1,0 +1,87 @@
+"""Decides which of the random generators in a call's arguments are reseeded, wherever it runs.
+
+Each call gets a copy of its arguments, so calls that share a generator would all draw the same
+numbers.  A generator is therefore reseeded once it is known to be shared: an earlier call has
+received the same object, or it is bound to a function that is first submitted for several calls.
+Separate generators with equal seeds still draw equal numbers, as they would in a loop.
+
+*Bound* generators are those in the object of a method, or in the arguments of a partial.  All calls
+share the generators in the program's variables, which ``slave/random_streams.py`` reseeds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from pyboinc.slave.random_generators import generators_in, module_of_generator
+from pyboinc.slave.random_streams import Streams, chosen_seed, state_digest
+
+
+class Reseeding(NamedTuple):
+    """What happens to the generators of one call."""
+
+    digests: dict[int, str]
+    """The digest from which each shared generator is reseeded, by its ``id``."""
+    identity: bytes
+    """What the generators add to the call's key."""
+
+
+class SharedGenerators:
+    """Follows the calls of *function*, which the program copy has, with the program's *streams*.
+
+    If it *keeps_generators*, none counts as shared.
+    """
+
+    def __init__(self, function: Any, streams: Streams, keeps_generators: bool) -> None:
+        self._keeps_generators = keeps_generators
+        # The generators are stored, so that their ids cannot be reused.
+        self._bound = {id(generator): generator for generator in generators_in(function)}
+        self._received: dict[int, Any] = {}
+        self._bound_digests = streams.digests_of(self._bound.values())
+        self._is_first_submission = True
+        self.has_reseeded_chosen_seed = False
+        """Whether a generator that the program has seeded is reseeded for any call so far."""
+
+    def suit_program_copy(self, function: Any, is_single_call: bool) -> bool:
+        """Whether calls of *function* may use its bound generators in the program copy.
+
+        Those are reseeded for each call.  Otherwise the calls must get them as they get arguments.
+        """
+        is_only_call = is_single_call and self._is_first_submission
+        self._is_first_submission = False
+        bound = generators_in(function)
+        if self._keeps_generators:
+            return not bound
+        # The program may have given the object another generator since the copy was made.
+        if not self._bound.keys() >= set(map(id, bound)):
+            return False
+        return not (is_only_call and any(map(self._is_own_seed, bound)))
+
+    def _is_own_seed(self, generator: Any) -> bool:
+        is_seeded = bool(chosen_seed(self._bound_digests.get(id(generator), "")))
+        return is_seeded and module_of_generator(generator) is None
+
+    def share_bound(self) -> dict[int, str]:
+        """Return the digests of the bound generators, for calls that use the program copy's."""
+        self._note_reseeded(self._bound_digests.values())
+        return self._bound_digests
+
+    def receive(self, generators: list[Any]) -> Reseeding:
+        """Record that a call gets copies of these *generators*."""
+        if not generators:
+            return Reseeding({}, b"")
+        states = {id(generator): state_digest(generator) for generator in generators}
+        shared = {key: state for key, state in states.items() if key in self._received}
+        if not self._keeps_generators:
+            self._received.update({id(generator): generator for generator in generators})
+        self._note_reseeded(shared.values())
+        seeds = list(map(chosen_seed, states.values()))
+        identity = f"{seeds} {bool(shared)}"
+        # Earlier releases also reseeded such a call's own generators, so their results are wrong.
+        if shared and any(chosen_seed(states[key]) for key in states.keys() - shared.keys()):
+            identity += str([key in shared for key in states])
+        return Reseeding(shared, identity.encode())
+
+    def _note_reseeded(self, digests: Iterable[str]) -> None:
+        self.has_reseeded_chosen_seed |= any(map(chosen_seed, digests))
