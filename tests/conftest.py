@@ -32,6 +32,7 @@ for finder in sys.meta_path:
 import hypothesis
 import masters
 import measuring
+import program_state
 import pytest
 import quick_keys
 import starter
@@ -243,6 +244,13 @@ def same_imports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     for name in sys.modules.keys() - before:
         if str(getattr(sys.modules[name], "__dict__", {}).get("__file__")).startswith(programs):
             del sys.modules[name]
+
+
+@pytest.fixture(autouse=True)
+def same_program() -> Iterator[None]:
+    """Start each test as a new program, although PyBOINC takes a process for one."""
+    with program_state.restored():
+        yield
 
 
 @pytest.fixture(autouse=True)

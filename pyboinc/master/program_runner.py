@@ -42,7 +42,13 @@ def run(
     program's module has become ``__main__``, but before its first line runs.
     """
     config.flags_of_run[:] = flags
-    program = spelt_as_on_disk(program)
+    try:
+        _run_as_main(spelt_as_on_disk(program), arguments, prepare)
+    finally:
+        config.flags_of_run.clear()
+
+
+def _run_as_main(program: Path, arguments: Sequence[str], prepare: Callable[[], object]) -> None:
     path = program.absolute()
     source = read_source(path)
     directory = path.resolve().parent
@@ -69,8 +75,6 @@ def run(
         raise
     except BaseException as error:  # noqa: BLE001  # as at the interpreter's top level
         _show_error(error)
-    finally:
-        config.flags_of_run.clear()
 
 
 def needs_public_names(source: bytes, path: Path) -> bool:
