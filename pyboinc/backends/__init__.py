@@ -1,10 +1,15 @@
 """The backends, which run a master's jobs: local, served, lab, boinc and simulated.
 
 They implement :mod:`pyboinc.backend_api`.  This package is the public place of that interface, for
-third parties::
+third parties, and has every type that its signatures name::
 
     from pyboinc.backends import Backend, Counts
 """
+
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from importlib.util import module_from_spec
 
 from pyboinc.backend_api import (
     GIVEN_UP,
@@ -21,7 +26,9 @@ from pyboinc.backend_api import (
     failure_to_bytes,
 )
 from pyboinc.backend_api.attempt_rows import AttemptRow
-from pyboinc.backend_api.measurements import BatchMeasurements
+from pyboinc.backend_api.measurements import BatchMeasurements, Total
+from pyboinc.config import Settings
+from pyboinc.jobdir import JobDirectory
 
 __all__ = [
     "GIVEN_UP",
@@ -35,7 +42,37 @@ __all__ = [
     "Failure",
     "Hosts",
     "Job",
+    "JobDirectory",
+    "Settings",
+    "Total",
     "WaitReason",
     "failure_from_bytes",
     "failure_to_bytes",
 ]
+
+_FORMER_MODULES = {
+    "attempts": ["attempts"],
+    "causes": ["causes"],
+    "client_stderr": ["client_stderr"],
+    "jobs": ["attempts", "jobs"],
+    "large_file_rules": ["large_file_rules"],
+    "measurements": ["measurements"],
+    "pace": ["pace"],
+    "waiting": ["waiting"],
+}
+"""Maps each module that released versions had here to those of ``backend_api`` that replace it.
+
+Third parties' backends import them, and stored pickles name them.
+"""
+
+
+def _add_former_module(name: str, replacements: list[str]) -> None:
+    module = module_from_spec(ModuleSpec(f"{__name__}.{name}", loader=None))
+    for replacement in replacements:
+        names = vars(import_module(f"pyboinc.backend_api.{replacement}"))
+        vars(module).update({key: names[key] for key in names if not key.startswith("_")})
+    sys.modules[module.__name__] = globals()[name] = module
+
+
+for _name, _replacements in _FORMER_MODULES.items():
+    _add_former_module(_name, _replacements)
