@@ -33,6 +33,7 @@ may be the program's.  Any other flag that resembles one of ours gets a warning.
 
 from __future__ import annotations
 
+import atexit
 import os
 import re
 import sys
@@ -46,6 +47,7 @@ from pyboinc.config.readers import format_list_item, format_value
 from pyboinc.config.table import BY_FLAG, BY_NAME, EVERYDAY_SETTINGS, SETTINGS, GivenValue, Setting
 from pyboinc.errors import ConfigurationError
 from pyboinc.introspection.user_code import is_users_file, main_file
+from pyboinc.messages.log import say
 from pyboinc.parsing.characters import plain_characters, unquoted
 from pyboinc.parsing.spelling import find_misspelt, find_respelt
 
@@ -164,14 +166,15 @@ def _settings_from_flags(flags: Iterable[GivenFlag]) -> dict[str, GivenValue]:
     return settings
 
 
-def _handed_on_flags(argv: Sequence[str], program_flags: frozenset[str]) -> frozenset[str]:
+def _handed_on_flags(argv: Sequence[str], program: ProgramFlags) -> frozenset[str]:
     """Return the GPU's flags if *argv* is meant for another program, and otherwise none.
 
-    It is if it has a flag that is neither ours nor among the *program_flags*, or a value for a GPU
-    that PyBOINC does not accept.
+    It is if it has a flag that is neither ours nor the *program*'s, or a value for a GPU that
+    PyBOINC does not accept.
     """
-    flags, others = split_argv(argv, program_flags, may_lack_value=BY_FLAG)
-    has_foreign_flag = any(_is_foreign(word, program_flags) for word in _before_double_dash(others))
+    flags, others = split_argv(argv, program.flags, may_lack_value=BY_FLAG)
+    own_flags = program.flags | _hand_parsed_flags(argv, program)
+    has_foreign_flag = any(_is_foreign(word, own_flags) for word in _before_double_dash(others))
     try:
         for setting, text in flags:
             if setting.flag in _GPU_FLAGS:
@@ -179,6 +182,19 @@ def _handed_on_flags(argv: Sequence[str], program_flags: frozenset[str]) -> froz
     except ValueError:
         return _GPU_FLAGS
     return _GPU_FLAGS if has_foreign_flag else frozenset()
+
+
+def _hand_parsed_flags(argv: Sequence[str], program: ProgramFlags) -> set[str]:
+    """Return the flags in *argv* that *program* seems to get by splitting each word at ``=``.
+
+    Its source then has only their bare names.  A trainer's flags may be named there too, so they
+    count only beside a GPU's flag in two words, which such a parser could not read.
+    """
+    words = _before_double_dash(argv)
+    if _GPU_FLAGS.isdisjoint(words):
+        return set()
+    names = (word.partition("=")[0] for word in words if word.startswith("--") and "=" in word)
+    return set(filter(program.may_derive, names))
 
 
 def _is_foreign(word: str, program_flags: Iterable[str]) -> bool:
@@ -189,21 +205,26 @@ def _is_foreign(word: str, program_flags: Iterable[str]) -> bool:
     return name.startswith("--") and not is_known
 
 
-def arguments_for_program(argv: Sequence[str], program_flags: frozenset[str]) -> list[str]:
+def arguments_for_program(argv: Sequence[str], program: ProgramFlags) -> list[str]:
     """Return *argv* without the flags that only PyBOINC reads."""
-    return split_argv(argv, program_flags | _handed_on_flags(argv, program_flags)).others
+    return split_argv(argv, program.flags | _handed_on_flags(argv, program)).others
 
 
 class _WatchedArgv(list[str]):
     """A replacement for ``sys.argv`` that hides our flags, except those that the program uses.
 
     Whenever the list is read, it checks which flags the program defines, and puts those back.
-    *kept_flags* are the flags that are never removed.
+    The flags of *program* are never removed.
     """
 
-    def __init__(self, kept_flags: frozenset[str]) -> None:
+    def __init__(self, program: ProgramFlags) -> None:
         super().__init__(sys.argv)
-        self.kept_flags = kept_flags
+        self._program = program
+
+    @property
+    def program(self) -> ProgramFlags:
+        """The program, with the flags that have been observed so far."""
+        return self._program._replace(flags=self._program.flags | observed_flags)
 
     def observe(self, wanted: object = None) -> None:
         """Record which of our flags the program uses, and put them back into this list.
@@ -222,9 +243,8 @@ class _WatchedArgv(list[str]):
         observed_flags.update(flag for flag in flags if flag.startswith("--") or flag in like_ours)
         # Leave the list alone if the program has edited it.
         if super().__getitem__(slice(1, None)) == _argv_after_stripping:
-            not_ours = self.kept_flags | observed_flags
             with suppress(ConfigurationError):  # reported later, when the settings are loaded
-                words = arguments_for_program(_argv_before_stripping, not_ours)
+                words = arguments_for_program(_argv_before_stripping, self.program)
                 self[1:] = _argv_after_stripping[:] = words
 
     def __getitem__(self, index: Any) -> Any:
@@ -251,19 +271,36 @@ def strip_flags_from_argv() -> None:
     """Remove from ``sys.argv`` those of PyBOINC's flags that the program does not define."""
     if not isinstance(sys.argv, _WatchedArgv):
         observed_flags.clear()
-    # watch_argv() keeps all flags, so they still need to be removed if that installed the list.
-    elif sys.argv.kept_flags != BY_FLAG.keys():
+    # watch_argv() names no program and keeps all flags, so they still need to be removed after it.
+    elif sys.argv.program.name:
         return  # `pyboinc run` has removed them already
     if _has_our_flags():  # otherwise there is no need to scan the program
         program = scan_program_flags(include_unimported=True)
         if program.name:
-            _replace_argv(program.flags)
+            _replace_argv(program)
+            atexit.register(_explain_handed_on_flags)
+
+
+def _explain_handed_on_flags() -> None:
+    """Say how to take a GPU's flag from a program that has ended before it started a master.
+
+    Its own parser may have rejected that flag.  A master would have said so in its notes.
+    """
+    if isinstance(sys.argv, _WatchedArgv):
+        program = sys.argv.program
+        handed_on = _handed_on_flags(_argv_before_stripping, program) - program.flags
+        for setting, text in split_argv(_argv_before_stripping, may_lack_value=BY_FLAG).flags:
+            if setting.flag in handed_on:
+                say(
+                    f"pyboinc: {setting.flag} was left in the arguments of {program.name}; if it "
+                    f"is meant only for PyBOINC, set {setting.variables[0]}={text} instead"
+                )
 
 
 def watch_argv() -> None:
     """Observe which of PyBOINC's flags the program defines, but remove none; this is for pools."""
     if not _argv_before_stripping and _has_our_flags() and main_file():
-        _replace_argv(frozenset(BY_FLAG))
+        _replace_argv(ProgramFlags("", frozenset(BY_FLAG)))
 
 
 def _has_our_flags() -> bool:
@@ -276,10 +313,10 @@ def _flags_like_ours(argv: Sequence[str]) -> list[str]:
     return [name for name in names if _FLAG_PATTERN.match(name) and find_respelt(name, BY_FLAG)]
 
 
-def _replace_argv(kept_flags: frozenset[str]) -> None:
+def _replace_argv(program: ProgramFlags) -> None:
     _argv_before_stripping[:] = _argv_after_stripping[:] = sys.argv[1:]
     old_argv = sys.argv
-    sys.argv = _WatchedArgv(kept_flags)
+    sys.argv = _WatchedArgv(program)
     old_argv[:] = sys.argv[:]  # the program may have run `from sys import argv`
 
 
@@ -312,7 +349,7 @@ def settings_from_command_line(
     accepted = split_argv(flags_of_run).flags
     already_set = {*already_set, *(flag.setting.name for flag in accepted)}
     notes = list(_notes_on_typos(argv, program))
-    handed_on = _handed_on_flags(argv, program.flags) if program.name else frozenset()
+    handed_on = _handed_on_flags(argv, program) if program.name else frozenset()
     for flag in split_argv(argv, may_lack_value=program.flags | handed_on).flags:
         # Training scripts often generate such flags, and parse them before they import a pool.
         is_gpu_flag_of_pool = sharing.yields_observed_flags and flag.setting.name in GPU_LIMITS

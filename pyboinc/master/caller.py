@@ -103,4 +103,4 @@ def arguments_if_running(program: str) -> list[str]:
 def program_arguments() -> list[str]:
     """Return the program's arguments without the flags that only PyBOINC reads."""
     arguments = original_arguments()
-    return arguments_for_program(arguments, scan_program_flags().flags) if arguments else []
+    return arguments_for_program(arguments, scan_program_flags()) if arguments else []

@@ -202,6 +202,12 @@ def test_master_removes_our_flags_after_a_pool_was_imported(
 
 HANDS_ON = "import sys\nrest = sys.argv[1:]"
 HANDS_ON_UNKNOWN = "import argparse\nrest = argparse.ArgumentParser().parse_known_args()[1]"
+SPLITS_WORDS = """
+import sys
+options = dict(word.lstrip("-").split("=") for word in sys.argv[1:])
+rest = [options["count"]]
+"""
+NAMES_EPOCHS = f'"""Usage: fit.py --epochs=3"""\n{HANDS_ON}'
 PARSES_ALL = """
 import argparse
 parser = argparse.ArgumentParser()
@@ -223,6 +229,12 @@ FIRES = "import fire\nrest = fire.Fire(lambda max_epochs, plot=True: [str(max_ep
         (HANDS_ON, "--gpus 1 a.csv", "a.csv", 1, True),
         (HANDS_ON, "--gpus 1 -- --gpus 2", "-- --gpus 2", 1, True),
         (HANDS_ON_UNKNOWN, "--epochs 3 --gpus 1", "--epochs 3 --gpus 1", 1, True),
+        (HANDS_ON, "--epochs=3 --gpus 1", "--epochs=3 --gpus 1", 1, True),
+        (NAMES_EPOCHS, "--epochs=3 --gpus=1", "--epochs=3 --gpus=1", 1, True),
+        (NAMES_EPOCHS, "--epochs 3 --gpus 1", "--epochs 3 --gpus 1", 1, True),
+        (SPLITS_WORDS, "--count=3 --gpus 1", "3", 1, True),
+        (SPLITS_WORDS, "--gpu-memory 8GB --count=3 --gpus=1", "3", 1, True),
+        (SPLITS_WORDS, "--count=3 --gpus=1", "3", 1, True),
         (PARSES_ALL, "--epochs 3 --gpus 1", "3", 1, False),
         (PARSES_ALL, "--gpus 1 --epo 3", "3", 1, False),
         (FIRES, "--max_epochs 3 --noplot --gpus 1", "3", 1, False),
@@ -235,3 +247,12 @@ def test_gpu_flag_stays_in_a_command_line_for_another_program(
     settings = load(tmp_path, is_pool)
     assert (settings.gpus, bool(settings.notes)) == (gpus, has_note)
     assert program_arguments() == sys.argv[1:]  # which is what a pool's hosts get
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("arguments", "code"), [("--size=2 --gpus 1", 1), ("--gpus 1", 0)])
+def test_program_that_rejects_a_gpu_flag_is_told_the_setting(tmp_path, arguments, code) -> None:
+    (tmp_path / "fit.py").write_text(f"from pyboinc import pyboinc_master\n{SPLITS_WORDS}")
+    command = [sys.executable, "fit.py", "--count=3", *arguments.split()]
+    ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (ran.returncode, "set PYBOINC_GPUS=1 instead" in ran.stderr) == (code, code == 1)
