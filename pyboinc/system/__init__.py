@@ -8,6 +8,7 @@ Other packages ask for a capability, never for the name of the system::
 * ``descriptors.py``: the files that this process has open.
 * ``polling.py``: waits until pipes or sockets are ready.
 * ``process_table.py``: other processes, their memory and their threads.
+* ``socket_owners.py``: the user at the other end of a local TCP connection.
 * ``lifetimes.py``: ends processes when their parent dies.
 * ``exit_code.py``: changes the exit code of a Python that is exiting.
 * ``storage.py``: durable writes, and facts about file systems.

@@ -130,6 +130,7 @@ class ServedProject:
         url_name = jobs.store.served_value("word", f"pyboinc_{secrets.token_hex(4)}")
         self.identity = ProjectIdentity(url_name, address)
         self.is_private = address.is_private
+        self.is_forwarded = bool(address.public_url)  # by a proxy or a tunnel
         # When a release that puts secrets into the URLs of inputs first opened this batch.
         since = jobs.store.served_value("secrets_since", repr(jobs.now()))
         self._secret_urls_since = float(since)

@@ -1,15 +1,16 @@
 """Access control for the routes of the project's web server.
 
-A *private* project is reachable only from this computer, and open to all local users.  It must
-still reject requests made by foreign web pages open in a local browser.  These headers reveal them:
+People and BOINC clients need an account key.  Clients also need the scheduler's signed permission
+for each upload, and the secret URL of each input.
+
+A *private* project is reachable only from this computer.  It asks for no key if the kernel says
+that a connection is its own user's (:func:`is_from_owner`).  It must therefore reject requests made
+by foreign web pages open in that user's browser.  These headers reveal them:
 
 * ``Host`` holds the foreign page's domain instead of a loopback address if that page resolves its
   own name to 127.0.0.1 (DNS rebinding).
 * ``Origin`` and ``Sec-Fetch-Site`` are set by browsers to identify the requesting page.
 * ``Sec-Purpose`` marks a prefetch, for which a browser may omit the requesting page.
-
-If other computers can reach the project, people and BOINC clients need an account key.  Clients
-also need the scheduler's signed permission for each upload, and the secret URL of each input.
 
 Each route has an *audience*, which says who may use it.  ``READERS`` may see the batch's data.  The
 routes for ``VISITORS`` and ``ANYBODY`` reveal no data, so other sites may link to them.
@@ -17,25 +18,51 @@ routes for ``VISITORS`` and ``ANYBODY`` reveal no data, so other sites may link 
 
 from __future__ import annotations
 
+import asyncio
+import os
 from urllib.parse import urlsplit
+from weakref import WeakKeyDictionary
 
 from aiohttp import web
 
 from pyboinc.server.addresses import is_loopback
 from pyboinc.server.scheduler.served_project import ServedProject
 from pyboinc.server.web.routes import Audience
+from pyboinc.system.socket_owners import peer_uid
 
 COOKIE = "pyboinc_key"
 _MAX_AGE = 10**7  # the cookie's lifetime in seconds: almost four months
+_ROOT = 0  # who can read the keys anyway
+
+# A page polls over one connection, and a lookup reads the table of all the computer's sockets.
+_peer_uids: WeakKeyDictionary[asyncio.Transport, int] = WeakKeyDictionary()
 
 
 async def guard(project: ServedProject, request: web.Request, audience: Audience) -> None:
     """Raise 401 or 403 unless the sender of *request* belongs to *audience*."""
     if project.is_private:
         _refuse_cross_site_request(request, audience, project.identity.url)
-    is_restricted = audience is Audience.READERS and not project.is_private
-    if is_restricted and not project.registry.is_valid_key(key_of(request, COOKIE)):
+    if audience is not Audience.READERS or project.registry.is_valid_key(key_of(request, COOKIE)):
+        return
+    if not await is_from_owner(project, request):
         raise web.HTTPUnauthorized(text="an account key is required\n")
+
+
+async def is_from_owner(project: ServedProject, request: web.Request) -> bool:
+    """Whether *request* is known to come from the user who runs a private *project*, or root.
+
+    Behind a proxy or a tunnel it never is, because that user's process connects for anybody.
+    """
+    transport = request.transport
+    if not project.is_private or project.is_forwarded or transport is None:
+        return False
+    if transport not in _peer_uids:
+        peer, own = map(transport.get_extra_info, ("peername", "sockname"))
+        uid = await asyncio.to_thread(peer_uid, peer[:2], own[:2]) if peer and own else None
+        if uid is None:
+            return False
+        _peer_uids[transport] = uid
+    return _peer_uids[transport] in (os.geteuid(), _ROOT)
 
 
 def key_of(request: web.Request, cookie: str) -> str:

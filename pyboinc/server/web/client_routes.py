@@ -31,6 +31,7 @@ from pyboinc.server.scheduler.served_project import FilePart, ServedProject
 from pyboinc.server.scheduler.tag_scanner import NAME, first_contents
 from pyboinc.server.scheduler.upload_handler import IncomingUploads, UploadHandler
 from pyboinc.server.scheduler.upload_request import SizeQuery, Upload
+from pyboinc.server.web.access_control import is_from_owner
 from pyboinc.server.web.client_schemas import (
     AccountFields,
     AccountSchema,
@@ -164,7 +165,8 @@ class ClientRoutes:
         return await self._answer_login(request, action)
 
     async def _create_account(self, request: web.Request, fields: AccountFields) -> web.Response:
-        action = partial(create_account, self._project, fields)
+        may_register = await is_from_owner(self._project, request)
+        action = partial(create_account, self._project.registry, fields, may_register)
         return await self._answer_login(request, action)
 
     async def _answer_login(self, request: web.Request, action: Callable[[], str]) -> web.Response:
@@ -200,17 +202,16 @@ def look_up_account(registry: HostRegistry, fields: AccountFields) -> str:
     return block("account_out", tag("authenticator", account.key))
 
 
-def create_account(project: ServedProject, fields: AccountFields) -> str:
+def create_account(registry: HostRegistry, fields: AccountFields, may_register: bool) -> str:
     """Create an account, or look up an existing one; return the XML reply with its key.
 
-    Self-registration is allowed only if no other computer can reach the project.
+    A key grants all that the printed one does, so only the project's owner *may_register*.
     """
-    registry = project.registry
     email = NAME.read(fields.email_addr)
     password = NAME.read(fields.passwd_hash)
     if registry.account_with_email(email) is not None:
         return look_up_account(registry, fields)
-    if not project.is_private:
+    if not may_register:
         return error_xml(_NO_NEW_ACCOUNTS, "account creation is disabled; ask for the account key")
     if "@" not in email:
         return error_xml(_BAD_EMAIL, "invalid e-mail address")

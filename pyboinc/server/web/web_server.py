@@ -27,7 +27,7 @@ from aiohttp import web
 from pyboinc.server.project_thread import ProjectThreadCalls
 from pyboinc.server.scheduler.batch_dispatcher import BatchDispatcher
 from pyboinc.server.scheduler.served_project import ServedProject
-from pyboinc.server.web.access_control import guard
+from pyboinc.server.web.access_control import guard, is_from_owner
 from pyboinc.server.web.certificate import Certificate
 from pyboinc.server.web.client_routes import ClientRoutes
 from pyboinc.server.web.connections import Connections
@@ -87,6 +87,6 @@ class WebServer:
             await self._stopping.wait()
 
     async def _redirect_to_project(self, request: web.Request, _: Fields) -> web.StreamResponse:
-        if not self._project.is_private:  # other computers can reach it
-            raise web.HTTPNotFound  # don't reveal the project's path to remote visitors
+        if not await is_from_owner(self._project, request):
+            raise web.HTTPNotFound  # don't reveal the project's path to others
         raise web.HTTPFound(self._project.identity.public_path)

@@ -142,7 +142,8 @@ def test_unused_account_is_evicted(bench: ServedBench, monkeypatch: pytest.Monke
 
     def create_account(name: str) -> str:
         person = {"email_addr": f"{name}@b.c", "passwd_hash": "5" * 32}
-        answer = client_routes.create_account(bench.project, AccountFields(**person))
+        fields = AccountFields(**person)
+        answer = client_routes.create_account(bench.project.registry, fields, may_register=True)
         return answer.partition("<authenticator>")[2][:32]
 
     used_key = create_account("used")

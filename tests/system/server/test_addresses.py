@@ -97,9 +97,8 @@ def test_local_clients_bypass_proxy(tmp_path: Path) -> None:
 def test_access_through_proxy_requires_key(tmp_path: Path) -> None:
     """A proxy's requests come from this computer, but must not be trusted as local.
 
-    The exception is a proxy whose own URL is a loopback address, which no other computer can reach.
-    Requests then need no key, unless a web page at another address has sent them (the header
-    ``Origin``).
+    That includes a proxy whose own URL is a loopback address, which other users can reach.  It also
+    refuses what a web page at another address has sent (the header ``Origin``).
     """
     site = Site(tmp_path, ServerAddress("127.0.0.1", 8080, "https://boinc.example.org/"))
     assert site.ask("GET /")[0] == 404
@@ -116,8 +115,10 @@ def test_access_through_proxy_requires_key(tmp_path: Path) -> None:
         tmp_path / "here", ServerAddress("127.0.0.1", 8080, "https://127.0.0.1:8443/a/")
     )
     request = f"GET {local_site.path}api/batch"
-    assert local_site.ask(request, "Origin: https://127.0.0.1:8443")[0] == 200
-    assert local_site.ask(request, "Origin: https://127.0.0.1:8444")[0] == 403
+    bearer = f"Authorization: Bearer {local_site.bench.keys[0]}"
+    assert local_site.ask(request, "Origin: https://127.0.0.1:8443")[0] == 401
+    assert local_site.ask(request, bearer, "Origin: https://127.0.0.1:8443")[0] == 200
+    assert local_site.ask(request, bearer, "Origin: https://127.0.0.1:8444")[0] == 403
     # A proxy may remove its own prefix "/a" from the path, or pass it on.
     for path in (local_site.path, f"/a{local_site.path}"):
         assert b'href="/a/pyboinc_' in local_site.ask(f"GET {path}")[1]
