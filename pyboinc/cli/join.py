@@ -13,6 +13,7 @@ from pyboinc.backends.lab.api_client import LabApiClient
 from pyboinc.backends.lab.membership import JoinedLab, save_membership
 from pyboinc.cli.common.options import ParsedBy, echo
 from pyboinc.config.readers import lab_url
+from pyboinc.messages.trust import work_directory_warning
 
 
 @click.command(short_help="Join a lab, to run your jobs on its computers.")
@@ -28,3 +29,5 @@ def command(url: str, key: str) -> None:
     path = save_membership(lab)
     echo(f"You have joined the lab at {lab.url} (saved in {path}).")
     echo("To send a program's jobs there, add --lab to its command, or set PYBOINC_LAB=1")
+    people = "The lab's members, and whoever can attach or log in to one of its computers,"
+    echo(f"{work_directory_warning(people, 'your pools')}.", err=True)

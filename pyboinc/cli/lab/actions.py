@@ -22,6 +22,7 @@ from pyboinc.filesystem import disk
 from pyboinc.lab.access_keys import OFFICE, AccessKeys
 from pyboinc.messages.formatting import pluralize, shell_quote
 from pyboinc.messages.log import say
+from pyboinc.messages.trust import HOST_OWNER_WARNING, work_directory_warning
 from pyboinc.server.addresses import loopback_warning
 
 
@@ -67,9 +68,10 @@ def invite(lab: Path, person: str) -> None:
 
     url = url_of(lab)
     key = AccessKeys(lab).invite(person)
+    warning = work_directory_warning("Members", "each other's pools")
     echo(
-        "Jobs on a computer all run as one user, so members can read and change each other's "
-        "work there. Invite only people whom the others trust.",
+        "Jobs on a computer all run as one user, so invite only people whom the others trust.\n"
+        f"{warning}.",
         err=True,  # scripts read the command from stdout
     )
     echo(f"Ask {person} to run this once:\n    {shell_quote('pyboinc', 'join', url, key)}")
@@ -151,6 +153,9 @@ def _print_office_password(url: str, keys: AccessKeys) -> None:
     attach = shell_quote("boinccmd", "--acct_mgr", "attach", url, OFFICE, keys.office_password)
     echo(f"On each office computer, install BOINC and run once:\n    {attach}")
     echo("  or enter that URL, name and password in BOINC Manager: Tools, Use account manager.")
+    people = "whoever has this password, or can log in to an attached computer,"
+    say("pyboinc: " + work_directory_warning(people, "members' pools"))
+    say(f"pyboinc: {HOST_OWNER_WARNING}")
     if warning := loopback_warning(url):
         say(f"pyboinc: {warning}")
 

@@ -23,6 +23,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir.paths import JobPaths
 from pyboinc.messages.formatting import pluralize
 from pyboinc.messages.log import say
+from pyboinc.messages.trust import HOST_OWNER_WARNING, work_directory_warning
 from pyboinc.server.addresses import loopback_warning
 from pyboinc.worker import processes
 
@@ -152,6 +153,9 @@ class AddressAnnouncer:
             f"pyboinc: BOINC clients find the project at {url}\n"
             f"pyboinc: to attach one: boinccmd --project_attach {url} {key}\n"
         )
+        people = "whoever has this key, or can log in to an attached computer,"
+        say(f"pyboinc: {work_directory_warning(people, 'your pools')}")
+        say(f"pyboinc: {HOST_OWNER_WARNING}")
         if not has_local_hosts and (warning := loopback_warning(url)):
             say(f"pyboinc: {warning}")
         if not other_users_can_start(sys.executable):

@@ -7,8 +7,8 @@ so the page works offline.  A script loads everything else as JSON:
     GET api/jobs?state=failed&first=0&most=50   a list of jobs
     GET api/jobs/17                             one job with its attempts and their stderr
 
-These requests are read-only.  If other computers can reach the server, the page asks once for an
-account key, and keeps it in a cookie (:mod:`pyboinc.server.web.access_control`).
+These requests are read-only.  If the server requires an account key, the page asks for it once, and
+keeps it in a cookie (:mod:`pyboinc.server.web.access_control`).
 """
 
 from __future__ import annotations
@@ -49,7 +49,8 @@ _CONTENT_TYPES = {"page.js": "text/javascript", "page.css": "text/css"}
 
 _BACK_TO_LAB = '<nav><a href="{lab}">Back to the lab</a></nav>\n'
 _FOOTER = """<p>{name}. To lend a computer to this project:
-<code>boinccmd --project_attach {url} ACCOUNT_KEY</code></p>"""
+<code>boinccmd --project_attach {url} ACCOUNT_KEY</code></p>
+<p>Its jobs can read what BOINC's user can read on that computer, and control its client.</p>"""
 
 
 class PageFields(Fields, frozen=True):

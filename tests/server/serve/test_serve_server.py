@@ -136,6 +136,7 @@ def test_restarted_master_keeps_its_clients(tmp_path: Path) -> None:
     saved_address = (workdir / ".pyboinc/local/address").read_text()
     assert f'"port": {before.url.split(":")[2].split("/")[0]}' in saved_address
     assert f"to attach one: boinccmd --project_attach {before.url}" in run.stderr
+    assert "can read and write the work directories of your pools" in run.stderr
     assert "jobs wait for such clients; add --workers 2 to run some" in run.stderr
 
 

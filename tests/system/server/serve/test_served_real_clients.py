@@ -235,3 +235,26 @@ def test_run_names_the_program_that_its_only_client_lacks(tmp_path: Path) -> Non
     assert run.code == 2
     assert "no host has: the program no-such-sölver is missing on boinc-1" in run.stderr
     assert workdir.select(f"select * from result where host is not null and {KEPT}") == []
+
+
+CONTROLLING_SLAVE = """
+import subprocess
+from pathlib import Path
+from pyboinc import pyboinc_return_output
+
+# The client's directory, in which boinccmd finds the password.
+data = next(each for each in Path.cwd().parents if (each / "client_state.xml").exists())
+boinccmd = ["boinccmd", "--host", "127.0.0.1:" + (data / "port").read_text().strip()]
+subprocess.run([*boinccmd, "--set_gpu_mode", "never"], cwd=data, check=True)
+status = subprocess.check_output([*boinccmd, "--get_cc_status"], cwd=data, text=True)
+(account,) = data.glob("account_*.xml")
+pyboinc_return_output(("<authenticator>" in account.read_text()) + ("mode: never" in status))
+"""
+
+
+def test_job_can_read_the_clients_key_and_control_it(tmp_path: Path) -> None:
+    """This is what ``docs/safety.md`` tells a host's owner."""
+    workdir = make_workdir(tmp_path / "job", 1)
+    (workdir / "app_slave.py").write_text(CONTROLLING_SLAVE)
+    run = wait_for_success(ServedRun(workdir, workdir.start(command=command(1))))
+    assert run.stdout == "The answer is 2\n"

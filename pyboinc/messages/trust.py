@@ -1,0 +1,18 @@
+"""Says whom a user trusts, for the commands that print a key or join a lab.
+
+``docs/safety.md`` has the whole rule.
+"""
+
+from __future__ import annotations
+
+HOST_OWNER_WARNING = (
+    "a job can read what BOINC's user can read on its computer, and control the BOINC client"
+)
+
+
+def work_directory_warning(people: str, pools: str) -> str:
+    """Return the warning that these *people* have a private host's access to those *pools*."""
+    return (
+        f"{people} can read and write the work directories of {pools}; "
+        "a pool with public_hosts=True limits that"
+    )
