@@ -68,6 +68,10 @@ SETTINGS = {
     "max_output": "1000000",
     "include": "table.csv,*.txt",
     "outputs": "*.csv,plots/",
+    "programs": "sh,cat",
+    "public_hosts": "true",
+    "trust_results": "true",
+    "skip_trial": "true",
     "reuse": "trust",
     "send_env": "MODEL_*",
     "allow_credentials": "notes.txt",
@@ -92,6 +96,7 @@ COMMAND_VALUES = {
     "url": "https://lab.example.org/",
     "--add-account": "ada@example.org",
     "--apps": "/",
+    "--conda-channel": "https://conda.example.org/forge",
     "--hours": "19-7",
     "--output-limit": "1000000",
     "--passphrase-file": __file__,
@@ -101,6 +106,7 @@ COMMAND_VALUES = {
     "--public-url": "https://lab.example.org/",
     "--serve": "127.0.0.1:0",
     "--signing-key": __file__,
+    "--state": "failed",
     "--tls-certificate": __file__,
     "--tls-key": __file__,
     "--validator": "script",
@@ -256,6 +262,7 @@ def test_json_output_keeps_keys_and_types(commit: str, tmp_path: Path) -> None:
         "simulate": PLAN,
         "output": ("output", "7", "--json", directory),
         "plan": ("plan", *PLAN[1:]),
+        "jobs": ("jobs", "--json", directory),
     }
     for name, keys in recorded(commit, "interface.json")["json"].items():
         assert (

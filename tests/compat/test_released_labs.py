@@ -33,6 +33,7 @@ from fake_client import FakeClient, Report, Task
 from hostile_outputs import output_with
 from lab_site import REQUEST, LabSite, OfficeComputer, key_of
 from masters import TIMEOUT, Workdir
+from released.conda_tool import publish_tool
 from released.http_answers import answer_to, client_values, file_values, lab_values, send
 from released.read_interface import structure
 from released_data import (
@@ -40,6 +41,7 @@ from released_data import (
     WITH_GPUS,
     WITH_LABS,
     WITH_THREE_POOLS,
+    WITH_VALUES,
     incompatibilities,
     recorded,
     unpack,
@@ -79,9 +81,9 @@ def wait_until(condition: Callable[[], object], server: Process) -> None:
 
 
 @contextmanager
-def lab_in(path: Path, **environ: str) -> Iterator[LabSite]:
+def lab_in(path: Path, *flags: str, **environ: str) -> Iterator[LabSite]:
     """Serve the lab *path*/lab in this context."""
-    site = LabSite(path, **environ)
+    site = LabSite(path, *flags, **environ)
     try:
         yield site
     finally:
@@ -388,7 +390,7 @@ def repeat_batch(master: RecordedMaster, name: str, exchanges: list[Any]) -> Non
             reply = master.send(exchange)
         assert reply.keys() >= earlier.keys(), (name, exchange["fields"], reply)
         same = {"kind", "wanted", "revision", "calls", "checksum", "files_and_cores", "received"}
-        same.add("gpus")
+        same |= {"gpus", "takes_programs", "resumes_uploads", "max_checked_bytes"}
         if name != "files":  # its lab had no Python for hosts, and so took no packages
             same.add("takes_packages")
         if name != "compared" and exchange["fields"].get("what") == "counts":
@@ -438,3 +440,39 @@ def test_lab_keeps_packages_repairs_and_removals(commit: str, tmp_path: Path) ->
     assert jobs == {0, 1, 5, 6, 7}  # of the batch with packages, and of the repaired one
     assert {name for name in files if name.endswith(".py")} == {"tides.py", "waves/__init__.py"}
     assert removed.works_for == ""
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize("commit", WITH_VALUES)
+def test_lab_accepts_conda_programs_and_staged_uploads(commit: str, tmp_path: Path) -> None:
+    """The requests also include those of ``pyboinc jobs`` and ``pyboinc doctor --lab``."""
+    pythons.put(tmp_path / "mirror", "x86_64-pc-linux-gnu", pythons.MACOS)  # small, and never run
+    with lab_in(tmp_path, f"--conda-channel={publish_tool(tmp_path / 'channel')}") as site:
+        master = RecordedMaster(site, key_of(site.invite("ada")))
+        repeat_batch(master, "programs", recorded(commit, "door.json")["programs"])
+        assert output_of_queued_job(site, tmp_path / "slot") == "1200000 lines\n"
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize("commit", WITH_VALUES)
+def test_lab_keeps_its_conda_packages(commit: str, tmp_path: Path) -> None:
+    """The channel is gone, so the job can get its program only from what the release stored."""
+    path = unpack(commit, "lab_programs", tmp_path)
+    with lab_in(path, f"--conda-channel={(tmp_path / 'gone').as_uri()}") as site:
+        assert output_of_queued_job(site, tmp_path / "slot") == "1200000 lines\n"
+
+
+def output_of_queued_job(site: LabSite, slot: Path) -> object:
+    """Fetch a job into *slot*, and run it with today's code for hosts."""
+    computer = OfficeComputer(site.address, site.password, 0)
+    wait_until(lambda: computer.ask_lab() and computer.works_for, site.process)
+    client = computer.projects[computer.works_for]
+    wait_until(lambda: client.ask() and client.tasks, site.process)
+    (task,) = client.tasks.values()
+    slot.mkdir()
+    for name, url in task.files.items():
+        (slot / (name or "app_version")).write_bytes(send("GET", url, {}).body)
+    key = site.workdir / "keys/archive.public"
+    run = python("-m", "pyboinc.slave.volunteer", "--public-key", str(key), cwd=slot)
+    assert run.returncode == 0, run.stderr
+    return codec.decode((slot / "out").read_bytes(), codec.Registry({}))

@@ -7,6 +7,7 @@ identified by its commit.
 from __future__ import annotations
 
 import json
+import lzma
 import subprocess
 import sysconfig
 import tarfile
@@ -39,6 +40,9 @@ WITH_FILES = _releases_with("files")
 
 WITH_GPUS = _releases_with("gpus_killed")
 """The releases that had GPU jobs, and derived the files of a pool's calls from its trials."""
+
+WITH_VALUES = _releases_with("pool_values")
+"""The releases that had large values, pickled results, and labs that bring conda packages."""
 
 BEFORE_FILES = [commit for commit in COMMITS if commit not in WITH_FILES]
 
@@ -92,8 +96,9 @@ def install(commit: str, directory: Path) -> str:
 
 
 def recorded(commit: str, name: str) -> Any:
-    """Return the contents of the JSON file *name* of a release."""
-    return json.loads((DATA / commit / name).read_text())
+    """Return the contents of the JSON file *name* of a release, which may be compressed."""
+    (path,) = (DATA / commit).glob(f"{name}*")
+    return json.loads((lzma.decompress if path.suffix == ".xz" else bytes)(path.read_bytes()))
 
 
 def incompatibilities(earlier: Any, now: Any, path: str = "") -> list[str]:

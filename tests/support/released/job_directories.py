@@ -16,7 +16,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from make import HERE, PYTHON, SOURCE, WORK, has_files, has_gpus, pack, run, support
+from make import HERE, PYTHON, SOURCE, WORK, has_files, has_gpus, has_values, pack, run, support
 
 PROGRAMS = HERE / "programs"
 MASTER = (PYTHON, "app_master.py", "--workers=1", "--quiet")
@@ -76,6 +76,10 @@ def make(data: Path) -> None:
         return  # 30e4dc61
     killed(data, "gpus_killed", "handled", 3, program="gpus")
     killed_pool(data, begin_pool("pool_derived_files_killed", "pool_derived_files"))
+    if not has_values():
+        return  # f9a1ada7
+    done_twice(data, begin_pool("pool_values", "pool_values"), "measure.py")
+    killed_pool(data, begin_pool("pool_values_killed", "pool_values"))
 
 
 def finished(data: Path) -> None:

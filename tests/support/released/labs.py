@@ -294,11 +294,11 @@ def finish_one(client: FakeClient) -> None:
 
 
 @contextmanager
-def running_lab(path: Path) -> Iterator[OfficeComputer]:
+def running_lab(path: Path, *flags: str) -> Iterator[OfficeComputer]:
     """Serve a lab in this context; yield an office computer that knows its password."""
     (path / "url").unlink(missing_ok=True)
     messages = WORK / "messages of the lab"
-    serve = (*PYBOINC, "lab", path, "--serve", "127.0.0.1:0")
+    serve = (*PYBOINC, "lab", path, "--serve", "127.0.0.1:0", *flags)
     try:
         with open(messages, "w") as stderr, running(*serve, stderr=stderr):
             wait_until((path / "url").exists)

@@ -44,7 +44,7 @@ def main(commit: str) -> None:
     try:
         run(sys.executable, "-m", "venv", SCRATCH / "env")
         # Editable: slaves of 320ff60 find numpy only so.
-        wanted = ("--editable", f"{SOURCE}[boinc,simulate,serve]", "pytest", "joblib")
+        wanted = ("--editable", f"{SOURCE}[boinc,simulate,serve,conda]", "pytest", "joblib")
         run(PYTHON, "-m", "pip", "install", "--quiet", *wanted)
         data.mkdir(parents=True, exist_ok=True)
         job_directories.make(data)
@@ -73,17 +73,28 @@ def has_gpus() -> bool:
     return (SOURCE / "pyboinc/slave/gpus.py").exists()
 
 
+def has_values() -> bool:
+    """Whether the release has large values, pickled results and conda packages: since 8ec9948e."""
+    return (SOURCE / "pyboinc/executor/value_store.py").exists()
+
+
 def record_labs(data: Path) -> None:
-    """Write what ``labs.py``, ``lab_batches.py`` and ``lab_files.py`` record into *data*."""
+    """Write what ``labs.py`` and the scripts ``lab_*.py`` record into *data*."""
     scripts = {"lab": "labs.py", "lab_batches": "lab_batches.py"}
     if has_files():
         scripts["lab_files"] = "lab_files.py"
+    if has_values():
+        scripts["lab_programs"] = "lab_programs.py"
     for name, script in scripts.items():
         run(PYTHON, HERE / script, support(), WORK)
         (WORK / name / "lab/reserve").unlink()  # megabytes of padding, which a lab makes again
+        if name == "lab_batches":  # the optional compressed copies would double its size
+            for copy in (WORK / name).glob("lab/downloads/built/*.gz"):
+                copy.unlink()
         pack(data / f"{name}.tar.xz", WORK / name)
-    for name in ("routes.json", "door.json"):
-        shutil.copyfile(WORK / name, data / name)
+    shutil.copyfile(WORK / "routes.json", data / "routes.json")
+    # It has megabytes of uploads.
+    (data / "door.json.xz").write_bytes(lzma.compress((WORK / "door.json").read_bytes()))
 
 
 def run(

@@ -114,6 +114,8 @@ def main(directory: str) -> None:
             "plan": printed("plan", *PLAN[1:]),
         }
         interface["checks"] = checks()
+    if "jobs" in interface["verbs"]:  # since 8ec9948e
+        interface["json"]["jobs"] = printed("jobs", "--json", directory)
     print(json.dumps(interface, indent=1))
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from make import HERE, PYTHON, WORK, has_files, pack, run, support
+from make import HERE, PYTHON, WORK, has_files, has_values, pack, run, support
 
 SIGN = """
 import sys
@@ -67,7 +67,8 @@ def make(data: Path) -> None:
 
     if has_files():
         private_key = volunteers / "pyboinc_private_key.pem"
-        for name in ("files", "pool_on_hosts"):  # job_directories.py has left them
+        names = ["files", "pool_on_hosts", *["pool_values"] * has_values()]
+        for name in names:  # job_directories.py has left them
             run(PYTHON, HERE / "slots.py", WORK / name, private_key, WORK / "slots" / name)
         pack(data / "slots.tar.xz", WORK / "slots")
 

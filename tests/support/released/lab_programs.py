@@ -1,0 +1,47 @@
+"""Records a batch with conda packages and a staged upload, for releases since 8ec9948e.
+
+    python lab_programs.py TESTS WORK
+
+``make.py`` runs it after ``lab_files.py``, in the same way.  It writes into WORK:
+
+    lab_programs/lab/   the stopped lab, whose one job is queued
+    door.json           gains "programs": the requests of that batch, ``jobs`` and ``doctor --lab``
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+
+import lab_batches
+import labs
+from labs import HERE, PYBOINC, WORK, python, running_lab
+
+# isort: split
+# `labs` has put the release's own test helpers on the path.
+from released.conda_tool import publish_tool
+
+LAB = WORK / "lab_programs/lab"
+
+
+def main() -> None:
+    """Write all of it."""
+    labs.prepare_environment()
+    os.environ["UV_PYTHON_INSTALL_MIRROR"] = str(WORK / "mirror")  # lab_batches.py has filled it
+    job = shutil.copytree(HERE / "programs/lab_programs", WORK / "jobs/programs")
+    LAB.parent.mkdir()
+    with running_lab(LAB, f"--conda-channel={publish_tool(WORK / 'channel')}") as computer:
+        python(*PYBOINC, "join", computer.lab.url, labs.invite(LAB, "ada"))
+        with lab_batches.logged("programs"):
+            for _ in range(2):  # the second run finds that the lab has everything
+                lab_batches.submit(job, labs.NO_DEADLINE, "--max-output=1MB")
+            python(*PYBOINC, "jobs", job)
+            python(*PYBOINC, "doctor", "--lab", directory=job)
+    door = json.loads((WORK / "door.json").read_text())
+    door["programs"] = labs.read_log(lab_batches.LOGS / "programs")
+    labs.write(WORK / "door.json", door)
+
+
+if __name__ == "__main__":
+    main()
