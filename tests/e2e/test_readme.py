@@ -5,9 +5,10 @@ It is followed from top to bottom, as a reader would:
 * a ``python`` block that begins with a comment ``# NAME`` or ``# NAME: ...`` is the file NAME;
 * a ``console`` block is one shell session: lines with ``$`` are typed, the others are all
   that it prints, on stdout and stderr alike; a line ``...`` stands for lines that are left out;
-* all sessions share one directory.
+* all sessions share the directory that ``pyboinc init`` has made, up to the words "in a new
+  directory".
 
-``make demo`` is run in a copy of the repository, whose environment is already installed.
+``make demo`` is run too, in a copy of the repository whose environment is already installed.
 
 Before the comparison, ``masked`` replaces what differs from run to run, such as seeds and times.
 ``PYTHONPATH=tests/support python tests/e2e/test_readme.py`` runs all of it and writes what was
@@ -16,6 +17,7 @@ printed into the README.
 
 from __future__ import annotations
 
+import ast
 import difflib
 import re
 import shutil
@@ -35,6 +37,8 @@ from doc_sessions import (
     shortened,
 )
 from source import ROOT
+
+from pyboinc.cli import init
 
 pytestmark = pytest.mark.unmeasured  # other tests cover the same lines; measure no coverage
 
@@ -56,13 +60,14 @@ def tools(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str,
 
 def sessions(text: str, workdir: Path, environment: dict[str, str]) -> Iterator[tuple[str, str]]:
     """Run the README in *workdir*; yield the documented and the actual text of each session."""
-    job = workdir / "squares"
-    job.mkdir()
-    for language, content in blocks(text):
-        if language == "console":
-            yield content, shortened(run_session(content, job, environment), content)
-        elif name := name_of(content):
-            (job / name).write_text(content)
+    run_session("$ pyboinc init squares && mkdir pool", workdir, environment)
+    for directory, part in zip(("squares", "pool"), text.split("in a new directory"), strict=True):
+        job = workdir / directory
+        for language, content in blocks(part):
+            if language == "console":
+                yield content, shortened(run_session(content, job, environment), content)
+            elif name := name_of(content):
+                (job / name).write_text(content)
 
 
 def installed_copy(workdir: Path) -> Path:
@@ -88,16 +93,22 @@ def test_readme_examples_print_what_is_shown(
         difference = list(difflib.unified_diff(masked(shown), masked(actual), "README", "run"))
         assert not difference, "\n".join([*difference, "", "It printed:", actual])
         count += 1
-    assert count == 1
+    assert count == 3
 
     printed = run_session("$ make demo", installed_copy(tmp_path), tools)
     assert "--failure-rate 0.3" in printed
     assert re.search(r"100 done, 0 failed, [1-9]\d+ retries.*\nThe answer is 328350\n", printed)
 
-    # The README only names the simulator, but it too must work on each system and Python.
-    session = "$ pyboinc init mine\n$ pyboinc simulate mine/app_master.py --failure-rate 0.2"
-    printed = run_session(session, tmp_path / "squares", tools)
-    assert printed.splitlines()[-1].startswith("passed: 0 errors, 0 warnings in 8 checks"), printed
+
+def code_of(source: str) -> str:
+    """Return *source* without its comments and docstrings."""
+    return ast.unparse(ast.parse(re.sub(r'""".*?"""', "", source, flags=re.DOTALL)))
+
+
+@pytest.mark.parametrize("name", init.APP_FILES)
+def test_readme_shows_the_files_that_init_writes(name: str) -> None:
+    shown = next(content for _, content in blocks(README.read_text()) if name_of(content) == name)
+    assert code_of(shown) == code_of(init.read_template(name))
 
 
 def test_ellipsis_hides_only_the_lines_in_its_place() -> None:
