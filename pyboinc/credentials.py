@@ -142,8 +142,8 @@ _AMBIGUOUS_NAME = (
     r"(?!.*_(hash|digest|sha|md|ids?|name|file|path|dir|url|type|pattern|model|format)(_|$))(_|$)"
 )
 _POSSIBLY_SECRET_NAME = (
-    r"pass_?(word|wd|phrase|code)|secret|credential|authoriz|cookie|webhook"
-    r"|(pass|.pwd|token|key|auth|(^|_)(pw|pat|pin|dsn))s?(_|\d|$)"
+    r"pass_?(word|wd|phrase|code)|secret|credential|authoriz|cookie|webhook|session"
+    r"|(pass|.pwd|token|key|auth|(^|_)(pw|pat|pin|dsn|cred|jwt))s?(_|\d|$)"
 )
 
 _PLACEHOLDER = r"""(?xi)
@@ -289,6 +289,11 @@ def kind_of_named_value(name: str, value: str) -> str | None:
     is_mixed = all(re.search(characters, value) for characters in ("[a-z]", "[A-Z]", "[0-9]"))
     is_key = re.search("(^|_)key$", name)
     return _TOKEN if is_key and is_mixed and re.fullmatch("[A-Za-z0-9]{24,}", value) else None
+
+
+def may_be_random_key(value: str) -> bool:
+    """Whether *value* has a long word that looks random, whatever its name is."""
+    return any(map(_looks_random, re.findall(r"[A-Za-z0-9+]{20,}", value)))
 
 
 def may_name_a_credential(name: str) -> bool:

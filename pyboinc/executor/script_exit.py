@@ -22,6 +22,7 @@ class ScriptExit:
     def __init__(self) -> None:
         self._frame: FrameType | None = None
         self._last_exit_is_default = False
+        self._last_exit_is_zero = False
 
     def find_script(self) -> None:
         """Call this while the script is running."""
@@ -38,12 +39,12 @@ class ScriptExit:
             self._frame.f_trace = self._on_event
             sys.settrace(lambda *_: None)
 
-    def has_chosen_code(self) -> bool:
+    def has_chosen_code(self, may_be_zero: bool = True) -> bool:
         """Call this at exit, unless the script has ended with a traceback.
 
         A ``SystemExit`` that was not observed counts as a choice.
         """
-        if self._frame is None:
+        if self._frame is None or (self._last_exit_is_zero and not may_be_zero):
             return False
         last_instruction = opname[self._frame.f_code.co_code[self._frame.f_lasti]]
         return not (last_instruction.startswith("RETURN_") or self._last_exit_is_default)
@@ -53,6 +54,7 @@ class ScriptExit:
             _, error, traceback = details
             *_, (origin, _) = walk_tb(traceback)
             is_by_user = is_users_file(origin.f_code.co_filename) or _is_builtin_exit(origin)
+            self._last_exit_is_zero = not error.code
             self._last_exit_is_default = error.code is None or not (error.code or is_by_user)
         return self._on_event
 

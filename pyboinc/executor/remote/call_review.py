@@ -33,6 +33,7 @@ from pyboinc.executor.remote.file_requests import FileRequests
 from pyboinc.executor.remote.function_programs import (
     FunctionPrograms,
     ProgramNeed,
+    programs_of,
 )
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.program.remote_function import (
@@ -183,7 +184,9 @@ class CallReview:
         """Return the missed programs that the call may have started only to log their answer."""
         if returned.error or returned.requirements.is_trial_incomplete:
             return set()
-        names = returned.programs_not_found.intersection(returned.report.programs_without_input)
+        names = returned.programs_not_found.intersection(
+            programs_of(returned.report.failed_queries)
+        )
         return set(filter(self.programs.is_undecided, names))
 
     def require_missed_programs(self, returned: ReturnedCall, is_news: bool = True) -> bool:
@@ -191,7 +194,7 @@ class CallReview:
         absent = returned.report.absent[:_MAX_NAMES]
         not_found = returned.programs_not_found
         if returned.error is None:
-            not_found = not_found - self.programs.optional
+            not_found = not_found - self.programs.dispensable(returned.report.failed_queries)
         if absent and (self.lacks_expected_files(returned) or _has_left_nothing(returned)):
             not_found = not_found.union(absent)  # the call has not coped without them
         missed = self.programs.needed_among(not_found, absent)
@@ -208,7 +211,7 @@ class CallReview:
 
     def _absent_programs(self, returned: ReturnedCall) -> list[str]:
         names = {*returned.programs_not_found, *returned.report.absent[:_MAX_NAMES]}
-        names -= self.programs.declared_optional
+        names -= self.programs.optional
         if self.programs.missing_here:  # any of them may belong to a declared package
             return sorted(names)
         return sorted(filter(self.programs.is_installed_here, names))

@@ -33,7 +33,7 @@ from pyboinc.executor.remote.program.remote_function import (
     RemoteCall,
     RemoteFunction,
 )
-from pyboinc.executor.remote.work_directories import WorkDirectories
+from pyboinc.executor.remote.work_directories import WorkDirectories, file_behind
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir.text_log import TextLog
 from pyboinc.master.slave_archives import credentials_in_large_files
@@ -87,7 +87,7 @@ class FileRequests:
         if not (RETURNED_PATHS.is_from_hosts(path) or self.directories.has_visible_input(path)):
             return False
         # A link's own name says nothing about the file that would be sent.
-        paths = {path, os.path.realpath(path)} if os.path.islink(path) else {path}
+        paths = {path, file_behind(path)}
         return len(function.outgoing.select(paths).sent) == len(paths)
 
     def _can_be_sent(self, name: str) -> bool:

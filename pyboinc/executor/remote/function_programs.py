@@ -2,7 +2,10 @@
 
 A program in a tried call's command is at first only *possible*.  It becomes *required* when a call
 goes wrong without it, in the sandbox or on a host.  From then on, jobs check for it at their start.
-It is *optional* if the user says so, or if a host without it has returned the right result.
+
+A call may succeed without a program that the user has declared *optional*.  It may also do without
+one *query*, such as ``nvidia-smi -L``, once a local run has confirmed such a call's result.  Any
+other command line may ask another question, and so makes the program required.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ from __future__ import annotations
 import os
 import shutil
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from enum import IntEnum
 
 from pyboinc.archive.declared_programs import DeclaredPrograms, name_on_path
@@ -43,8 +46,8 @@ class FunctionPrograms:
         self.declared = DeclaredPrograms(entries)
         self.missing_here = self.declared.missing_here()
         self.needs: dict[str, int] = {}
-        self.declared_optional = set(optional)
         self.optional = set(optional)
+        self.harmless_queries: set[str] = set()
 
     def update(self, needs: Mapping[str, int]) -> None:
         for name, need in needs.items():
@@ -64,9 +67,15 @@ class FunctionPrograms:
         return name.isprintable() and not (is_relative or is_python) and bool(shutil.which(name))
 
     def is_undecided(self, name: str) -> bool:
-        """Whether *name* is installed here, and is neither required nor optional so far."""
-        is_decided = name in self.optional or self.needs.get(name) == ProgramNeed.REQUIRED
-        return not is_decided and self.is_installed_here(name)
+        """Whether *name* is installed here, and no call's result has been compared for it."""
+        is_compared = name in programs_of(self.harmless_queries)
+        is_required = self.needs.get(name) == ProgramNeed.REQUIRED
+        return not (is_compared or is_required) and self.is_installed_here(name)
+
+    def dispensable(self, queries: Collection[str]) -> set[str]:
+        """Return the programs that a successful call with these failed *queries* did not need."""
+        others = set(queries) - self.harmless_queries
+        return self.optional | (programs_of(queries) - programs_of(others))
 
     def untried(self) -> set[str]:
         """Return the programs of which it is unknown whether calls need them."""
@@ -83,6 +92,10 @@ class FunctionPrograms:
             if self.is_installed_here(name) or name in self.declared.packages:
                 needed.add(name)
         return needed
+
+
+def programs_of(queries: Iterable[str]) -> set[str]:
+    return {query.partition(":")[0] for query in queries}
 
 
 def other_pythons() -> list[str]:

@@ -166,7 +166,9 @@ def report_at_exit(groups: Sequence[Refusals], may_set_exit_code: bool) -> bool:
     if error is None or has_shown_error():
         return False
     say(f"pyboinc: calls have failed: {printable(str(error))}")
-    if not (overlooked and may_set_exit_code) or SCRIPT_EXIT.has_chosen_code():
+    # A script cannot know of a withheld file, so its 0 says nothing about that.
+    is_knowable = all(overlooked is not group.withheld for group in groups)
+    if not (overlooked and may_set_exit_code) or SCRIPT_EXIT.has_chosen_code(is_knowable):
         return False
     code = getattr(overlooked, "exit_code", 1)
     say(f"pyboinc: the script has gone on without their results, so the exit code is {code}")

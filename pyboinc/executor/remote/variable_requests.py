@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
 from pyboinc.archive.credential_guard import CredentialSearch
-from pyboinc.credentials import environment, may_name_a_credential
+from pyboinc.credentials import environment, may_be_random_key, may_name_a_credential
 from pyboinc.executor.call_reads import ARGUMENTS, Dependency
 from pyboinc.executor.remote.packing.requirements import Requirements, environment_of
 from pyboinc.master.caller import program_arguments
@@ -66,4 +66,6 @@ def _is_harmless(name: str) -> bool:
     else:
         return False
     has_credential = any(CredentialSearch().in_value(name, name, value, name))
-    return not (has_credential or any(map(may_name_a_credential, labels)))
+    return not (
+        has_credential or may_be_random_key(value) or any(map(may_name_a_credential, labels))
+    )

@@ -2,13 +2,14 @@
 
 They are the script's directory, the working directory, and those that the function's arguments or
 variables name.  A path that the function spells out, such as ``"~/data"`` or ``"../results"``,
-counts as a variable.  A link directly inside one of these is a work directory too, as ``out`` may
+is one too.  A link directly inside one of these is a work directory too, as ``out`` may
 lead to another disk.
 """
 
 from __future__ import annotations
 
 import os
+import re
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -26,6 +27,12 @@ from pyboinc.slave.portable_paths import relative_name
 
 _MAX_NAMED = 100
 """More named directories, as with one for each call, are replaced by their parents."""
+
+_SPELLED_OUT_PATTERN = re.compile(r"(~/|(\.\./)+)[^./][^/]*(/.*(?=/))?")
+"""The directory part of a path from ``~`` or ``..``, but at least its first name."""
+
+_CONTENT_STORES = ("/.git/annex/objects/", "/.dvc/cache/")
+"""git-annex and DVC keep each data file there, and put a link in its place."""
 
 
 class _Found(NamedTuple):
@@ -68,7 +75,7 @@ class WorkDirectories:
         names = name_below(found.for_inputs, path), name_below(real_directories, location)
         if not all(name and not is_hidden(name) for name in names):
             return False
-        target = os.path.realpath(path)
+        target = file_behind(location)
         if target != location and not _is_data_directory(os.path.dirname(target)):
             return False
         return any(not is_hidden(os.path.relpath(target, each)) for each in found.real_inputs)
@@ -85,21 +92,21 @@ class WorkDirectories:
         named = set(map(_directory_named_by, named_paths)) - {""}
         if len(named) > _MAX_NAMED:
             named = set(map(_parent_if_allowed, named))
-        spelled_out = set(map(_directory_named_by, self._spelled_out_paths())) - {""}
+        spelled_out = set(filter(_is_data, self._spelled_out_paths()))
         outputs = roots | named | spelled_out
-        inputs = set(filter(_is_data_directory, outputs))
+        inputs = set(filter(_is_data_directory, outputs)) | spelled_out
         return _Found(_with_links(outputs), _with_links(inputs), [*map(os.path.realpath, inputs)])
 
     def _spelled_out_paths(self) -> Iterator[str]:
+        """Yield ``../results`` for ``"../results/fit_"``, but only the file for ``"../a.csv"``."""
         working_directory = self._function.program.working_directory
         constants = filter(str.isprintable, self._function.string_constants())
         for text, following in pairwise([*constants, ""]):
-            if text.startswith(("~/", "../")):
-                yield os.path.abspath(os.path.join(working_directory, os.path.expanduser(text)))
-            elif text == os.pardir and following.isidentifier():  # as in Path("..", "results")
-                path = os.path.abspath(os.path.join(working_directory, text, following))
-                if os.path.isdir(path):
-                    yield path
+            if text == os.pardir and os.path.isdir(f"{working_directory}/{text}/{following}"):
+                text = f"{text}/{following}"  # as in Path("..", "results")
+            if match := _SPELLED_OUT_PATTERN.match(text):
+                path = os.path.join(working_directory, os.path.expanduser(match[0]))
+                yield os.path.abspath(path)
 
     def walk(self, directories: Iterable[str]) -> Iterator[os.DirEntry[str]]:
         """Yield the user's visible entries below *directories*, breadth first."""
@@ -119,13 +126,22 @@ class WorkDirectories:
         return not is_ours and is_users_file(path)
 
 
+def file_behind(path: str) -> str:
+    """Return the file that the link *path* stands for, or else *path* itself."""
+    target = os.path.realpath(path) if os.path.islink(path) else path
+    return path if any(store in target for store in _CONTENT_STORES) else target
+
+
 def name_below(directories: Iterable[str], path: str) -> str | None:
     """Return *path* relative to the innermost of the *directories* that contains it, if any does.
+
+    One of them may also be that very file.
 
     >>> name_below(["/study", "/study/out"], "/study/out/a/1.csv")
     'a/1.csv'
     """
-    prefixes = (os.path.join(directory, "") for directory in directories)
+    parents = (os.path.dirname(each) if each == path else each for each in directories)
+    prefixes = (os.path.join(directory, "") for directory in parents)
     names = (path.removeprefix(prefix) for prefix in prefixes if path.startswith(prefix))
     return min(names, key=len, default=None)
 
@@ -149,12 +165,16 @@ def _parent_if_allowed(path: str) -> str:
     return parent if _is_data_directory(parent) else path
 
 
-def _is_data_directory(path: str) -> bool:
+def _is_data(path: str) -> bool:
     """Whether *path*, which need not exist, is neither shared nor installed nor for settings."""
     real_home = os.path.realpath(home_directory())
     if not is_users_file(path) or os.path.realpath(path).startswith(os.path.join(real_home, ".")):
         return False
-    return not os.path.exists(path) or (os.path.isdir(path) and not is_shared_folder(path))
+    return not (os.path.isdir(path) and is_shared_folder(path))
+
+
+def _is_data_directory(path: str) -> bool:
+    return _is_data(path) and (os.path.isdir(path) or not os.path.exists(path))
 
 
 def _is_above_home(path: str) -> bool:

@@ -131,7 +131,7 @@ class CallObserver:
             overwritten=self._overwritten_unread(),
             programs=sorted(self._programs),
             absent=sorted(self._missed_programs.absent),
-            programs_without_input=sorted(self._missed_programs.without_input),
+            failed_queries=self._missed_programs.queries(),
             unset=sorted(self._variables.read_by_libraries),
         )
 

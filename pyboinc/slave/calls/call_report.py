@@ -19,7 +19,7 @@ _NAME_LISTS = (
     "unset",
     "not_found",
     "absent",
-    "programs_without_input",
+    "failed_queries",
     "missing_variables",
 )
 
@@ -51,8 +51,8 @@ class CallReport(NamedTuple):
     not_found: Sequence[str] = ()
     #: other programs in its commands that its host does not have
     absent: Sequence[str] = ()
-    #: those of the programs not found that would have got no file and no standard input
-    programs_without_input: Sequence[str] = ()
+    #: the commands whose program was not found, and would have got no file and no standard input
+    failed_queries: Sequence[str] = ()
     #: the environment variable for which it was stopped, or ``sys.argv``
     missing_variables: Sequence[str] = ()
 

@@ -111,13 +111,14 @@ class MissedPrograms:
         """The programs that a subprocess has not found, or for which the call has failed."""
         self.absent: set[str] = set()
         """Other missing programs in its commands, which it may not need."""
-        self.without_input: set[str] = set()
-        """Those not found that would have got no input, if the call has succeeded."""
+        self._lines: dict[str, set[str]] = {}  # the commands that have named each shim
+        self._without_input: set[str] = set()
 
     @contextmanager
     def watching(self, is_initializer: bool = False) -> Iterator[None]:
         self._take_log()  # what the import has computed is replaced by the sent variables
         self._attempted.clear()
+        self._lines.clear()
         self._with_fallback = set(self._options.optional_programs)
         self.absent = set(self._absent_in_initializer)
         self.not_found = set(self._of_initializer)
@@ -141,15 +142,23 @@ class MissedPrograms:
         with_output = {name for name in started if _WITHOUT_INPUT + name in log}
         needed = (with_input | with_output if may_do_without else started) - self._with_fallback
         can_be_compared = may_do_without and not self._options.is_trial_incomplete
-        self.without_input = needed - with_input - self.not_found if can_be_compared else set()
+        self._without_input = needed - with_input - self.not_found if can_be_compared else set()
         self.not_found |= needed
         self.absent |= started - needed
+
+    def queries(self) -> list[str]:
+        """Return the commands in which a successful call has lacked a program without input.
+
+        Each begins with that program's name, as in ``nvidia-smi: /bin/sh -c nvidia-smi -L``.
+        """
+        lines = ((name, line) for name in self._without_input for line in self._lines.get(name, ()))
+        return sorted(f"{name}: {line}" for name, line in lines)
 
     def reasons_to_decline(self) -> list[str]:
         """Return the listed programs that the last call has lacked, if its job has just begun."""
         if time.monotonic() - self._started_at > _MAX_DECLINE_SECONDS:
             return []
-        lacked = self.not_found - self.without_input
+        lacked = self.not_found - self._without_input
         return [name for name in lacked if name in self._listed and not which(name)]
 
     def on_command(self, command: ParsedCommand) -> None:
@@ -168,6 +177,8 @@ class MissedPrograms:
         names = {word for word in missing if not os.path.isabs(word)}
         if names and not has_lookup and self._finds_shims(command, text) and self._add_shims(names):
             missing -= names
+            for name in names:
+                self._lines.setdefault(name, set()).add(command.line)
         self.absent |= missing
 
     def _finds_shims(self, command: ParsedCommand, text: str) -> bool:

@@ -235,3 +235,13 @@ def test_other_pythons_are_those_outside_the_programs_environment(
     monkeypatch.setattr(sys, "executable", str(tmp_path / "own/python3"))
     monkeypatch.setenv("PATH", str(tmp_path / ("own" if is_activated else "other")))
     assert other_pythons() == ([] if is_activated else ["python3"])
+
+
+@pytest.mark.parametrize(
+    ("queries", "dispensable"),
+    [(["probe: probe 1"], {"probe"}), (["probe: probe 2"], set()), ([], set())],
+)
+def test_comparison_vouches_only_for_the_same_command_line(queries, dispensable):
+    programs = FunctionPrograms([])
+    programs.harmless_queries.add("probe: probe 1")
+    assert programs.dispensable(queries) == dispensable

@@ -22,6 +22,7 @@ from pyboinc.executor.remote.outgoing_files import OutgoingFiles
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.patterns.derived_inputs import DerivedInputs
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
+from pyboinc.executor.remote.results.installations import is_in_installation
 from pyboinc.executor.remote.results.messages import show_messages
 from pyboinc.executor.remote.work_directories import WorkDirectories
 from pyboinc.executor.returned_paths import RETURNED_PATHS
@@ -79,7 +80,8 @@ OUTSIDE = "is outside the directories"
 INSTALLED = "is inside a Python or conda installation"
 OURS = "has the name of one of PyBOINC's own files"
 
-INSTALLATION_MARKS = [
+EMPTY_FILES = [
+    ".git/annex/objects/other",
     "a/pyvenv.cfg",
     "tools/b/conda-meta/history",
     "c/lib/python3.12/os.py",
@@ -91,6 +93,7 @@ LINKS = {
     "diary.lnk": "../diary.txt",
     "hidden.lnk": ".cache/a.txt",
     "words.lnk": "token.json",
+    "annexed.lnk": ".git/annex/objects/a",
     "large.lnk": "../../elsewhere/large.dat",
 }
 
@@ -110,7 +113,7 @@ def project(tmp_path, monkeypatch):
     (job / "data/mail").symlink_to(tmp_path / "home/mail")
     for name, target in LINKS.items():
         (job / name).symlink_to(target)
-    for name in INSTALLATION_MARKS:
+    for name in EMPTY_FILES:
         (job / name).parent.mkdir(parents=True, exist_ok=True)
         (job / name).touch()
     program = SimpleNamespace(
@@ -203,12 +206,15 @@ def test_project_that_is_a_virtual_environment_gets_its_results(project, name, a
         "runs/pyboinc.toml.toml",
         "runs/pyboinc.toml/a.txt",
         "linked.txt",
+        "linked.toml",
         "config/pyboinc/lab.json",
     ],
 )
 def test_no_pattern_lets_a_host_return_settings(tmp_path, monkeypatch, name, is_private):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     (tmp_path / "pyboinc.toml").symlink_to("linked.txt")
+    (tmp_path / "sub").mkdir()
+    (tmp_path / "sub/pyboinc.toml").symlink_to("../linked.toml")
     landing = Landing(tmp_path)
     landing.sent_with(Requirements(returns_any_file=True, are_hosts_private=is_private))
     landing.function.derived_outputs = DerivedOutputs([name])
@@ -242,6 +248,7 @@ def test_no_pattern_lets_a_host_return_settings(tmp_path, monkeypatch, name, is_
         ("hidden.lnk", False),
         ("words.lnk", False),
         ("large.lnk", True),
+        ("annexed.lnk", True),
     ],
 )
 def test_file_without_a_pattern_is_sent_on_request_only_to_a_private_host(
@@ -279,6 +286,22 @@ def test_returned_file_is_sent_again_only_if_hosts_supplied_all_of_it(
     assert bool(project.outgoing.select([path.name]).sent) is is_hosts_own
 
 
+def test_file_that_the_function_spells_out_is_given_without_its_directory(tmp_path, project):
+    project.string_constants = lambda: ["../../a.csv"]
+    for name in ("a.csv", "b.csv"):
+        (tmp_path / name).touch()
+    allowed = filter(requests_of(project).is_allowed, ["../../a.csv", "../../b.csv"])
+    assert list(allowed) == ["../../a.csv"]
+
+
+def test_project_below_a_directory_named_like_part_of_a_prefix_gets_its_results(tmp_path):
+    (tmp_path / "conda-meta").mkdir()
+    study = str(tmp_path / "share/study")
+    assert not is_in_installation(f"{study}/1.csv", [study])
+    assert not is_in_installation("/share/results/1.csv", [study])
+    assert is_in_installation(str(tmp_path / "lib/libm.so.6"), [study])
+
+
 def test_link_beside_a_script_in_the_home_directory_gives_no_files(tmp_path, project):
     home = tmp_path / "home"
     (home / "data").symlink_to(tmp_path / "scratch")
@@ -305,7 +328,9 @@ def test_requested_file_with_a_password_reaches_no_job(project):
         (["../results/fit_", ".txt"], ["home/results"]),
         (["..", "mail", "fit_"], ["home/mail"]),
         (["~/mail/fit_"], ["home/mail"]),
-        (["..", "absent", "...", "../.config/a"], []),
+        (["../results", "../../disk2/a/b/fit_"], ["home/results", "disk2/a/b"]),
+        (["../diary.txt"], ["home/diary.txt"]),
+        (["..", "absent", "...", "../.config/a", "../", "../../", "~/", ".."], []),
     ],
 )
 def test_directory_that_the_function_spells_out_is_a_work_directory(

@@ -128,17 +128,23 @@ def test_exit_code_tells_of_calls_that_the_script_has_overlooked(tmp_path, flags
     assert (workdir / "unclosed").read_text() == "kept"
 
 
+def run_untraced(command, directory):
+    """Coverage's tracer would take the place of the one that observes the script's exit."""
+    environ = {name: value for name, value in os.environ.items() if "COVERAGE" not in name}
+    options = {"capture_output": True, "text": True, "timeout": TIMEOUT}
+    return subprocess.run(command, cwd=directory, env=environ, check=False, **options)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "code"), [("../results/a.txt", 1), ("run.sh", 0)])
 def test_run_fails_if_a_calls_only_output_is_withheld(tmp_path, name, code):
     (tmp_path / "results").mkdir()
     body = f"Path(' {name}'.strip()).touch(); return 7"
     workdir = script(tmp_path / "job", body, "skip_trial=True", [0])
+    (workdir / "fit.py").write_text((workdir / "fit.py").read_text() + "    raise SystemExit(0)")
     install_keys(workdir / ".pyboinc/local")
     command = [sys.executable, "fit.py", "--serve=127.0.0.1:0", "--workers=1"]
-    ran = subprocess.run(
-        command, cwd=workdir.path, capture_output=True, text=True, check=False, timeout=TIMEOUT
-    )
+    ran = run_untraced(command, workdir.path)
     assert (ran.returncode, ran.stdout) == (code, "[7]\n"), ran.stderr
     assert "PYBOINC_OUTPUTS=" in ran.stderr
 
@@ -175,8 +181,6 @@ def test_only_an_explicit_exit_code_is_the_scripts_choice(
     tmp_path, ending, is_observed, has_chosen
 ):
     (tmp_path / "fit.py").write_text(ENDING + ending)
-    # Coverage's tracer would take the place of the one that observes the exit.
-    environ = {name: value for name, value in os.environ.items() if "COVERAGE" not in name}
     command = [sys.executable, "fit.py", str(is_observed)]
-    ran = subprocess.run(command, cwd=tmp_path, env=environ, capture_output=True, check=False)
-    assert ran.stdout.decode() == f"{has_chosen}\n", ran.stderr
+    ran = run_untraced(command, tmp_path)
+    assert ran.stdout == f"{has_chosen}\n", ran.stderr

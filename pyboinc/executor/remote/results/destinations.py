@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import glob
 import os
+from collections.abc import Iterable
+from functools import cache
 from hashlib import sha256
 from itertools import takewhile
 from pathlib import Path
@@ -43,6 +45,7 @@ class Destinations:
         self._writers = directory.writers
         self._digests = TextLog(directory.paths.returned_files)
         self._inputs_of_archives: set[str] = set()
+        self._linked_settings = cache(_linked_settings)
 
     def protect_inputs_of(self, job: SentJob) -> None:
         paths = (absolute_path(name, job.job_directory) for name in job.requirements.paths)
@@ -50,7 +53,26 @@ class Destinations:
 
     def problem_with(self, file: ReceivedFile) -> str | None:
         """Return why *file* must not be put in place, or None if it may be."""
-        return _problem_with_name(file) or missing_permission(file) or self._conflict(file)
+        return self._problem_with_name(file) or missing_permission(file) or self._conflict(file)
+
+    def _problem_with_name(self, file: ReceivedFile) -> str | None:
+        name = file.match.name
+        if problem := problem_with_name(name, allows_hidden=file.job.requirements.returns_any_file):
+            return problem
+        is_ours = is_pyboinc_file(name, file.path) or self._is_read_as_settings(file)
+        return "has the name of one of PyBOINC's own files" if is_ours else None
+
+    def _is_read_as_settings(self, file: ReceivedFile) -> bool:
+        """The user may start a program in any directory, so such a name counts at any depth."""
+        real_path = Path(os.path.realpath(file.path))
+        linked = {os.path.realpath(Path(file.job.job_directory, SETTINGS_FILE))}
+        if real_path.suffix.lower() == ".toml":  # a search for every file would be slow
+            linked |= self._linked_settings(frozenset(file.roots))
+        return (
+            any(map(is_settings_name, file.match.name.split("/")))
+            or str(real_path) in linked
+            or real_path.is_relative_to(os.path.realpath(user_settings_directory()))
+        )
 
     def _conflict(self, file: ReceivedFile) -> str | None:
         obstacle = obstacle_to(file.path, file.match.name)
@@ -158,22 +180,14 @@ def _problem_with_links(path: Path, levels: int) -> str | None:
     return None
 
 
-def _problem_with_name(file: ReceivedFile) -> str | None:
-    name = file.match.name
-    if problem := problem_with_name(name, allows_hidden=file.job.requirements.returns_any_file):
-        return problem
-    is_ours = is_pyboinc_file(name, file.path) or _is_read_as_settings(file)
-    return "has the name of one of PyBOINC's own files" if is_ours else None
-
-
-def _is_read_as_settings(file: ReceivedFile) -> bool:
-    """The user may start a program in any directory, so such a name counts at any depth."""
-    real_path = Path(os.path.realpath(file.path))
-    return (
-        any(map(is_settings_name, file.match.name.split("/")))
-        or real_path == Path(os.path.realpath(Path(file.job.job_directory, SETTINGS_FILE)))
-        or real_path.is_relative_to(os.path.realpath(user_settings_directory()))
-    )
+def _linked_settings(directories: Iterable[str]) -> set[str]:
+    """Return the files to which the settings files below *directories* are links."""
+    return {
+        os.path.realpath(os.path.join(parent, name))
+        for directory in directories
+        for parent, _, names in os.walk(directory)
+        for name in filter(is_settings_name, names)
+    }
 
 
 def obstacle_to(path: Path, name: str) -> Path | None:

@@ -25,9 +25,11 @@ def is_in_installation(path: str, program_directories: Sequence[str]) -> bool:
     a directory, only the standard entries count, such as ``lib``.
     """
     real_path = Path(os.path.realpath(path))
-    for prefix in filter(_is_installation, real_path.parents):
-        entry = real_path.relative_to(prefix).parts[0].lower()
-        if entry in _STANDARD_ENTRIES or not _has_users_files(prefix, program_directories):
+    # The root directory seems to be one where /lib is a link to /usr/lib.
+    for prefix in filter(_is_installation, real_path.parents[:-1]):
+        entry = prefix / real_path.relative_to(prefix).parts[0]
+        part = entry if entry.name.lower() in _STANDARD_ENTRIES else prefix
+        if not _has_users_files(part, program_directories):
             return True
     return False
 
@@ -36,6 +38,6 @@ def _is_installation(directory: Path) -> bool:
     return any(glob.glob(mark, root_dir=directory) for mark in _MARKS)
 
 
-def _has_users_files(prefix: Path, program_directories: Sequence[str]) -> bool:
+def _has_users_files(part: Path, program_directories: Sequence[str]) -> bool:
     directories = map(os.path.realpath, [*program_directories, home_directory(), "/usr/local"])
-    return any(Path(directory).is_relative_to(prefix) for directory in directories)
+    return any(Path(directory).is_relative_to(part) for directory in directories)

@@ -110,13 +110,13 @@ class FollowUpTrials:
             self._fruitless_trials += 1
 
     def _decide_on_programs(self, names: set[str], returned: ReturnedCall) -> None:
-        """Make the programs optional if the call, which has lacked them, does the same here."""
+        """Require the programs unless the call, which has lacked them, does the same here."""
         try:
             local = self.comparer.run_locally([returned.call])
         except (ConfigurationError, EncodeError, OutOfMemory):
             local = Trial.empty()
         if does_the_same(self.comparer.function, returned, local):
-            self.review.programs.optional.update(names)
+            self.review.programs.harmless_queries.update(returned.report.failed_queries)
         else:
             self.review.programs.update(dict.fromkeys(names, ProgramNeed.REQUIRED))
 
