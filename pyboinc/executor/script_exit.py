@@ -13,7 +13,7 @@ from traceback import walk_tb
 from types import FrameType
 from typing import Any
 
-from pyboinc.introspection.user_code import is_users_file
+from pyboinc.introspection.user_code import is_users_file, users_file
 
 
 class ScriptExit:
@@ -25,8 +25,10 @@ class ScriptExit:
         self._last_exit_is_zero = False
 
     def find_script(self) -> None:
-        """Call this while the script is running."""
-        self._frame = _top_level_frame() or self._frame
+        """Call this while the script is running.  A test runner or a notebook is none."""
+        frame = _top_level_frame()
+        if frame and users_file(sys.modules["__main__"]):
+            self._frame = frame
 
     def observe(self) -> None:
         """Trace the script's top level from now on, to see the value of its ``SystemExit``.
