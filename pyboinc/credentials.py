@@ -143,7 +143,7 @@ _AMBIGUOUS_NAME = (
 )
 _POSSIBLY_SECRET_NAME = (
     r"pass_?(word|wd|phrase|code)|secret|credential|authoriz|cookie|webhook|session"
-    r"|(pass|.pwd|token|key|auth|(^|_)(pw|pat|pin|dsn|cred|jwt))s?(_|\d|$)"
+    r"|(.pwd|token|key|auth|(^|_)(db|pg|sql|ssh)?pass|(^|_)(pw|pat|pin|dsn|cred|jwt))s?(_|\d|$)"
 )
 
 _PLACEHOLDER = r"""(?xi)

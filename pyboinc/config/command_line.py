@@ -187,14 +187,14 @@ def _handed_on_flags(argv: Sequence[str], program: ProgramFlags) -> frozenset[st
 def _hand_parsed_flags(argv: Sequence[str], program: ProgramFlags) -> set[str]:
     """Return the flags in *argv* that *program* seems to get by splitting each word at ``=``.
 
-    Its source then has only their bare names.  A trainer's flags may be named there too, so they
-    count only beside a GPU's flag in two words, which such a parser could not read.
+    Its source then has their bare names as strings.  A trainer's flags may be named there too, so
+    they count only beside a GPU's flag in two words, which such a parser could not read.
     """
     words = _before_double_dash(argv)
     if _GPU_FLAGS.isdisjoint(words):
         return set()
     names = (word.partition("=")[0] for word in words if word.startswith("--") and "=" in word)
-    return set(filter(program.may_derive, names))
+    return set(filter(program.has_as_key, names))
 
 
 def _is_foreign(word: str, program_flags: Iterable[str]) -> bool:

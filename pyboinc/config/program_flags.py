@@ -47,6 +47,11 @@ class ProgramFlags(NamedTuple):
         name = flag.lstrip("-").replace("-", "_")
         return re.search(rf"\b{re.escape(name)}\b", self.source) is not None
 
+    def has_as_key(self, flag: str) -> bool:
+        """Return whether the source has a string such as ``"count"`` for ``--count``."""
+        name = flag.lstrip("-")
+        return f'"{name}"' in self.source or f"'{name}'" in self.source
+
     def may_accept(self, flag: str) -> bool:
         """Return whether the program may accept *flag*.
 

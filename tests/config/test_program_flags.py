@@ -231,6 +231,7 @@ FIRES = "import fire\nrest = fire.Fire(lambda max_epochs, plot=True: [str(max_ep
         (HANDS_ON_UNKNOWN, "--epochs 3 --gpus 1", "--epochs 3 --gpus 1", 1, True),
         (HANDS_ON, "--epochs=3 --gpus 1", "--epochs=3 --gpus 1", 1, True),
         (NAMES_EPOCHS, "--epochs=3 --gpus=1", "--epochs=3 --gpus=1", 1, True),
+        (NAMES_EPOCHS, "--epochs=3 --gpus 1", "--epochs=3 --gpus 1", 1, True),
         (NAMES_EPOCHS, "--epochs 3 --gpus 1", "--epochs 3 --gpus 1", 1, True),
         (SPLITS_WORDS, "--count=3 --gpus 1", "3", 1, True),
         (SPLITS_WORDS, "--gpu-memory 8GB --count=3 --gpus=1", "3", 1, True),

@@ -102,7 +102,7 @@ class WorkDirectories:
         working_directory = self._function.program.working_directory
         constants = filter(str.isprintable, self._function.string_constants())
         for text, following in pairwise([*constants, ""]):
-            if text == os.pardir and os.path.isdir(f"{working_directory}/{text}/{following}"):
+            if text == os.pardir and following.replace("-", "_").isidentifier():
                 text = f"{text}/{following}"  # as in Path("..", "results")
             if match := _SPELLED_OUT_PATTERN.match(text):
                 path = os.path.join(working_directory, os.path.expanduser(match[0]))

@@ -330,7 +330,8 @@ def test_requested_file_with_a_password_reaches_no_job(project):
         (["~/mail/fit_"], ["home/mail"]),
         (["../results", "../../disk2/a/b/fit_"], ["home/results", "disk2/a/b"]),
         (["../diary.txt"], ["home/diary.txt"]),
-        (["..", "absent", "...", "../.config/a", "../", "../../", "~/", ".."], []),
+        (["..", "new"], ["home/new"]),
+        (["..", "...", "../.config/a", "../", "../../", "~/", ".."], []),
     ],
 )
 def test_directory_that_the_function_spells_out_is_a_work_directory(

@@ -27,6 +27,7 @@ from pyboinc.executor.remote.variable_requests import VariableRequests
         ("PYBOINC_LAB", "1", False),
         ("NOT_SET_HERE", None, False),
         ("sys.argv", "--fast", True),
+        ("sys.argv", "--bandpass=r", True),
         ("sys.argv", "--api-key=words", False),
     ],
 )
