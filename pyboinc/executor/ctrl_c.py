@@ -74,10 +74,5 @@ def is_caused_by_interrupt(error: BaseException | None) -> bool:
     return error is not None
 
 
-def has_own_handler() -> bool:
-    """Whether Ctrl-C calls a function of the program's, instead of raising an exception."""
-    return signal.getsignal(signal.SIGINT) is not signal.default_int_handler
-
-
 def _is_main_thread() -> bool:
     return threading.current_thread() is threading.main_thread()

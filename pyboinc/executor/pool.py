@@ -143,6 +143,7 @@ class Pool(multiprocessing.pool.Pool):
         # result objects refer to their pool.
         weakref.finalize(self, self._results.request_stop)
         self._state = _stdlib.RUN
+        self._owes_wait = False  # whether `join` has returned early; see `Session.may_wait`
 
     __new__.__wrapped__ = __init__  # type: ignore[attr-defined]  # for help() and inspect.signature
 
@@ -307,8 +308,12 @@ class Pool(multiprocessing.pool.Pool):
 
         This cancels the jobs on other computers, unless it follows Ctrl-C.
         """
+        if self._owes_wait:
+            self.join()
         self._state = _stdlib.TERMINATE
         self._executor._note_interruption()
+        self._results.request_stop()
+        self._executor._session.stop_after_ctrl_c()  # even if only other pools have calls left
         self._results.stop()
 
     def join(self) -> None:
@@ -320,9 +325,10 @@ class Pool(multiprocessing.pool.Pool):
         # The simulator listens for this audit event, because it delays results until the program
         # waits for them.
         sys.audit("pyboinc.pool_join", self, self._results.is_idle)
-        self._executor._stop_after_ctrl_c(wants_results=True)
-        self._results.wait_until_idle()
-        self._results.stop()
+        self._owes_wait = not self._executor._session.may_wait()
+        if not self._owes_wait:
+            self._results.wait_until_idle()
+            self._results.stop()
         self._executor._refusals.raise_if_overlooked()
 
     def __exit__(self, error_type: Any, error: BaseException | None, trace: Any) -> None:

@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import sys
+from textwrap import indent
 
 import pytest
 from masters import Workdir, finish
@@ -43,7 +44,18 @@ ENDINGS = {
     "executor without with": (f"{EXECUTOR}{SAY}; future.result()", INTERRUPTED),
     "with pool": (f"{POOL}with pool: {SAY}; result.get()", 130),
     "at the end of with": (f"{EXECUTOR}with pool: {SAY}", INTERRUPTED),
-    "caught inside with": (f"{EXECUTOR}with pool: wait_for_ctrl_c()", 0),
+    "exit inside with": (f"{EXECUTOR}with pool: wait_for_ctrl_c(); sys.exit(7)", 7),
+    "shutdown in finally": (
+        f"{EXECUTOR}try: {SAY}; future.result()\nfinally: pool.shutdown()",
+        INTERRUPTED,
+    ),
+    "shutdown and exit in except": (
+        (
+            f"{EXECUTOR}try: {SAY}; future.result()\n"
+            "except KeyboardInterrupt: pool.shutdown(cancel_futures=True); sys.exit(7)"
+        ),
+        7,
+    ),
     "terminate in except": (
         f"{POOL}try: {SAY}; result.get()\nexcept KeyboardInterrupt: pool.terminate(); pool.join()",
         0,
@@ -54,7 +66,10 @@ ENDINGS = {
     ),
     "terminate later": (f"{POOL}wait_for_ctrl_c(); pool.terminate()", 0),
     "kill_workers later": (f"{EXECUTOR}wait_for_ctrl_c(); pool.kill_workers()", 0),
-    "cancel_futures later": (f"{EXECUTOR}wait_for_ctrl_c(); pool.shutdown(cancel_futures=True)", 0),
+    "terminate an idle pool first": (
+        f"{POOL}idle = Pool(); wait_for_ctrl_c(); idle.terminate(); pool.terminate()",
+        0,
+    ),
     "exit later": (f"{POOL}wait_for_ctrl_c(); sys.exit(7)", 7),
     "executor collected": (f"{EXECUTOR}wait_for_ctrl_c(); del pool", 0),
     "own handler": (
@@ -86,8 +101,7 @@ def workdir(tmp_path):
 
 def start(workdir, body):
     """Start a script with this *body*, and wait until the server has its job."""
-    indented = "\n".join(f"    {line}" for line in body.splitlines())
-    (workdir / "study.py").write_text(SCRIPT.format(body=indented))
+    (workdir / "study.py").write_text(SCRIPT.format(body=indent(body, "    ")))
     script = workdir.start(command=[sys.executable, "study.py", "--skip-trial"])
     assert script.stdout.readline() == "waiting\n"
     while not workdir.select("select name from workunit"):
@@ -95,10 +109,10 @@ def start(workdir, body):
     return script
 
 
-def queued_and_failed(workdir):
+def queued_and_cancelled(workdir):
     status = workdir.run(command=[sys.executable, "-m", "pyboinc", "status", "--json"])
-    jobs = json.loads(status.stdout)["jobs"]
-    return jobs["queued"], jobs["failed"]
+    found = json.loads(status.stdout)
+    return found["jobs"]["queued"], found["replaced"]
 
 
 @pytest.mark.parametrize(("body", "code"), ENDINGS.values(), ids=ENDINGS)
@@ -108,7 +122,7 @@ def test_ctrl_c_ends_the_script_and_cancels_no_job(workdir, body, code):
     ran = finish(script)
     assert ran.code == code, ran
     assert ran.stderr.count("to resume: python study.py") == 1
-    assert queued_and_failed(workdir) == (1, 0)
+    assert queued_and_cancelled(workdir) == (1, 0)
 
 
 @pytest.mark.parametrize(
@@ -126,16 +140,54 @@ def test_terminate_cancels_jobs_unless_it_follows_ctrl_c(workdir, body):
     script = start(workdir, body)
     os.kill(script.pid, signal.SIGUSR1 if "SIGUSR1" in body else signal.SIGINT)
     assert finish(script).code == 0
-    assert queued_and_failed(workdir) == (0, 1)
+    assert queued_and_cancelled(workdir) == (0, 1)
 
 
-def test_script_with_its_own_handler_may_wait_for_its_results(tmp_path):
-    body = (
-        "    signal.signal(signal.SIGINT, lambda *_: None)\n"
-        "    with ProcessPoolExecutor(serve='127.0.0.1:0', workers=1, skip_trial=True) as pool:\n"
-        "        future = pool.submit(square, 2)\n"
-        "        signal.raise_signal(signal.SIGINT)\n"
-        "    print(future.result())"
-    )
-    workdir = Workdir(tmp_path, {"study.py": SCRIPT.format(body=body)})
-    assert workdir.run(command=[sys.executable, "study.py"]).stdout == "4\n"
+@pytest.mark.parametrize(
+    "body",
+    [
+        f"{EXECUTOR}with pool: wait_for_ctrl_c(); {SAY}",
+        f"{POOL}wait_for_ctrl_c(); pool.close(); {SAY}; pool.join()",
+    ],
+    ids=["end of with", "join"],
+)
+def test_second_ctrl_c_ends_the_wait_and_cancels_no_job(workdir, body):
+    script = start(workdir, body)
+    os.kill(script.pid, signal.SIGINT)
+    assert script.stdout.readline() == "waiting\n"
+    os.kill(script.pid, signal.SIGINT)
+    assert finish(script).code in (INTERRUPTED, 130)
+    assert queued_and_cancelled(workdir) == (1, 0)
+
+
+PRESS = "signal.raise_signal(signal.SIGINT)"
+CATCH = f"try: {PRESS}\nexcept KeyboardInterrupt:"
+RUNNING = f"{EXECUTOR}while not (future.running() or future.done()): time.sleep(0.01)\n"
+
+# A timeout of 0 shows that the pool has waited.
+WAITS = {
+    "end of with": f"{EXECUTOR}{CATCH} pass\nwith pool: pass\nprint(future.result(0))",
+    "cancel_futures": (
+        f"{RUNNING}{CATCH} pass\npool.shutdown(cancel_futures=True); print(future.result(0))"
+    ),
+    "join": f"{POOL}{CATCH} pass\npool.close(); pool.join(); print(*result.get(0))",
+    "shutdown in except": f"{EXECUTOR}{CATCH} pool.shutdown(); print(future.result())",
+    "join in except": f"{POOL}{CATCH} pool.close(); pool.join(); print(*result.get())",
+    "join in except, inside with": (
+        f"{POOL}with pool:\n"
+        + indent(f"{CATCH} pool.close(); pool.join()\n", "    ")
+        + "print(*result.get(0))"
+    ),
+    "own handler": (
+        f"signal.signal(signal.SIGINT, lambda *_: None)\n{EXECUTOR}"
+        f"with pool: {PRESS}\nprint(future.result(0))"
+    ),
+}
+
+
+@pytest.mark.parametrize("body", WAITS.values(), ids=WAITS)
+def test_script_that_has_handled_ctrl_c_may_wait_for_its_results(tmp_path, body):
+    workdir = Workdir(tmp_path, {"study.py": SCRIPT.format(body=indent(body, "    "))})
+    flags = "--serve=127.0.0.1:0", "--workers=1", "--skip-trial"
+    ran = workdir.run(*flags, command=[sys.executable, "study.py"])
+    assert (ran.code, ran.stdout) == (0, "4\n"), ran

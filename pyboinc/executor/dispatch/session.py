@@ -147,10 +147,6 @@ class Session:
     def has_cancelled_calls(self) -> bool:
         return self.master.progress.cancelled > 0
 
-    @property
-    def has_unfinished_calls(self) -> bool:
-        return bool(self.master.progress.unfinished or self._inbox.futures())
-
     def watch_for_ctrl_c(self) -> None:
         """In a notebook, an interruption concerns only its cell, so the signal is not watched."""
         if self.caller.program is not None:
@@ -158,6 +154,23 @@ class Session:
 
     def has_ctrl_c(self) -> bool:
         return self.master.batch.has_ctrl_c()
+
+    def stop_after_ctrl_c(self) -> bool:
+        """After Ctrl-C, leave the jobs on hosts to the next run; return whether that was done."""
+        if must_stop := self._has_interrupted_calls():
+            self.stop()
+        return must_stop
+
+    def may_wait(self) -> bool:
+        """Whether a pool may wait for its calls: not after Ctrl-C while an exception is active.
+
+        That exception may be ending the program, as in a ``finally`` clause.  The master goes on
+        until the program has ended, so one that goes on instead can still get its results.
+        """
+        return sys.exc_info()[1] is None or not self._has_interrupted_calls()
+
+    def _has_interrupted_calls(self) -> bool:
+        return self.has_ctrl_c() and bool(self.master.progress.unfinished or self._inbox.futures())
 
     def submit(self, submissions: Sequence[Submission]) -> None:
         if self.replay:
