@@ -56,6 +56,12 @@ def imported_attribute(module: str, name: str) -> Any:
     return value
 
 
+def is_local_function(value: Any) -> bool:
+    """Whether *value* is a function that can't be imported by name, such as a lambda."""
+    is_function = type(value) is FunctionType
+    return is_function and imported_attribute(value.__module__, value.__qualname__) is not value
+
+
 def class_attribute(cls: type, name: str) -> Any:
     """Look up *name* along the MRO of *cls* without invoking descriptors; None if it is absent."""
     for base in cls.__mro__:

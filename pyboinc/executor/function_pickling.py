@@ -29,7 +29,6 @@ from types import CellType, CodeType, FunctionType
 from typing import Any
 
 from pyboinc.codec.bound_methods import hidden_function
-from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.introspection.closures import closure_of
 from pyboinc.introspection.sentinels import NamedVariable, is_sentinel, variables_holding
 from pyboinc.reuse.compiled_code import names_used
@@ -39,12 +38,6 @@ from pyboinc.slave.program import names_in
 
 _METADATA = "__module__", "__name__", "__doc__"
 """The attributes outside ``__dict__`` that ``functools.wraps`` overwrites."""
-
-
-def is_local_function(value: Any) -> bool:
-    """Whether *value* is a function that can't be imported by name, such as a lambda."""
-    is_function = type(value) is FunctionType
-    return is_function and imported_attribute(value.__module__, value.__qualname__) is not value
 
 
 def reduce_function(

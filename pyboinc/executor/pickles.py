@@ -29,10 +29,10 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc.codec.bound_methods import hidden_function
+from pyboinc.codec.class_checks import is_local_function
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.function_pickling import (
     Deferred,
-    is_local_function,
     module_with_same_globals,
     reduce_bytecode,
     reduce_function,

@@ -75,6 +75,8 @@ class PoolCall:
     """Whether it is being made again without its files, because hosts did not agree."""
     reseeded: dict[int, str] | None = None
     """The digests of the shared random generators in its arguments, bound ones too, by ``id``."""
+    added_keywords: dict[str, Any] | None = None
+    """The keyword argument with the generators of its function's closure, if it gets copies."""
     array_bytes: int = 0
     """The size of the large arrays that were saved to files for this call and no earlier one."""
 

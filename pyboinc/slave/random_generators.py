@@ -8,6 +8,7 @@ its functions, such as ``random.random()``.
 
 from __future__ import annotations
 
+import gc
 import random
 import sys
 from _random import Random as _Twister
@@ -15,7 +16,7 @@ from ctypes import string_at
 from operator import attrgetter
 from types import FunctionType, ModuleType
 
-from pyboinc.codec.class_checks import PLAIN_TYPES
+from pyboinc.codec.class_checks import PLAIN_TYPES, is_local_function
 from pyboinc.slave import random_seeds
 
 TYPE_CHECKING = False
@@ -37,6 +38,10 @@ class GeneratorAdapter:
 
     def restore(self, state: Any) -> None:
         self.generator.setstate(state)
+
+    def copy_from(self, other: Any) -> None:
+        """Make the generator draw the same numbers as that of the *other* adapter."""
+        self.restore(other.state())
 
     def is_seed_chosen(self) -> bool:
         """Return whether the program chose the seed, rather than leaving it to the OS's entropy."""
@@ -72,6 +77,11 @@ class _NumpyAdapter(GeneratorAdapter):
 
     def restore(self, state: Any) -> None:
         self._bit_generator.state = state
+
+    def copy_from(self, other: Any) -> None:
+        # The state lacks the seed sequence, from which `spawn` makes new generators.
+        self._bit_generator.__init__(random_seeds.numpy_seed_sequence(other._bit_generator))
+        super().copy_from(other)
 
     def is_seed_chosen(self) -> bool:
         return random_seeds.is_numpy_seed_chosen(self._bit_generator)
@@ -187,7 +197,12 @@ def _adapter_class(value: object) -> type[GeneratorAdapter] | None:
     return None
 
 
-def generators_in(value: object) -> list[Any]:
+def captured_generators(function: object) -> list[Any]:
+    """Return the generators in the closure and the defaults of a lambda or a nested *function*."""
+    return generators_in(function, enters_closures=True) if is_local_function(function) else []
+
+
+def generators_in(value: object, enters_closures: bool = False) -> list[Any]:
     """Return the random generators among the first 10,000 objects reachable from *value*."""
     generators: list[Any] = []
     seen: dict[int, object] = {}
@@ -203,6 +218,10 @@ def generators_in(value: object) -> list[Any]:
             contents: Any = item
             # Not +=, which a subclass can take over with __radd__, as pandas' FrozenList does.
             unvisited.extend(contents.values() if issubclass(type(item), dict) else contents)
+        elif enters_closures and is_local_function(item):
+            function: Any = item
+            unvisited += function.__defaults__, function.__kwdefaults__
+            unvisited += gc.get_referents(*function.__closure__ or ())  # a cell may be empty
         elif not issubclass(type(item), (type, FunctionType, ModuleType)):
             try:
                 unvisited += getattr(item, "__dict__", {}).values()

@@ -6,9 +6,9 @@ thus independent of one another, and draw the same numbers for the same key on e
 ran before them.  Generators with equal states draw equal numbers, as they would in a plain loop.  A
 generator is reseeded in place, because other objects may refer to it.
 
-Those in the program's variables are always shared.  For those in a call's arguments, the program
-decides (``executor/local/shared_generators.py``).  Under the setting ``keep_generators``, none is
-reseeded, and each process starts with the states that a fork of the program would have.
+Those in the program's variables are always shared.  For those in a call's arguments or closure, the
+program decides (``executor/local/shared_generators.py``).  Under the setting ``keep_generators``,
+none is reseeded, and each process starts with the states that a fork of the program would have.
 
 For a given seed, ``random.random()``, numpy's ``RandomState`` and numpy's bit generators give the
 same numbers in all versions of Python and numpy.  The other functions of ``random`` and the methods
@@ -34,9 +34,13 @@ from typing import Any, Callable, Collection, Iterable, Mapping, Sequence
 from pyboinc.slave.random_generators import (
     GeneratorAdapter,
     adapt,
+    captured_generators,
     generators_in,
     global_generators,
 )
+
+CAPTURED_KEYWORD = "captured generators"
+"""The keyword argument in which a call gets copies of the generators in its function's closure."""
 
 _SYSTEM_SEED_MARK = "?"
 """Precedes the digest of a generator that the program did not seed.  Stored jobs contain it."""
@@ -151,6 +155,13 @@ def reseed_arguments(arguments: object, digests: Sequence[str], call_key: bytes)
         for generator, digest in zip(generators_in(arguments), digests):
             if digest:
                 adapt(generator).seed(_stream_seed(digest, call_key))
+
+
+def move_into_closure(function: object, keywords: dict[str, Any]) -> None:
+    """Remove `CAPTURED_KEYWORD` from a call's *keywords*, and give *function* those states."""
+    if copies := keywords.pop(CAPTURED_KEYWORD, None):
+        for generator, copy in zip(captured_generators(function), copies):
+            adapt(generator).copy_from(adapt(copy))
 
 
 def inherited_states() -> dict[str, str]:

@@ -5,7 +5,8 @@ The key is a hash of the function and the arguments, under which later runs look
 
 Local jobs are forked from the program copy, which was made at the function's first call and so
 already has the function.  A pickled call therefore consists of just the arguments.  The function is
-pickled too only if it differs from the one in the program copy.
+pickled too only if it differs from the one in the program copy.  The random generators of a closure
+travel as an extra keyword argument, so that the rule for arguments applies to them, on hosts too.
 
 Workers are not restarted for a function that is an argument, or that has the same code as an
 earlier one.  It sees the globals that existed when the workers started, but its result is cached as
@@ -16,7 +17,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import FunctionType, MethodType
@@ -31,7 +32,9 @@ from pyboinc.executor.local.shared_arguments import CallObjects, SharedArguments
 from pyboinc.executor.local.shared_generators import SharedGenerators
 from pyboinc.executor.local.variable_watch import VariableWatch
 from pyboinc.executor.pickles import (
+    dumps,
     dumps_saving_arrays,
+    loads,
     save_pickle,
     was_pickled_wrongly,
 )
@@ -42,7 +45,8 @@ from pyboinc.reuse.hashing import digest, text_of
 from pyboinc.reuse.object_keys import Dependencies
 from pyboinc.reuse.package_versions import hash_of_package
 from pyboinc.slave.call_format import KEY_BYTES
-from pyboinc.slave.random_generators import generators_in
+from pyboinc.slave.random_generators import captured_generators, generators_in
+from pyboinc.slave.random_streams import CAPTURED_KEYWORD
 
 
 class _SavedFunction(NamedTuple):
@@ -52,6 +56,8 @@ class _SavedFunction(NamedTuple):
     path: str
     digest: bytes
     has_generators: bool = False
+    captured: Sequence[Any] = ()
+    """The generators in its closure, of which each call gets copies."""
 
 
 _INVALIDATION_SUFFIX = b" whole functions"
@@ -124,6 +130,10 @@ class CallPickler:
         original = self._original()
         if function is original and isinstance(function, FunctionType | type):
             self._variables.check_bindings(function)
+            if not self._generators.suit_program_copy(function, is_single_call):
+                with suppress(Exception):  # only the program copy has what cannot be pickled
+                    loads(dumps(self._generators.captured))
+                    return _IN_COPY._replace(captured=self._generators.captured)
             return _IN_COPY
         _, bound_arguments, bound_keywords = split_callable(function)
         for value in *bound_arguments, *bound_keywords.values():
@@ -148,7 +158,8 @@ class CallPickler:
         path = save_pickle(pickled, self._values.directory)
         identity = self._hash_dependencies(dependencies) + _invalidation_suffix(function)
         self.on_dependencies(dependencies)
-        return _SavedFunction(function, path, identity, bool(generators_in(function)))
+        captured = captured_generators(split_callable(function)[0])
+        return _SavedFunction(function, path, identity, bool(generators_in(function)), captured)
 
     def _pickle_call(
         self,
@@ -161,6 +172,8 @@ class CallPickler:
         are_plain = saved is _IN_COPY and not keywords and all(map(is_plain, arguments))
         if are_plain and not shared.repeats_long_text(arguments):
             return PoolCall(arguments, self._unique_key(text_of(arguments)))
+        added_keywords = {CAPTURED_KEYWORD: saved.captured} if saved.captured else None
+        keywords = keywords | added_keywords if added_keywords else keywords
         objects = shared.objects_of(arguments, keywords)
         reseeded, seeds = self._generators.receive(objects.generators)
         # A worker also needs to know of a bound generator that it must leave as it is.
@@ -176,6 +189,7 @@ class CallPickler:
             identity = saved.digest + self._hash_arguments(objects, arguments, keywords) + seeds
             identity += _INVALIDATION_SUFFIX if objects.were_pickled_wrongly else b""
         call = PoolCall(content, self._unique_key(identity), reseeded=reseeded or None)
+        call.added_keywords = added_keywords
         call.array_bytes = sum(file_sizes[path] for path in file_sizes.keys() - self._saved_arrays)
         self._saved_arrays.update(file_sizes)
         return call

@@ -51,7 +51,7 @@ from pyboinc.reuse.object_keys import is_users_module
 from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.call_format import calls_and_attachments, split_keys
 from pyboinc.slave.random_generators import GeneratorAdapter, adapt
-from pyboinc.slave.random_streams import Streams, reseed_arguments, state_digest
+from pyboinc.slave.random_streams import Streams, move_into_closure, reseed_arguments, state_digest
 from pyboinc.system.process_table import descendants
 from pyboinc.worker.run_request import RunRequest
 
@@ -423,6 +423,7 @@ class LocalRunner:
         function = load(function_path)
         # The generators of the runner's own function are among its `random_streams`.
         reseed_arguments((function if function_path else None, arguments, keywords), digests, key)
+        move_into_closure(split_callable(function)[0], keywords)
         return function, arguments, keywords
 
     def _on_error(self, error: BaseException) -> None:

@@ -5,8 +5,8 @@ numbers.  A generator is therefore reseeded once it is known to be shared: an ea
 received the same object, or it is bound to a function that is first submitted for several calls.
 Separate generators with equal seeds still draw equal numbers, as they would in a loop.
 
-*Bound* generators are those in the object of a method, or in the arguments of a partial.  All calls
-share the generators in the program's variables, which ``slave/random_streams.py`` reseeds.
+*Bound* generators are those in the object of a method, the arguments of a partial, or a closure.
+All calls share the generators in global variables, which ``slave/random_streams.py`` reseeds.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from pyboinc.slave.random_generators import generators_in, module_of_generator
+from pyboinc.executor.program_calls import split_callable
+from pyboinc.slave.random_generators import captured_generators, generators_in, module_of_generator
 from pyboinc.slave.random_streams import Streams, chosen_seed, state_digest
 
 
@@ -35,8 +36,10 @@ class SharedGenerators:
 
     def __init__(self, function: Any, streams: Streams, keeps_generators: bool) -> None:
         self._keeps_generators = keeps_generators
+        self.captured = captured_generators(split_callable(function)[0])
+        """The bound generators that are in the closure of the program copy's function."""
         # The generators are stored, so that their ids cannot be reused.
-        self._bound = {id(generator): generator for generator in generators_in(function)}
+        self._bound = {id(item): item for item in generators_in(function) + self.captured}
         self._received: dict[int, Any] = {}
         self._bound_digests = streams.digests_of(self._bound.values())
         self._is_first_submission = True
@@ -50,7 +53,7 @@ class SharedGenerators:
         """
         is_only_call = is_single_call and self._is_first_submission
         self._is_first_submission = False
-        bound = generators_in(function)
+        bound = generators_in(function) + self.captured
         if self._keeps_generators:
             return not bound
         # The program may have given the object another generator since the copy was made.

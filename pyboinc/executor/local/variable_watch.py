@@ -19,7 +19,7 @@ import weakref
 from types import FunctionType, SimpleNamespace
 from typing import Any
 
-from pyboinc.executor.function_pickling import is_local_function
+from pyboinc.codec.class_checks import is_local_function
 from pyboinc.executor.program_calls import is_plain
 from pyboinc.introspection.closures import closure_of
 from pyboinc.messages.log import say

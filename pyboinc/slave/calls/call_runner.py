@@ -23,7 +23,7 @@ from pyboinc.slave.files import (
 from pyboinc.slave.files_left import report_files_left
 from pyboinc.slave.needed_programs import exit_for_missing
 from pyboinc.slave.raised_calls import report_raised_calls
-from pyboinc.slave.random_streams import restore_states
+from pyboinc.slave.random_streams import move_into_closure, restore_states
 from pyboinc.slave.users_programs import require_programs
 
 from . import (
@@ -185,6 +185,7 @@ class _CallRunner:
             try:
                 own_function, args, kwargs = self._decoder.decode_call(calls[index], key)
                 function = own_function or self._function or _call_first_argument
+                move_into_closure(function, kwargs)
                 with recovery.running(index), observer.watching_call():
                     result = function(*args, **kwargs)
                 is_added = self._output.add_result(index, result)

@@ -32,10 +32,15 @@ class Model:
         return arguments
 
 
+def closure(generator):
+    return lambda *_: generator.random()
+
+
 SHARED = Random(0)
 A = Random(1)
 B = Random(1)
 METHOD = Model(SHARED).cost
+CLOSURE = closure(SHARED)
 
 
 def pickler_for(directory, function, keeps_generators=False):
@@ -63,6 +68,14 @@ ROWS = {
         [(partial(work, SHARED), [()]), (partial(work, SHARED), [()])],
         [[], [SHARED]],
     ),
+    "mapped closure": ([(CLOSURE, [(1,), (2,)])], [[SHARED], [SHARED]]),
+    "closure submitted twice": ([(CLOSURE, [(1,)]), (CLOSURE, [(2,)])], [[], [SHARED]]),
+    "a closure for each call": ([(closure(A), [()]), (closure(B), [()])], [[], []]),
+    "closures with one generator": ([(CLOSURE, [()]), (closure(SHARED), [()])], [[], [SHARED]]),
+    "second mapped closure": (
+        [(CLOSURE, [(1,), (2,)]), (closure(A), [(1,), (2,)])],
+        [[SHARED], [SHARED], [], [A]],
+    ),
 }
 
 
@@ -88,6 +101,23 @@ def test_object_that_cannot_be_copied_stays_in_the_program_copy(tmp_path, make):
     model.resource = make()
     pickler = pickler_for(str(tmp_path), model.cost)
     assert reseeded_by(pickler, model.cost, [(1,)]) == [{id(A)}]
+
+
+def test_captured_generator_that_cannot_be_copied_stays_in_the_program_copy(tmp_path):
+    class Local(Random):
+        pass
+
+    generator = Local(1)
+    function = closure(generator)
+    assert reseeded_by(pickler_for(str(tmp_path), function), function, [()]) == [{id(generator)}]
+
+
+def test_key_of_a_call_depends_on_the_seed_in_its_closure(tmp_path):
+    def key_for(seed):
+        pickler = pickler_for(str(tmp_path), CLOSURE)
+        return pickler.pickle_calls(closure(Random(seed)), [((), {})])[0].key
+
+    assert key_for(1) == key_for(1) != key_for(2)
 
 
 def test_keys_of_earlier_releases_change_only_where_an_own_generator_was_reseeded():
@@ -211,6 +241,61 @@ def test_numbers_do_not_depend_on_where_calls_run(tmp_path, workdir_class, argum
     expected = numbers_of(Workdir(tmp_path / "forks", {"fit.py": SCRIPT}), *setting)
     workdir = workdir_class(tmp_path / "other", {"fit.py": SCRIPT})
     assert numbers_of(workdir, *arguments, *setting) == expected
+
+
+CLOSURES = """
+import json, sys
+from functools import partial, wraps
+from random import Random
+import numpy as np
+import pyboinc
+
+def plain(seed):
+    generator = Random(seed)
+    return lambda *_: generator.random()
+
+def nested(seed):
+    inner, generator = plain(seed), np.random.default_rng(seed)
+    @wraps(plain)
+    def draw():
+        child = generator.bit_generator.seed_seq.spawn(1)[0]
+        return [inner(), generator.random(), int(child.generate_state(1)[0])]
+    return draw
+
+def default(seed):
+    return lambda generator=np.random.RandomState(seed): generator.normal()
+
+def in_partial(seed):
+    generator = Random(seed)
+    return partial(lambda scale: scale * generator.random(), 2)
+
+def mapped(seed):
+    generator = Random(seed)
+    return lambda _: generator.random()
+
+if __name__ == "__main__":
+    factories = plain, nested, default, in_partial
+    found = {"loop": [make(seed)() for make in factories for seed in range(3)]}
+    with pyboinc.ProcessPoolExecutor(2, private_files="private" in sys.argv) as pool:
+        futures = [pool.submit(make(seed)) for make in factories for seed in range(3)]
+        found["own"] = [future.result() for future in futures]
+        found["mapped"] = list(pool.map(mapped(1), range(3), buffersize=1))
+        found["mapped"] += pool.map(mapped(2), range(3))
+    print(json.dumps(found))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.unmeasured
+@pytest.mark.parametrize("setting", [[], ["--keep-generators"]], ids=["reseeded", "kept"])
+@pytest.mark.parametrize(("workdir_class", "arguments"), ROUTES.values(), ids=ROUTES)
+def test_closures_draw_the_same_numbers_everywhere(tmp_path, workdir_class, arguments, setting):
+    found, notes = numbers_of(Workdir(tmp_path / "forks", {"fit.py": CLOSURES}), *setting)
+    assert found["own"] == found["loop"]
+    assert (len(set(found["mapped"])), notes) == ((2, 0) if setting else (6, 1))
+    assert (Random(1).random() in found["mapped"]) == bool(setting)
+    workdir = workdir_class(tmp_path / "other", {"fit.py": CLOSURES})
+    assert numbers_of(workdir, *arguments, *setting) == (found, notes)
 
 
 SEED_FROM_OUTSIDE = """

@@ -14,11 +14,10 @@ from types import MethodType, ModuleType
 from typing import Any
 
 from pyboinc import codec
-from pyboinc.codec.class_checks import imported_attribute
+from pyboinc.codec.class_checks import imported_attribute, is_local_function
 from pyboinc.codec.rebuilders import FunctionRebuilder, Rebuilder
 from pyboinc.codec.registry import Registry, new_rebuilder
 from pyboinc.executor import pickles
-from pyboinc.executor.function_pickling import is_local_function
 from pyboinc.executor.program_calls import (
     FUNCTION_TYPES,
     WRAPPER_ATTRIBUTES,

@@ -274,7 +274,8 @@ class RemoteFunction(FunctionSnapshot):
                 error = _placeholder_error(self.name, needed_count, len(positional))
                 local_call.future.set_exception(error)
             all_positional = join_arguments(bound_arguments, positional)
-            all_arguments = all_positional, {**bound_keywords, **keywords}
+            added_keywords = local_call.added_keywords or {}
+            all_arguments = all_positional, {**bound_keywords, **keywords, **added_keywords}
             calls.append(self._encode_call(local_call, variant, all_arguments))
         self.definitions.update()
         self.encoder.forget_objects()  # so that the program can free its arguments
