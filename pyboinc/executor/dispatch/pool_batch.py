@@ -250,9 +250,9 @@ class PoolBatch(MasterBatch):
         if not self._has_mentioned_reseeding:
             self._has_mentioned_reseeding = True
             self.show_notes(
-                f"calls of {function}() share a seeded random generator in their arguments, so it "
-                "is reseeded to give each call other numbers (to leave generators as Python's "
-                "pools do: keep_generators=True or PYBOINC_KEEP_GENERATORS=1)"
+                f"calls of {function}() share a seeded random generator in their arguments or "
+                "closure, so it is reseeded to give each call other numbers (to leave generators "
+                "as Python's pools do: keep_generators=True or PYBOINC_KEEP_GENERATORS=1)"
             )
 
     def mention_outdated_results(self) -> None:

@@ -164,8 +164,8 @@ class Session:
     def may_wait(self) -> bool:
         """Whether a pool may wait for its calls: not after Ctrl-C while an exception is active.
 
-        That exception may be ending the program, as in a ``finally`` clause.  The master goes on
-        until the program has ended, so one that goes on instead can still get its results.
+        That exception may be ending the program, as in a ``finally`` clause.  The master runs
+        until the program has ended, so one that continues instead can still get its results.
         """
         return sys.exc_info()[1] is None or not self._has_interrupted_calls()
 
