@@ -17,6 +17,8 @@ any other file                      yes   yes   yes      yes     private  privat
 
 A hidden file is also sent if both a pattern and the source request it.  A related or guessed file
 has a hidden part in its path only if the program has used that very directory, or such a name.
+
+:class:`SendRules` has all else in which private and public hosts differ about what leaves.
 """
 
 from __future__ import annotations
@@ -67,6 +69,26 @@ class Withheld(NamedTuple):
         return self.reason
 
 
+class SendRules(NamedTuple):
+    """What hosts get besides that which the user has named, or a tried call has used."""
+
+    sends_guesses: bool
+    """Whether they get related and guessed files, such as ``in/2.csv`` beside ``in/1.csv``."""
+    grants_requests: bool
+    """Whether a call that has missed a file or a variable is sent again with it."""
+    reveals_directories: bool
+    """Whether they learn the names of the home directory, and of directories that no call uses."""
+
+    @classmethod
+    def of(cls, are_hosts_private: bool | None) -> SendRules:
+        """Archives of earlier releases have None, and were made as for public hosts."""
+        return TO_PRIVATE_HOSTS if are_hosts_private else TO_PUBLIC_HOSTS
+
+
+TO_PRIVATE_HOSTS = SendRules(sends_guesses=True, grants_requests=True, reveals_directories=True)
+TO_PUBLIC_HOSTS = SendRules(sends_guesses=False, grants_requests=False, reveals_directories=False)
+
+
 class RequestedBy(Flag):
     """Why a file is wanted on hosts."""
 
@@ -90,7 +112,7 @@ def reason_not_to_send(
     requested_by: RequestedBy,
     prefix: str = "",
     *,
-    are_hosts_private: bool = False,
+    rules: SendRules = TO_PUBLIC_HOSTS,
 ) -> Withheld | None:
     """Return why the file *path* must not be sent, or None if it may be.
 
@@ -123,7 +145,7 @@ def reason_not_to_send(
             return Withheld("it may be private")
         if path.stat().st_size > MAX_AUTOMATIC_BYTES:
             return Withheld(f"it has {path.stat().st_size:,} bytes")
-    elif RequestedBy.PATTERN not in requested_by and not are_hosts_private:
+    elif RequestedBy.PATTERN not in requested_by and not rules.sends_guesses:
         return Withheld("no call has read it here, and the hosts are public")
     return None
 

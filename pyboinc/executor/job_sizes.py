@@ -113,6 +113,7 @@ class JobSizes:
     unknown.  Neither is called before the first job is sized, when the backend is open.
     """
 
+    are_local = False
     max_wait = math.inf
     """How many seconds the first job may wait for the program to submit further calls."""
 
@@ -146,6 +147,10 @@ class JobSizes:
     def _estimates_work(self) -> bool:
         """Whether calls are timed to estimate a job's ``fpops``."""
         return not self._hosts().are_simulated
+
+    def seconds_until_split(self, pending_jobs: int) -> float:
+        """Return how long a job may run before its remaining calls go to other workers."""
+        return math.inf  # a host's job stops by itself
 
     def has_room(self, call_time: CallTime, pending_jobs: int) -> bool:
         """Whether another job may be created while *pending_jobs* jobs are unfinished."""
@@ -210,6 +215,7 @@ class JobSizes:
 class LocalJobSizes(JobSizes):
     """The sizes and limits of jobs on this computer; *workers* overrides that setting."""
 
+    are_local = True
     max_wait = 0.1
 
     _JOB_SECONDS = 1.0
@@ -246,7 +252,6 @@ class LocalJobSizes(JobSizes):
         return min(share, call_time.calls_within(self._JOB_SECONDS))
 
     def seconds_until_split(self, pending_jobs: int) -> float:
-        """Return how long a job may run before its remaining calls go to other workers."""
         if self._workers == 1:  # there is no other, and the calls should stay in order
             return math.inf
         has_idle_worker = pending_jobs < self._workers

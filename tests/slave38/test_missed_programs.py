@@ -122,7 +122,7 @@ def test_call_reports_only_the_programs_that_it_has_tried_to_start(tmp_path: Pat
     for index, call in enumerate(CALLS):
         report = CallReport.decode(reports.get(index, b"{}"))
         assert "solver" not in report.looked_for
-        observed[call] = results[index], list(report.not_found), list(report.absent)
+        observed[call] = results[index], list(report.missing_programs), list(report.absent_programs)
     assert observed == CALLS
     assert "calls that raised: 1, first TypeError" in ran.stderr
 
@@ -131,7 +131,7 @@ def test_shell_of_any_system_does_not_miss_a_program_quietly(tmp_path: Path) -> 
     run_job(tmp_path, NeededPrograms(), ["shell('solver a.in')"])
     *_, reports = codec.decode((tmp_path / "out").read_bytes(), codec.Registry({}))
     report = CallReport.decode(reports[0])
-    assert [*report.not_found, *report.absent] == ["solver"]
+    assert [*report.missing_programs, *report.absent_programs] == ["solver"]
 
 
 @needs_sh

@@ -39,8 +39,8 @@ from pyboinc_simulator.probes.launcher import ProbeResult
 from pyboinc_simulator.probes.probe import (
     CLOCK_TRAITS,
     Interruption,
-    Observation,
     Probe,
+    ProbeObservation,
     SlaveStep,
     Trait,
 )
@@ -99,7 +99,7 @@ class Job:
         self.files = slot.files
         self.pid = computer.entropy.randrange(10_000, 100_000)
         self.random = Random(0 if slot.has_fixed_randomness else computer.entropy.random())
-        self.observations: list[Observation] = []
+        self.observations: list[ProbeObservation] = []
         self._computer = computer
         self._slot = slot
         self._kill = kill
@@ -148,7 +148,7 @@ class Job:
         raise _Killed
 
     def _record(self, kind: SlaveStep, subject: str = "", **details: str) -> None:
-        self.observations.append(Observation(kind, subject, "app_slave.py:1", details))
+        self.observations.append(ProbeObservation(kind, subject, "app_slave.py:1", details))
 
 
 class Batch(NamedTuple):

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import replace
 from types import SimpleNamespace
 
 from masters import Workdir
 
+from pyboinc.analysis.send_policy import SendRules
 from pyboinc.executor.job_output import unpack_output
+from pyboinc.executor.remote.needs import Needs
+from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.results.received_file import ReceivedFile
@@ -40,6 +44,27 @@ def script(path, body, settings="", arguments="range(3)"):
     return Workdir(
         path, {"fit.py": SCRIPT.format(body=body, settings=settings, arguments=arguments)}
     )
+
+
+def needs_of(path, is_private, in_arguments=(), **known):
+    """Return the needs of a function in the job directory *path*, of which this is *known*."""
+    program = SimpleNamespace(
+        job_directory=str(path),
+        include_root=str(path),
+        working_directory=str(path),
+        path_for=lambda name: os.path.normpath(os.path.join(path, name)),
+        name_of=lambda other: os.path.relpath(other, path),
+        sources={},
+    )
+    function = SimpleNamespace(
+        program=program,
+        encoder=SimpleNamespace(use_counts=in_arguments),
+        state_directory=os.path.join(path, ".pyboinc"),
+        version="1",
+    )
+    needs = Needs(function, SendRules.of(is_private))
+    needs.add(Observation(**known))
+    return needs
 
 
 class Landing:

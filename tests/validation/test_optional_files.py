@@ -14,7 +14,9 @@ from pyboinc.slave.calls.call_report import CallReport
 
 def output(log, result=4, table=b"1", optional=("a.log", "a.csv")):
     files = [(WRITTEN, "a.log", log), (WRITTEN, "a.csv", table)]
-    return codec.encode(([result], {}, {0: files}, {0: CallReport(optional=optional).encode()}))
+    return codec.encode(
+        ([result], {}, {0: files}, {0: CallReport(optional_files=optional).encode()})
+    )
 
 
 def delivered_files(path, outputs, slave="fit.call.call.py"):
@@ -64,4 +66,4 @@ def test_output_of_a_slave_has_no_optional_part(tmp_path):
 def test_host_cannot_hide_that_a_file_is_left_out(tmp_path):
     assert delivered_files(tmp_path, [codec.encode(([4], {})), output(b"a")]) == {}
     reports = codec.decode((tmp_path / "new/1_0.out").read_bytes(), codec.Registry({}))[3]
-    assert CallReport.decode(reports[0]).optional == ["a.csv", "a.log"]
+    assert CallReport.decode(reports[0]).optional_files == ["a.csv", "a.log"]

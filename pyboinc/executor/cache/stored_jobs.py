@@ -255,7 +255,7 @@ class StoredJobs:
             for kind, name, _ in chain.from_iterable(output.returned_files.values())
             if name in paths and (kind != WRITTEN or not self._is_edited(paths[name]))
         }
-        read = {name for report in output.reports.values() for name in report.read}
+        read = {name for report in output.reports.values() for name in report.outputs_read}
         return (logs | returned) - read
 
     def _is_edited(self, path: str) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from contextlib import suppress
 
 from pyboinc import system
@@ -19,11 +19,9 @@ from pyboinc.executor.job_sizes import JobSizes, LocalJobSizes
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.local.recording.unwatched_files import FolderListing
 from pyboinc.executor.program_calls import PoolCall
-from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.refusals import copy_error
 from pyboinc.executor.remote.trials.findings import TrialFindings
-from pyboinc.executor.remote.trials.launcher import TrialLauncher
 
 _ACTIVE_HOST_SECONDS = 3_600.0
 """A host counts as available if it has contacted the project within this time."""
@@ -65,7 +63,7 @@ class CallGrouper:
         # a fresh one: `pyboinc serve` may have been started in this directory since the last phase,
         # or may be restarting during this one.
         candidates = self.sizes, self._choose_sizes()
-        return all(isinstance(sizes, LocalJobSizes) for sizes in candidates)
+        return all(sizes.are_local for sizes in candidates)
 
     def _choose_sizes(self, workers: int | None = None) -> JobSizes:
         """Return the policy for job sizes.  Under ``pyboinc serve``, jobs count as remote."""
@@ -109,10 +107,9 @@ class CallGrouper:
         jobs = self._batch.jobs
         for queue in self.queues.values():
             jobs.match_new_calls(queue)
-            if isinstance(queue, RemoteCallQueue):
-                jobs.follow_trials(queue)
-                jobs.match_new_calls(queue)  # those that have waited for a spot check
-                self._time_calls(queue)
+            jobs.follow_trials(queue)
+            jobs.match_new_calls(queue)  # those that have waited for a spot check
+            queue.time_calls(self.sizes)
             is_complete &= self._record_jobs_of(queue)
         return is_complete
 
@@ -128,6 +125,12 @@ class CallGrouper:
             if is_late and not queue.jobs_need_copy and self._batch.hosts().are_nearby:
                 return False
         return True
+
+    def abandon(self, functions: Iterable[FunctionSnapshot]) -> None:
+        """Drop the queues of these *functions*, and cancel their jobs."""
+        jobs = self._batch.jobs
+        for function in self.queues.keys() & functions:
+            jobs.abandon(self.queues.pop(function))
 
     def cancel_trials(self) -> None:
         for queue in self.queues.values():
@@ -148,39 +151,22 @@ class CallGrouper:
             return queue.take_calls(size, taken)
 
         calls = take()
-        if calls and isinstance(queue, RemoteCallQueue) and queue.call_time.is_unknown:
-            with suppress(ConfigurationError, EncodeError):  # reported later, through each future
-                queue.try_calls(calls)
-            if queue.call_time.seconds is not None:  # the job may have room for more
-                return take(calls)
-        return calls
+        # If the calls have just been timed, the job may have room for more.
+        return take(calls) if calls and queue.try_calls(calls) else calls
 
     def _new_queue(self, function: FunctionSnapshot) -> CallQueue:
         batch = self._batch
         batch.calls.guard.refresh()
         batch.calls.archives.add_function(function.local_archive)
-        if not isinstance(function, RemoteFunction):
-            return CallQueue(function, batch.jobs.earlier)
-        max_output = batch.directory.run_record.max_output
-        launcher = TrialLauncher(
-            function, batch.settings, max_output, batch.unpack, batch.stop_if_requested
-        )
-        builder = ArchiveBuilder(
-            function, batch.settings, batch.hosts(), batch.calls, batch.directory
-        )
-        return RemoteCallQueue(builder, launcher, batch.jobs.earlier, self._findings, batch)
-
-    def _time_calls(self, queue: RemoteCallQueue) -> None:
-        if queue.builder.skips_trial:
-            return
-        if queue.call_time.is_unknown and self.sizes.needs_timing(len(queue.waiting)):
-            self._batch.show_notes(
-                f"timing {queue.name}() locally, to choose how many calls make a job"
+        jobs = batch.jobs
+        if isinstance(function, RemoteFunction):
+            return RemoteCallQueue(
+                function, jobs.earlier, jobs.review_log, batch, batch.unpack, self._findings
             )
-            with suppress(ConfigurationError, EncodeError):  # reported later, through each future
-                queue.time_calls()
+        return CallQueue(function, jobs.earlier, jobs.review_log)
 
     def _record_job(self, queue: CallQueue, calls: list[PoolCall]) -> None:
+        batch = self._batch
         try:
             archive, job_input = queue.prepare_job(calls)
         except (ConfigurationError, EncodeError) as error:
@@ -192,10 +178,10 @@ class CallGrouper:
                 call.future.set_exception(copy_error(error))
             return
         for note in archive.notes:
-            self._batch.warn_once(note)
+            batch.warn_once(note)
         limits = self.sizes.limits(queue.call_time, len(calls))
         if not queue.jobs_need_copy and any(call.has_raised_before for call in calls):
             # Its exception would otherwise appear only after all the jobs of the earlier run.
-            limits["priority"] = min(self._batch.settings.priority + 1, MAX_PRIORITY)
-        index = self._batch.calls.record_function_call(archive, job_input, limits)
-        self._batch.jobs.add(self._batch.directory.program.job_of(index), queue, calls)
+            limits["priority"] = min(batch.settings.priority + 1, MAX_PRIORITY)
+        index = batch.calls.record_function_call(archive, job_input, limits)
+        batch.jobs.add(batch.directory.program.job_of(index), queue, calls)

@@ -3,27 +3,37 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from itertools import count
 from operator import attrgetter
+from typing import Any
 
 from pyboinc.archive.packing import PackedArchive
+from pyboinc.backend_api import Job
 from pyboinc.executor import simulation_hooks
 from pyboinc.executor.cache.earlier_results import EarlierResults
 from pyboinc.executor.cache.result_matcher import ResultMatcher
-from pyboinc.executor.job_sizes import CallTime
+from pyboinc.executor.dispatch.review_log import JobStatus, ReviewLog
+from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.job_sizes import CallTime, JobSizes
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.pickles import dumps, save_pickle
 from pyboinc.executor.program_calls import SHARED_FUNCTION, PoolCall, encode_job_input
+from pyboinc.executor.remote.call_review import CallVerdict
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
-from pyboinc.executor.remote.results.host_reports import stored_warnings
+from pyboinc.executor.remote.results.doubts import ArchiveDoubts
 from pyboinc.jobdir.paths import PARTS_DIRECTORY
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.messages.formatting import Alert
+from pyboinc.slave.file_report import FileReport
 
 MAX_INPUT_BYTES = 4 << 20
+
+
+_OwnCall = Any
+"""A queue gets only the calls of its function, so a subclass may name their class."""
 
 
 class CallQueue:
@@ -31,19 +41,23 @@ class CallQueue:
 
     A call starts in ``new_calls``.  If ``matcher`` finds no result for it among the *earlier*
     results, it moves to ``waiting``, from which jobs are filled.
+
+    Dispatch knows only this interface.  The methods here are those for local jobs, which need no
+    trial and no review; ``RemoteCallQueue`` overrides them.
     """
 
     jobs_need_copy = True
     """Whether the jobs run in forks of the program copy, rather than from a complete archive."""
 
-    def __init__(self, function: FunctionSnapshot, earlier: EarlierResults) -> None:
+    def __init__(self, function: FunctionSnapshot, earlier: EarlierResults, log: ReviewLog) -> None:
+        self._log = log
         self.name = function.name
         self.working_directory = function.working_directory
         self._local_archive = function.local_archive
         self._state_directory = function.state_directory
         self.new_calls: list[PoolCall] = []
         """Calls that have not been looked up in the *earlier* results yet."""
-        self.waiting: deque[PoolCall] = deque()
+        self.waiting: deque[_OwnCall] = deque()
         self._numbers = count()
         self._is_sorted = True
         self.call_time = CallTime()
@@ -94,22 +108,63 @@ class CallQueue:
         """Whether later jobs will be better prepared or sized than those made now."""
         return False
 
+    @property
+    def has_running_trial(self) -> bool:
+        return False
+
+    def time_calls(self, sizes: JobSizes) -> None:
+        """Run some waiting calls on this computer, if the *sizes* of jobs depend on their time."""
+
+    def try_calls(self, calls: Sequence[_OwnCall]) -> bool:
+        """Run the trial that a job of *calls* needs; return whether that has just timed them."""
+        return False
+
+    def advance_trials(self, has_running_jobs: Callable[[], bool]) -> bool:
+        """Continue the trials in the background; return whether held calls need a new review."""
+        return False
+
     def cancel_trials(self) -> None:
         """Stop any trials that run in the background."""
 
-    def input_size(self, call: PoolCall, counted: set[str]) -> int:
+    def status_of(self, sequence: int) -> JobStatus:
+        return JobStatus.CONFIRMED
+
+    def decide_on(self, provisional: Mapping[int, Sequence[_OwnCall]]) -> None:
+        """Confirm or reject the jobs with these calls, or start the trial that they still need."""
+
+    def review(
+        self, sequence: int, output: JobOutput, position: int, call: _OwnCall, is_cached: bool
+    ) -> CallVerdict:
+        """Return ``ACCEPT``, ``RESEND`` or ``HOLD`` for the *call* at *position* in a job.
+
+        Raise ``SlaveError`` if sending it again would not help.
+        """
+        # A local run must not reuse what a run on hosts has rejected.
+        return self._log.verdict_on(sequence, position) or CallVerdict.ACCEPT
+
+    def examine_job(
+        self, sequence: int, details: Job, output: JobOutput, calls: Sequence[_OwnCall]
+    ) -> FileReport | None:
+        """Warn if a host's job has used files otherwise than it would here; return its report."""
+        return None
+
+    def give_up_undeclared_outputs(self) -> bool:
+        """Stop collecting them, since a quorum has disagreed; return whether there were any."""
+        return False
+
+    def input_size(self, call: _OwnCall, counted: set[str]) -> int:
         """Estimate how many bytes *call* adds to the input of its job.
 
         *counted* collects the names of the values that the job has already.
         """
-        return call.content_bytes()
+        return PoolCall.content_bytes(call)
 
     def is_named_by_calls(self, path: str) -> bool:
         """Whether the arguments of a call that goes to another computer name the file *path*."""
         return False
 
     def has_new_included_files(
-        self, job: SpooledCall, requirements: Requirements, call: PoolCall
+        self, job: SpooledCall, requirements: Requirements, call: _OwnCall
     ) -> bool:
         """Whether ``include`` gives *call* more files than a host's *job* had."""
         return False  # for local calls, those files count towards the version of the function
@@ -118,7 +173,7 @@ class CallQueue:
         """Return what earlier runs have found out about the files of *archive*'s jobs on hosts."""
         return [
             Alert(f"{warning}; this run reuses those results, unless you set PYBOINC_FRESH=1")
-            for warning in stored_warnings(self._state_directory, archive).values()
+            for warning in ArchiveDoubts(self._state_directory, archive).warnings().values()
         ]
 
     @property
@@ -126,7 +181,7 @@ class CallQueue:
         """What trials have shown about the files that the function's calls write."""
         return DerivedOutputs()
 
-    def prepare_job(self, calls: Sequence[PoolCall]) -> tuple[PackedArchive, bytes]:
+    def prepare_job(self, calls: Sequence[_OwnCall]) -> tuple[PackedArchive, bytes]:
         """Return the archive and the encoded input for a job that runs *calls*."""
         # This empty entry in the input is a flag: the job may use one copy of the function, and of
         # the data bound to it, for all of its calls.

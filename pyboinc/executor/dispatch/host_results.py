@@ -11,40 +11,29 @@ Jobs that ran in forks of the program had all the user's files, and pass every c
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Sequence
-from typing import cast
 
 from pyboinc.backend_api import Job
-from pyboinc.backend_api.attempts import stderr_of_success
-from pyboinc.errors import ConfigurationError, EncodeError, RejectedResult, SlaveError
+from pyboinc.config import Settings
+from pyboinc.errors import EncodeError, RejectedResult, SlaveError
 from pyboinc.executor.cache.earlier_results import EarlierResults
 from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.dispatch.job_state import PendingJob
-from pyboinc.executor.dispatch.provisional_jobs import JobStatus, ProvisionalJobs
-from pyboinc.executor.dispatch.remote_queue import RemoteCallQueue
+from pyboinc.executor.dispatch.review_log import JobStatus, ReviewLog
 from pyboinc.executor.job_output import JobOutput, UnloadedPickle
 from pyboinc.executor.program_calls import PoolCall
-from pyboinc.executor.remote.call_review import CallVerdict, ReturnedCall
-from pyboinc.executor.remote.function_programs import (
-    programs_for_archive,
-)
+from pyboinc.executor.remote.call_review import CallVerdict
+from pyboinc.executor.remote.function_programs import programs_for_archive
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
-from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.refusals import note_withheld
-from pyboinc.executor.remote.results.host_reports import stored_warnings
+from pyboinc.executor.remote.results.doubts import ArchiveDoubts
 from pyboinc.executor.remote.results.placement_summary import PlacementSummary
 from pyboinc.executor.remote.results.received_file import ReceivedFile
 from pyboinc.executor.remote.results.returned_files import ReturnedFiles
-from pyboinc.executor.remote.results.sent_jobs import SentJob, SentJobs
+from pyboinc.executor.remote.results.sent_jobs import SentJob
 from pyboinc.executor.returned_paths import RETURNED_PATHS
-from pyboinc.jobdir.text_log import TextLog
 from pyboinc.master.batch import MasterBatch
-from pyboinc.slave.file_report import FileReport
 from pyboinc.slave.files_left import describe_loss, may_be_result
 from pyboinc.slave.needed_programs import NeededPrograms
-
-# The verdicts on the calls of hosts, as they are logged.
-_KEPT = "kept"
-_RESENT = "resent"
 
 
 class HostResults:
@@ -58,125 +47,56 @@ class HostResults:
         self._earlier = earlier
         self._directory = batch.directory
         self._returned_files = ReturnedFiles(batch.directory, batch.warn_once)
-        self._reviews = TextLog(batch.directory.paths.reviews)
-        self._sent_jobs = SentJobs(batch.directory)
-        self._provisional = ProvisionalJobs(batch, self._reviews)
+        self.log = ReviewLog(batch.directory)
         self._reasons: dict[int, str | None] = {}  # by sequence
         self._current_programs: dict[str, NeededPrograms] = {}  # by archive
 
+    @property
+    def _settings(self) -> Settings:
+        return self._batch.settings
+
     def check_output(self, job: PendingJob, output: JobOutput) -> None:
         """Raise ``RejectedResult`` if *output* has a file that must not be put in place."""
-        if not (isinstance(job.queue, RemoteCallQueue) or output.returned_files):
+        if job.queue.jobs_need_copy and not output.returned_files:
             return
-        if sent := self._sent_jobs.get(job.sequence):
+        if sent := self.log.sent_job(job.sequence):
             self._returned_files.check(sent, job.queue, output)
         elif output.returned_files:
             raise RejectedResult("it has files, although its job has run on this computer")
 
-    # Jobs that have started before the end of their trial.
-
-    def status_of(self, job: PendingJob) -> JobStatus:
-        if not isinstance(job.queue, RemoteCallQueue):
-            return JobStatus.CONFIRMED
-        return self._provisional.status(self._sent_jobs.get(job.sequence))
-
-    def decide_on(self, queue: RemoteCallQueue, jobs: Sequence[PendingJob]) -> None:
-        """Confirm or reject the provisional *jobs*, or start the trial that they still need."""
-        all_calls = [call for job in jobs for call in _calls_of(job)]
-        for job in jobs:
-            sent = self._sent_jobs.get(job.sequence)
-            assert sent is not None
-            try:
-                archive = queue.archive_for(_calls_of(job), all_calls)
-                if archive.requirements.awaits_trial:
-                    return
-                self._provisional.compare(sent, queue, _calls_of(job), archive)
-            except (ConfigurationError, EncodeError):  # each call gets it in place of its next job
-                self._provisional.reject(sent)
-
     def has_returned_any_file(self, job: PendingJob) -> bool:
         """Whether *job* was to return all its files, although it has a quorum."""
-        sent = self._sent_jobs.get(job.sequence)
+        sent = self.log.sent_job(job.sequence)
         return sent is not None and sent.requirements.returns_any_file and sent.options.only is None
 
-    # Reviewing calls.
-
     def review(self, job: PendingJob, output: JobOutput, position: int) -> CallVerdict:
-        """Return ``ACCEPT``, ``RESEND`` or ``HOLD`` for the call at *position* in *job*.
-
-        Raise ``SlaveError`` if sending it again would not help.  A final verdict is logged, because
-        a later run finds other files.
-        """
-        queue = job.queue
+        """Like ``CallQueue.review``, but first resend a call whose stored result is unusable."""
+        call = job.calls[position]
         error = output.exceptions.get(position)
-        if isinstance(error, EncodeError) and job.calls[position].is_reused:
+        if isinstance(error, EncodeError) and call.is_reused:
             if isinstance(error, UnloadedPickle):
-                self._batch.show_note_once(self._why_not_loaded(queue))
+                self._batch.show_note_once(self._why_not_loaded(job.queue))
             return CallVerdict.RESEND  # its job was made with the settings of an earlier run
-        key = self._key_of_review(job.sequence, position)
-        logged = self._reviews.get(key)
-        sent = self._sent_jobs.get(job.sequence) if not queue.jobs_need_copy else None
-        if sent is None or not isinstance(queue, RemoteCallQueue):
-            # A local run must not reuse what a run on hosts has rejected.
-            return CallVerdict.RESEND if logged == _RESENT else CallVerdict.ACCEPT
-        awaits_trial = self._provisional.status(sent) is JobStatus.PROVISIONAL
-        if logged == _KEPT or not (logged or _needs_review(job, sent, output, position)):
-            return CallVerdict.HOLD if awaits_trial else CallVerdict.ACCEPT
-        call = cast(RemoteCall, job.calls[position])
-        returned = ReturnedCall(call, sent.full_requirements, output, position)
-        if logged == _RESENT or (job.is_cached and returned.error):
-            queue.review.grant_missed_files(returned)  # its next job may not have been made
-            queue.review.grant_missed_variables(returned, is_news=False)
-            queue.review.require_missed_programs(returned, is_news=False)
-            call.has_raised_before |= logged != _RESENT
-            return CallVerdict.RESEND
-        try:
-            verdict = queue.verdict_on(returned, awaits_trial)
-        except SlaveError:
-            self._reviews.set(key, _RESENT)  # by the next run, the hosts may have been fixed
-            raise
-        if verdict is CallVerdict.RESEND:
-            self._reviews.set(key, _RESENT)
-        elif verdict is CallVerdict.ACCEPT:
-            queue.review.warn_of_doubts(returned, sent.archive)
-            if returned.error is None:
-                self._reviews.set(key, _KEPT)
-        return verdict
+        return job.queue.review(job.sequence, output, position, call, job.is_cached)
 
     def _why_not_loaded(self, queue: CallQueue) -> str:
-        has_setting = self._batch.settings.trust_results
+        has_setting = self._settings.trust_results
         reason = "may come from untrusted hosts" if has_setting else "need trust_results"
         return f"stored results of {queue.name}() are pickles that {reason}: they are recomputed"
 
-    def _key_of_review(self, sequence: int, position: int) -> str:
-        return f"{self._directory.run_record.token[:8]} {sequence} {position}"
-
-    def warn_of_files(self, job: PendingJob, details: Job, output: JobOutput) -> None:
-        """Warn if the job's stderr shows that it has used files otherwise than it would here."""
-        if not isinstance(job.queue, RemoteCallQueue):
-            return
-        sequence = job.sequence
-        sent = self._sent_jobs.get(sequence)
-        if sent is None:
-            return
-        stderr = stderr_of_success(details.attempts)
-        report = FileReport.read(stderr)
-        self._earlier().changes.searches.record(sequence, report)
-        if report.extended:
-            self._returned_files.keep_files_replaced_by(sequence)
-        requirements = sent.full_requirements if any(report) else sent.requirements
-        # The job's searches may be those of a call that has been sent again with its files.
-        keys = (self._key_of_review(sequence, position) for position in output.reports)
-        calls = [] if _RESENT in map(self._reviews.get, keys) else [*job.calls.values()]
-        kept = cast("list[RemoteCall]", calls)
-        reports = job.queue.builder.reports
-        self._batch.show_notes(*reports.of_job(sent.archive, requirements, kept, output, stderr))
+    def examine_job(self, job: PendingJob, details: Job, output: JobOutput) -> None:
+        """Act on what a host's job has reported about its use of files."""
+        report = job.queue.examine_job(job.sequence, details, output, [*job.calls.values()])
+        if report is not None:
+            self._earlier().changes.searches.record(job.sequence, report)
+            if report.extended:
+                self._returned_files.keep_files_replaced_by(job.sequence)
 
     def put_files_in_place(self, job: PendingJob, output: JobOutput, position: int) -> JobOutput:
         """Write a call's files; return *output*, where the call fails if it has lost its result."""
-        sent = self._sent_jobs.get(job.sequence)
+        sent = self.log.sent_job(job.sequence)
         assert sent is not None
-        outputs = declared_outputs(self._batch.settings, sent.job_directory)
+        outputs = declared_outputs(self._settings, sent.job_directory)
         files = [
             ReceivedFile(file, sent, job.queue, output.report(position), outputs)
             for file in output.returned_files[position]
@@ -210,15 +130,15 @@ class HostResults:
     def _find_reason(
         self, queue: CallQueue, sequence: int, call: PoolCall, is_finished: bool
     ) -> str | None:
-        sent = self._sent_jobs.get(sequence)
+        sent = self.log.sent_job(sequence)
         if sent is None:
             return None
-        status = self._provisional.status(sent)
+        status = self.log.status_of(sequence)
         if status is JobStatus.REJECTED or (
             status is JobStatus.PROVISIONAL and queue.jobs_need_copy
         ):
             return f"calls of {queue.name}() that no trial has confirmed are recomputed"
-        has_included_files = self._batch.settings.include or sent.requirements.input_patterns
+        has_included_files = self._settings.include or sent.requirements.input_patterns
         requirements = (
             sent.requirements.with_files(sent.digests) if has_included_files else sent.requirements
         )
@@ -241,7 +161,7 @@ class HostResults:
         old = self._directory.archives.programs_of(job.archive)
         if job.archive not in self._current_programs:
             self._current_programs[job.archive] = programs_for_archive(
-                self._batch.settings.programs, job.requirements.programs
+                self._settings.programs, job.requirements.programs
             )
         new = self._current_programs[job.archive]
         if not is_finished and not set(old.required) <= set(new.required):
@@ -250,7 +170,7 @@ class HostResults:
 
     def _may_have_left_wanted_files(self, job: SentJob) -> bool:
         """Whether the setting ``outputs`` now asks for files that *job* may not have returned."""
-        settings = self._batch.settings
+        settings = self._settings
         outputs = declared_outputs(settings, job.job_directory)
         has_new_patterns = not set(outputs) <= set(job.requirements.outputs)
         if has_new_patterns and not job.requirements.returns_any_file:
@@ -258,8 +178,8 @@ class HostResults:
         wants_more = has_new_patterns or (
             bool(job.requirements.outputs) and returns_any_file(settings)
         )
-        warnings = stored_warnings(str(self._directory.state), job.archive) if wants_more else {}
-        return "left" in warnings or "disputed" in warnings
+        doubts = ArchiveDoubts(str(self._directory.state), job.archive)
+        return wants_more and doubts.has_unreturned_files
 
 
 def _only_output_withheld(files: Sequence[ReceivedFile], lost: Container[str]) -> str | None:
@@ -270,21 +190,8 @@ def _only_output_withheld(files: Sequence[ReceivedFile], lost: Container[str]) -
     outputs = [file for file in files if may_be_result(file.display_name)]
     are_withheld = all(
         file.display_name in lost
-        and file.job.requirements.are_hosts_private
+        and file.job.requirements.placement_rules.places_without_pattern
         and file.name_in_work_directory is None
         for file in outputs
     )
     return outputs[0].display_name if outputs and are_withheld else None
-
-
-def _calls_of(job: PendingJob) -> list[RemoteCall]:
-    return cast("list[RemoteCall]", list(job.calls.values()))
-
-
-def _needs_review(job: PendingJob, sent: SentJob, output: JobOutput, position: int) -> bool:
-    """Most calls return just a value, which leaves nothing to review."""
-    if position in output.exceptions:
-        return not job.is_cached or position in output.reports
-    if position in output.reports or position in output.returned_files:
-        return position < len(output.results)
-    return sent.requirements.starts_program and not job.is_cached and position < len(output.results)

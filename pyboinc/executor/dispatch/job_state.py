@@ -14,6 +14,7 @@ from pathlib import Path
 
 from pyboinc.backend_api import Failure, Job
 from pyboinc.executor.dispatch.call_queue import CallQueue
+from pyboinc.executor.dispatch.review_log import JobStatus
 from pyboinc.executor.job_output import JobOutput, output_from_records
 from pyboinc.executor.local.finished_calls import CallLogReader, CallLogs
 from pyboinc.executor.program_calls import PoolCall
@@ -43,6 +44,10 @@ class PendingJob:
     _logs: dict[Path, CallLogReader] = field(default_factory=dict)  # one for each instance
     _began_at: float | None = None  # when its first call log was noticed
     _is_stopping: bool = False
+
+    @property
+    def status(self) -> JobStatus:
+        return self.queue.status_of(self.sequence)
 
     def take_finished(self, logs: Iterable[Path]) -> Iterator[tuple[PoolCall, JobOutput, int]]:
         """Remove and yield each call that is new in *logs*, with an output and its place in it."""

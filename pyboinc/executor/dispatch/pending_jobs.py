@@ -16,17 +16,17 @@ import time
 from dataclasses import replace
 from typing import Any
 
-from pyboinc.backend_api import Failure, Job, failure_to_bytes
+from pyboinc.backend_api import Backend, Failure, Job, failure_to_bytes
 from pyboinc.backend_api.attempts import INCONCLUSIVE, NO_REPLY
 from pyboinc.errors import SlaveError
 from pyboinc.executor.cache.earlier_results import CacheEntry, EarlierResults
+from pyboinc.executor.cache.stored_jobs import StoredJobs
 from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.dispatch.host_results import HostResults
 from pyboinc.executor.dispatch.job_state import PendingJob
 from pyboinc.executor.dispatch.private_changes import PrivateChanges
-from pyboinc.executor.dispatch.provisional_jobs import JobStatus
-from pyboinc.executor.dispatch.remote_queue import RemoteCallQueue
 from pyboinc.executor.dispatch.result_delivery import ResultDelivery
+from pyboinc.executor.dispatch.review_log import JobStatus
 from pyboinc.executor.exceptions import JobsFailed
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.local.finished_calls import CallLogs
@@ -61,10 +61,12 @@ class PendingJobs:
         self.jobs_of_earlier_masters: set[int] = set()
         """The jobs that this run had used before its pool got a new master."""
         self._batch = batch
+        self._directory = batch.directory
         self._call_logs = CallLogs(batch.directory.state)
         self._jobs: dict[int, PendingJob] = {}
         self._delivery = ResultDelivery(batch, lambda: self.earlier)
         self._hosts = HostResults(batch, lambda: self.earlier, summary)
+        self.review_log = self._hosts.log
         self._private = PrivateChanges(batch, self._jobs, self._retry)
         self._provisional: dict[int, PendingJob] = {}  # those among the jobs that await a trial
         self._held: list[PendingJob] = []  # finished jobs, each with its calls that await a trial
@@ -75,6 +77,20 @@ class PendingJobs:
 
     def __len__(self) -> int:
         return len(self._jobs)
+
+    # Both are replaced when the pool gets other settings.
+
+    @property
+    def _backend(self) -> Backend:
+        return self._batch.backend
+
+    @property
+    def _stored(self) -> StoredJobs:
+        return self.earlier.stored
+
+    def _index_of(self, sequence: int) -> int | None:
+        """Return None if this run has not asked for the job."""
+        return self._directory.program.call_of(sequence)
 
     def count_of(self, queue: CallQueue) -> int:
         return sum(job.queue is queue for job in self._jobs.values())
@@ -105,7 +121,7 @@ class PendingJobs:
 
     def recover_files(self) -> None:
         """Apply the private files that the jobs of a killed run wrote."""
-        self._private.recover(self.earlier.stored)
+        self._private.recover(self._stored)
 
     def abandon(self, queue: CallQueue) -> None:
         """Cancel the jobs of *queue*; their outcomes are not delivered."""
@@ -114,7 +130,7 @@ class PendingJobs:
         sequences = [sequence for sequence, job in self._jobs.items() if job.queue is queue]
         for sequence in sequences:
             self._jobs[sequence].calls.clear()
-        self._batch.backend.withdraw(sequences)
+        self._backend.withdraw(sequences)
 
     # Reusing earlier jobs.
 
@@ -150,7 +166,7 @@ class PendingJobs:
         call.is_reused = True
         job = self._jobs.setdefault(sequence, PendingJob(sequence, queue, is_cached=is_finished))
         job.calls[position] = call
-        if self._hosts.status_of(job) is JobStatus.PROVISIONAL:
+        if job.status is JobStatus.PROVISIONAL:
             self._provisional[sequence] = job
         if sequence in self._outputs:
             self._review_and_deliver(job, self._outputs[sequence])
@@ -173,12 +189,10 @@ class PendingJobs:
     def _use_earlier_job(self, sequence: int, is_finished: bool) -> None:
         self._used_jobs.add(sequence)
         if is_finished:
-            self.oldest_reused_at = min(
-                self.oldest_reused_at, self.earlier.stored.finished_at(sequence)
-            )
-        if self.earlier.stored.has_only_call_log(sequence):
-            self._outputs[sequence] = self.earlier.stored.read_output(sequence) or JobOutput()
-        elif self._batch.directory.program.call_of(sequence) is None:
+            self.oldest_reused_at = min(self.oldest_reused_at, self._stored.finished_at(sequence))
+        if self._stored.has_only_call_log(sequence):
+            self._outputs[sequence] = self._stored.read_output(sequence) or JobOutput()
+        elif self._index_of(sequence) is None:
             self._batch.calls.assign_job(sequence)
 
     def _report_stale_results(self, queue: CallQueue) -> None:
@@ -220,7 +234,7 @@ class PendingJobs:
     def handle_outcome(self, arrival: OutcomeFile, outcome: Any) -> None:
         """Deliver the results of a finished job, or retry the calls of a failed job."""
         sequence = arrival.sequence
-        index = self._batch.directory.program.call_of(sequence)
+        index = self._index_of(sequence)
         assert index is not None
         job = self._jobs[sequence]
         if arrival.kind != OUTPUT:
@@ -228,7 +242,7 @@ class PendingJobs:
             self._resolve_held_back_jobs(job)
             return
         self.computed_jobs += not job.is_cached
-        outcome = self.earlier.stored.load_pickles(sequence, outcome)
+        outcome = self._stored.load_pickles(sequence, outcome)
         if outcome.exceptions:
             self.earlier.history.record_raised_call()
         call_count = len(outcome.results)
@@ -237,7 +251,7 @@ class PendingJobs:
         are_all_awaited = is_new or all(position in job.calls for position in range(call_count))
         self._outputs[sequence] = JobOutput() if are_all_awaited else outcome
         name, _, _extension = arrival.file.rpartition(".")
-        details = Job(index, name, self._batch.backend.describe, self._batch.calls.input_of)
+        details = Job(index, name, self._backend.describe, self._batch.calls.input_of)
         job.details = details
         is_typical = self._review_and_deliver(job, outcome) or job.queue.jobs_need_copy
         self._resolve_held_back_jobs(job)
@@ -258,7 +272,7 @@ class PendingJobs:
         if held:
             self._held.append(replace(job, calls=held))
         elif job.details and verdicts:  # the program may change its files once it has a result
-            self._hosts.warn_of_files(job, job.details, output)
+            self._hosts.examine_job(job, job.details, output)
         is_whole = bool(verdicts) and len(job.calls) == len(verdicts)
         self._deliver_output(job.sequence, output)
         for call in resent:
@@ -311,12 +325,11 @@ class PendingJobs:
 
     # Jobs that wait for a trial.
 
-    def follow_trials(self, queue: RemoteCallQueue) -> None:
+    def follow_trials(self, queue: CallQueue) -> None:
         """Continue the trials of *queue*, and release the jobs that need not wait any longer."""
-        has_news = queue.advance_trials()
-        has_news |= queue.review.shared_appends.stop_waiting(lambda: self.count_of(queue) > 0)
-        if not queue.trials.is_running and (jobs := self._provisional_jobs_of(queue)):
-            self._hosts.decide_on(queue, jobs)
+        has_news = queue.advance_trials(lambda: self.count_of(queue) > 0)
+        if not queue.has_running_trial and (jobs := self._provisional_jobs_of(queue)):
+            queue.decide_on({job.sequence: [*job.calls.values()] for job in jobs})
             self._replace_rejected(jobs)
             has_news = True
         if has_news:
@@ -334,19 +347,17 @@ class PendingJobs:
         jobs = [
             job
             for job in candidates
-            if job.queue is queue
-            and job.calls
-            and self._hosts.status_of(job) is JobStatus.PROVISIONAL
+            if job.queue is queue and job.calls and job.status is JobStatus.PROVISIONAL
         ]
         for sequence in set(sequences).difference(job.sequence for job in jobs):
             del self._provisional[sequence]
         return jobs
 
     def _replace_rejected(self, jobs: list[PendingJob]) -> None:
-        rejected = [job for job in jobs if self._hosts.status_of(job) is JobStatus.REJECTED]
+        rejected = [job for job in jobs if job.status is JobStatus.REJECTED]
         self._failed_jobs.update(job.sequence for job in rejected)
         if running := [job.sequence for job in rejected if job.sequence in self._jobs]:
-            self._batch.backend.withdraw(running)
+            self._backend.withdraw(running)
         for job in rejected:
             calls = list(job.calls.values())
             job.calls.clear()
@@ -360,13 +371,13 @@ class PendingJobs:
         if job.held_failure:
             self._handle_failure(job, job.held_failure)
         else:  # outputs are read again, since thousands may have waited
-            output = self.earlier.stored.load_output(job.sequence)
+            output = self._stored.load_output(job.sequence)
             self._review_and_deliver(job, output or JobOutput())
 
     # Failures.
 
     def _handle_failure(self, job: PendingJob, failure: Failure) -> None:
-        if job.calls and self._hosts.status_of(job) is JobStatus.PROVISIONAL:
+        if job.calls and job.status is JobStatus.PROVISIONAL:
             job.held_failure = failure  # the trial may yet find what it has lacked
             self._held.append(self._jobs.pop(job.sequence))
             self._failed_jobs.add(job.sequence)
@@ -379,11 +390,11 @@ class PendingJobs:
         self._failed_jobs.add(sequence)
         if job.timeout_failure:  # the backend reports such a job as merely cancelled
             failure = job.timeout_failure
-            self._batch.directory.deliver(sequence, failure_to_bytes(failure))
+            self._directory.deliver(sequence, failure_to_bytes(failure))
         has_disagreed = any(attempt.outcome == INCONCLUSIVE for attempt in failure.attempts)
         # Hosts may differ in a file that was the same in each trial, as by their names.
         may_be_due_to_files = has_disagreed and (
-            job.queue.derived_outputs.give_up() or self._hosts.has_returned_any_file(job)
+            job.queue.give_up_undeclared_outputs() or self._hosts.has_returned_any_file(job)
         )
         for call in job.calls.values():
             if may_be_due_to_files and not call.has_disagreed:
@@ -401,18 +412,18 @@ class PendingJobs:
             else:
                 self._private.keep_files_of(sequence)
                 cause = group_by_cause([failure])[0].text
-                replay = f"{failure.replay}{directory_suffix(self._batch.directory.path)}"
+                replay = f"{failure.replay}{directory_suffix(self._directory.path)}"
                 text = f"{job.queue.name}() failed: {cause} (try it here: {replay})"
                 call.future.set_exception(JobsFailed(text, (failure,)))
 
     def cancel_timed_out_jobs(self) -> None:
         """Cancel local jobs that keep reaching their time limit, as further retries would too."""
-        backend = self._batch.backend
+        backend = self._backend
         limit = self._batch.settings.delay_bound  # ignore timeouts under an earlier, lower limit
         for name, attempts in backend.retried():
             sequence = int(name.rpartition("_")[2])  # jobs are named BATCH_SEQUENCE
             job = self._jobs.get(sequence)
-            index = self._batch.directory.program.call_of(sequence)
+            index = self._index_of(sequence)
             if job is None or index is None or job.timeout_failure:
                 continue
             timeouts = sum(

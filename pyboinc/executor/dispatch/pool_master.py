@@ -21,9 +21,9 @@ from pyboinc.backend_api import Counts
 from pyboinc.errors import Interrupted
 from pyboinc.executor.dispatch.call_grouper import CallGrouper
 from pyboinc.executor.dispatch.inbox import CallInbox
+from pyboinc.executor.dispatch.pending_jobs import PendingJobs
 from pyboinc.executor.dispatch.pool_batch import PoolBatch
 from pyboinc.executor.dispatch.program_wait import ProgramWait
-from pyboinc.executor.job_sizes import LocalJobSizes
 from pyboinc.executor.remote.refusals import peek_exception
 from pyboinc.master.batch import WAIT_SECONDS
 from pyboinc.master.caller import Caller
@@ -90,6 +90,10 @@ class PoolMaster:
             self._replace_batch(other)
 
     @property
+    def _jobs(self) -> PendingJobs:
+        return self.batch.jobs
+
+    @property
     def has_local_jobs(self) -> bool:
         return self._grouper.has_local_jobs
 
@@ -154,7 +158,7 @@ class PoolMaster:
 
     def _begin_phase(self) -> None:
         with self.batch.recording_first_jobs():
-            self._cached_before_phase = self.batch.jobs.delivered_from_cache
+            self._cached_before_phase = self._jobs.delivered_from_cache
             with self._allowing_forks():
                 self._inbox.wait_for_pause(
                     _SUBMIT_PAUSE_SECONDS, max_seconds=self._grouper.sizes.max_wait
@@ -209,8 +213,7 @@ class PoolMaster:
         while self._inbox.abandoned:
             self._has_abandoned_calls = True
             functions, futures = self._inbox.abandoned.pop()
-            for function in self._grouper.queues.keys() & functions:
-                self.batch.jobs.abandon(self._grouper.queues.pop(function))
+            self._grouper.abandon(functions)
             for future in futures:
                 with suppress(InvalidStateError):  # it has finished meanwhile
                     future.set_exception(BrokenProcessPool("the pool's workers were terminated"))
@@ -232,7 +235,7 @@ class PoolMaster:
                 )
 
     def _report_reuse(self) -> None:
-        jobs = self.batch.jobs
+        jobs = self._jobs
         count = jobs.reused_calls - self._reported_calls
         if not count:
             return
@@ -257,13 +260,13 @@ class PoolMaster:
         now = time.monotonic()
         # With a quorum, all instances of a job must run the same calls, and then be compared.
         quorum = self.batch.directory.run_record.limits.get("quorum", 1)
-        if not isinstance(sizes, LocalJobSizes) or quorum > 1:
+        if not sizes.are_local or quorum > 1:
             return
         if now < self._followed_jobs_at + _FOLLOW_SECONDS:
             return
         self._followed_jobs_at = now
-        self.batch.jobs.deliver_finished_calls()
-        self.batch.jobs.take_back_calls(sizes.seconds_until_split(len(self.batch.jobs)))
+        self._jobs.deliver_finished_calls()
+        self._jobs.take_back_calls(sizes.seconds_until_split(len(self._jobs)))
 
     def _wait_for_trial(self) -> None:
         with self._allowing_forks():
@@ -272,12 +275,13 @@ class PoolMaster:
 
     def _wait_for_jobs(self) -> None:
         backend = self.batch.backend
+        are_jobs_local = self._grouper.sizes.are_local
         with self._allowing_forks():
             has_waited = backend.wait_for_news(WAIT_SECONDS)
         self.batch.wait_for_more(0 if has_waited else WAIT_SECONDS)
-        if not isinstance(self._grouper.sizes, LocalJobSizes):
+        if not are_jobs_local:
             self.batch.show_notes(
-                self._stalls.check(self.batch.directory, backend, self.batch.jobs.computed_jobs)
+                self._stalls.check(self.batch.directory, backend, self._jobs.computed_jobs)
             )
             if self._may_lack_unnamed_program():
                 self._program_wait.check(backend)
@@ -285,9 +289,9 @@ class PoolMaster:
         # A retry may be due to a timeout.  A local job that keeps timing out is cancelled, since it
         # would do so again.  Volunteers miss deadlines for all sorts of reasons, so their jobs are
         # always retried.
-        if retries > self._retries_seen and isinstance(self._grouper.sizes, LocalJobSizes):
+        if retries > self._retries_seen and are_jobs_local:
             self._retries_seen = retries
-            self.batch.jobs.cancel_timed_out_jobs()
+            self._jobs.cancel_timed_out_jobs()
 
     def _may_lack_unnamed_program(self) -> bool:
         finished, _ = self.progress.finished_and_total()

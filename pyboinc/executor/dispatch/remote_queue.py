@@ -1,30 +1,34 @@
-"""Queues the calls of a function that runs on hosts, and picks the archive for each job.
+"""Queues the calls of a function that runs on hosts, and judges them when they come back.
 
-An archive holds the program's code and data.  Building one is slow, so it is used for many jobs,
-even in later runs.  A new one is built when calls refer to a function or class that the archive
-lacks.  Changes to the user's files may need a new archive too.
+This is all that dispatch knows of the package ``remote``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
-from dataclasses import replace
-from typing import cast
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from contextlib import suppress
 
 from pyboinc.archive.packing import PackedArchive
-from pyboinc.errors import ConfigurationError, EncodeError
+from pyboinc.backend_api import Job
+from pyboinc.backend_api.attempts import stderr_of_success
+from pyboinc.errors import ConfigurationError, EncodeError, SlaveError
 from pyboinc.executor.cache.earlier_results import EarlierResults
 from pyboinc.executor.dispatch.call_queue import MAX_INPUT_BYTES, CallQueue
-from pyboinc.executor.program_calls import PoolCall
+from pyboinc.executor.dispatch.provisional_jobs import find_missing
+from pyboinc.executor.dispatch.review_log import JobStatus, ReviewLog
+from pyboinc.executor.job_output import JobOutput, Unpack
+from pyboinc.executor.job_sizes import JobSizes
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
+from pyboinc.executor.remote.archive_selector import ArchiveSelector
 from pyboinc.executor.remote.call_review import CallReview, CallVerdict, ReturnedCall
+from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
-from pyboinc.executor.remote.packing.requirements import Requirements
-from pyboinc.executor.remote.packing.value_packer import is_for_values
+from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
-from pyboinc.executor.remote.program.remote_function import RemoteCall
+from pyboinc.executor.remote.program.remote_function import RemoteCall, RemoteFunction
 from pyboinc.executor.remote.program.separate_values import with_parts
+from pyboinc.executor.remote.results.sent_jobs import SentJob
 from pyboinc.executor.remote.trials.comparison import CallComparer
 from pyboinc.executor.remote.trials.coordinator import TrialCoordinator
 from pyboinc.executor.remote.trials.findings import TrialFindings
@@ -32,241 +36,231 @@ from pyboinc.executor.remote.trials.follow_up import FollowUpTrials
 from pyboinc.executor.remote.trials.launcher import TrialLauncher
 from pyboinc.executor.remote.trials.output_trials import OutputTrials
 from pyboinc.executor.value_store import LARGE_VALUE_BYTES
-from pyboinc.jobdir.archive_store import ListedFiles
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.master.batch import MasterBatch
-from pyboinc.slave.large_files import LargeFile
+from pyboinc.slave.file_report import FileReport
 
 _WEIGHT_OF_SHARED_FILES = MAX_INPUT_BYTES // 32
 """A call that adds large shared values to a job counts as this, so that a job has few of them."""
 
 
 class RemoteCallQueue(CallQueue):
-    """A queue whose jobs are sent to other computers, with archives from *builder*."""
+    """A queue whose jobs in *batch* are sent to other computers.
+
+    All pools of a run share the *findings* of their trials.  *unpack* decodes a job's output.
+    """
 
     jobs_need_copy = False
 
     def __init__(
         self,
-        builder: ArchiveBuilder,
-        launcher: TrialLauncher,
+        function: RemoteFunction,
         earlier: EarlierResults,
-        findings: dict[Hashable, TrialFindings],
+        log: ReviewLog,
         batch: MasterBatch,
+        unpack: Unpack,
+        findings: dict[Hashable, TrialFindings],
     ) -> None:
-        super().__init__(builder.function, earlier)
-        self.builder = builder
-        builder.jobs.packer.waiting_calls = self._waiting_calls
+        super().__init__(function, earlier, log)
+        self._program = function.program
+        self._encoder = function.encoder
         self._earlier = earlier
-        self.call_time = builder.call_time
-        # An archive without a manifest was made for local jobs, and lacks the program's code.
-        # One with the large files of a call suits only that call.
-        self._earlier_archives = [
-            archive
-            for archive in earlier.stored.archives()
-            if archive.version == builder.function.version
-            and archive.manifest
-            and not any(map(_is_named_by_call, ListedFiles.of(archive.path).large))
-        ]
-        self._archives: list[FunctionArchive] = []
-        self._build_error: ConfigurationError | EncodeError | None = None
-        self._follows_files = True
-        self._warn = batch.warn_once
-        comparer = CallComparer(builder, launcher)
+        self._batch = batch
+        self._has_told_of_rejection = False
+
+        settings = batch.settings
+        builder = ArchiveBuilder(
+            function, settings, batch.hosts(), batch.calls, batch.directory, self.waiting
+        )
+        self._builder = builder
+        self._needs = builder.needs
+        self._reports = builder.reports
+        self._updates = builder.updates
+        max_output = batch.directory.run_record.max_output
+        launcher = TrialLauncher(
+            function, builder.needs.rules, settings, max_output, unpack, batch.stop_if_requested
+        )
+        comparer = CallComparer(builder, launcher, self.call_time)
         outputs = OutputTrials(comparer)
-        self.trials = TrialCoordinator(builder, comparer, outputs, findings, batch.show_note_once)
-        self.review = CallReview(
-            builder.function,
-            builder.requests,
-            builder.reports,
-            builder.programs,
-            builder.variables,
-            builder.outputs,
-            batch.show_notes,
-        )
-        self.follow_ups = FollowUpTrials(
-            self.review,
-            comparer,
-            outputs,
-            lambda call: self.archive_for([call]),
-            batch.show_note_once,
+        self._trials = TrialCoordinator(builder, comparer, outputs, findings, batch.show_note_once)
+        self._archives = ArchiveSelector(builder, self._trials, earlier, self.waiting)
+        self._review = CallReview(builder, batch.show_notes)
+        self._follow_ups = FollowUpTrials(
+            self._review, comparer, outputs, self._archives.archive_for, batch.show_note_once
         )
 
-    @property
-    def derived_outputs(self) -> DerivedOutputs:
-        return self.builder.function.derived_outputs
-
-    @property
-    def _waiting_calls(self) -> Sequence[RemoteCall]:
-        return cast("Sequence[RemoteCall]", self.waiting)
+    # Making jobs.
 
     @property
     def is_learning(self) -> bool:
-        has_no_timing = self.builder.skips_trial and self.call_time.seconds is None
-        return self.trials.is_running or has_no_timing
+        has_no_timing = self._builder.skips_trial and self.call_time.seconds is None
+        return self._trials.is_running or has_no_timing
 
-    def verdict_on(self, returned: ReturnedCall, awaits_trial: bool) -> CallVerdict:
-        """Review a call, and hold it for a follow-up trial if it needs one."""
-        if self.follow_ups.take_resend(returned.call):
-            return CallVerdict.RESEND
-        verdict = self.review.decide(returned, awaits_trial)
-        return self.follow_ups.decide(returned) if verdict is CallVerdict.FOLLOW_UP else verdict
+    def time_calls(self, sizes: JobSizes) -> None:
+        is_worthwhile = self.call_time.is_unknown and sizes.needs_timing(len(self.waiting))
+        if self._builder.skips_trial or not is_worthwhile:
+            return
+        self._batch.show_notes(f"timing {self.name}() locally, to choose how many calls make a job")
+        with suppress(ConfigurationError, EncodeError):  # reported later, through each future
+            self._archives.archive_for([self.waiting[0]])
+            if not self.call_time.was_tried:  # the archive was reused
+                self._trials.time_calls(self.waiting)
 
-    def advance_trials(self) -> bool:
-        """Continue the trials in the background; return whether one of them has ended."""
-        has_follow_up_ended = self.follow_ups.advance()
-        try:
-            tested = self.trials.advance()
-        except (ConfigurationError, EncodeError) as error:
-            self._build_error = error
-            return True
-        if tested:
-            self._archives.clear()
-            self._store(tested)
-            for note in tested.packed.notes:
-                self._warn(note)
-        return has_follow_up_ended or tested is not None
+    def try_calls(self, calls: Sequence[RemoteCall]) -> bool:
+        if not self.call_time.is_unknown:
+            return False
+        with suppress(ConfigurationError, EncodeError):  # reported later, through each future
+            self._archives.archive_for(calls)
+        return self.call_time.seconds is not None
 
-    def cancel_trials(self) -> None:
-        self.trials.cancel()
-        self.follow_ups.cancel()
-        self._archives = [each for each in self._archives if not each.requirements.awaits_trial]
-
-    def input_size(self, call: PoolCall, counted: set[str]) -> int:
+    def input_size(self, call: RemoteCall, counted: set[str]) -> int:
         """Also count the call's separate values, and the files that its arguments name."""
-        call = cast(RemoteCall, call)
-        function = self.builder.function
-        in_archive = self._archives[-1].files if self._archives else ()
-        paths = {
-            path for path in call.files if function.program.recorded_name(path) not in in_archive
-        }
-        paths |= call.extra_paths
-        own_bytes = call.content_bytes() + function.derived_inputs.size_of(paths)
+        in_archive = self._archives.latest_files
+        paths = {path for path in call.files if self._program.recorded_name(path) not in in_archive}
+        own_bytes = call.content_bytes() + self._needs.size_of(paths | call.extra_paths)
         return own_bytes + self._size_of_values(call, counted)
 
     def _size_of_values(self, call: RemoteCall, counted: set[str]) -> int:
         values = with_parts(value for value in call.values if value.name not in counted)
         new = [value for name, value in values.items() if name not in counted]
         counted.update(values)
-        is_shared = self.builder.function.encoder.is_shared
+        is_shared = self._encoder.is_shared
         adds_files = any(is_shared(value) and value.size >= LARGE_VALUE_BYTES for value in new)
         attached = sum(value.size for value in new if not is_shared(value))
         return attached + (_WEIGHT_OF_SHARED_FILES if adds_files else 0)
 
+    def prepare_job(self, calls: Sequence[RemoteCall]) -> tuple[PackedArchive, bytes]:
+        """Return the archive and the input; raise ``ConfigurationError`` if the trial fails."""
+        archive = self._archives.archive_for(calls)
+        return self._builder.prepare_job(archive, calls, self.call_time.seconds)
+
+    # Trials.
+
+    def advance_trials(self, has_running_jobs: Callable[[], bool]) -> bool:
+        has_news = self._follow_ups.advance()
+        has_news |= self._archives.advance_trial(self._batch.warn_once)
+        return has_news | self._review.stop_waiting(has_running_jobs)
+
+    def cancel_trials(self) -> None:
+        self._archives.cancel_trial()
+        self._follow_ups.cancel()
+
+    @property
+    def has_running_trial(self) -> bool:
+        return self._trials.is_running
+
+    def status_of(self, sequence: int) -> JobStatus:
+        return self._log.status_of(sequence)
+
+    def decide_on(self, provisional: Mapping[int, Sequence[RemoteCall]]) -> None:
+        all_calls = [call for calls in provisional.values() for call in calls]
+        for sequence, calls in provisional.items():
+            try:
+                archive = self._archives.archive_for(calls, all_calls)
+                if archive.requirements.trial is TrialState.RUNNING:
+                    return
+                status = self._compare(archive, self._sent(sequence), calls)
+            except (ConfigurationError, EncodeError):  # each call gets it in place of its next job
+                status = JobStatus.REJECTED
+            self._log.set_status(sequence, status)
+
+    def _compare(
+        self, tested: FunctionArchive, job: SentJob, calls: Sequence[RemoteCall]
+    ) -> JobStatus:
+        missing = find_missing(self._builder, tested, job, calls)
+        if not missing:
+            self._reports.carry_over(tested.packed.digest, job.archive)
+            return JobStatus.CONFIRMED
+        if not self._has_told_of_rejection:
+            self._has_told_of_rejection = True
+            self._batch.show_notes(notes.jobs_replaced(self.name, missing))
+        return JobStatus.REJECTED
+
+    def _sent(self, sequence: int) -> SentJob:
+        job = self._log.sent_job(sequence)
+        assert job is not None
+        return job
+
+    # Results.
+
+    def review(
+        self, sequence: int, output: JobOutput, position: int, call: RemoteCall, is_cached: bool
+    ) -> CallVerdict:
+        job = self._log.sent_job(sequence)
+        if job is None:  # an earlier run has made the call on this computer
+            return super().review(sequence, output, position, call, is_cached)
+        logged = self._log.verdict_on(sequence, position)
+        awaits_trial = self.status_of(sequence) is JobStatus.PROVISIONAL
+        if logged is CallVerdict.ACCEPT or not (
+            logged or _needs_review(job, output, position, is_cached)
+        ):
+            return CallVerdict.HOLD if awaits_trial else CallVerdict.ACCEPT
+        returned = ReturnedCall(call, job.full_requirements, output, position)
+        if logged or (is_cached and returned.error):
+            self._review.prepare_to_resend(returned)  # its next job may not have been made
+            call.has_raised_before |= not logged
+            return CallVerdict.RESEND
+        try:
+            verdict = self._verdict_on(returned, awaits_trial)
+        except SlaveError:  # by the next run, the hosts may have been fixed
+            self._log.set_verdict(sequence, position, CallVerdict.RESEND)
+            raise
+        if verdict is CallVerdict.ACCEPT:
+            self._review.warn_of_doubts(returned, job.archive)
+        if verdict is CallVerdict.RESEND or (
+            verdict is CallVerdict.ACCEPT and returned.error is None
+        ):
+            self._log.set_verdict(sequence, position, verdict)
+        return verdict
+
+    def _verdict_on(self, returned: ReturnedCall, awaits_trial: bool) -> CallVerdict:
+        if self._follow_ups.take_resend(returned.call):
+            return CallVerdict.RESEND
+        verdict = self._review.decide(returned, awaits_trial)
+        return self._follow_ups.decide(returned) if verdict is CallVerdict.FOLLOW_UP else verdict
+
+    def examine_job(
+        self, sequence: int, details: Job, output: JobOutput, calls: Sequence[RemoteCall]
+    ) -> FileReport | None:
+        job = self._log.sent_job(sequence)
+        if job is None:
+            return None
+        stderr = stderr_of_success(details.attempts)
+        report = FileReport.read(stderr)
+        requirements = job.full_requirements if any(report) else job.requirements
+        # The job's searches may be those of a call that has been sent again with its files.
+        verdicts = (self._log.verdict_on(sequence, position) for position in output.reports)
+        kept = [] if CallVerdict.RESEND in verdicts else calls
+        self._batch.show_notes(
+            *self._reports.of_job(job.archive, requirements, kept, output, stderr)
+        )
+        return report
+
+    @property
+    def derived_outputs(self) -> DerivedOutputs:
+        return self._needs.outputs
+
+    def give_up_undeclared_outputs(self) -> bool:
+        patterns = self.derived_outputs.patterns
+        self._needs.add(Observation(outputs=DerivedOutputs(varying=patterns, is_disputed=True)))
+        return bool(patterns)
+
     def is_named_by_calls(self, path: str) -> bool:
-        return path in self.builder.function.encoder.use_counts
+        return path in self._encoder.use_counts
 
     def has_new_included_files(
-        self, job: SpooledCall, requirements: Requirements, call: PoolCall
+        self, job: SpooledCall, requirements: Requirements, call: RemoteCall
     ) -> bool:
-        return self.builder.updates.has_new_included_files(
-            job, requirements, cast(RemoteCall, call), self._earlier
-        )
+        return self._updates.has_new_included_files(job, requirements, call, self._earlier)
 
     def earlier_warnings(self, archive: str) -> list[str]:
-        return self.builder.reports.stored(archive)
-
-    def prepare_job(self, calls: Sequence[PoolCall]) -> tuple[PackedArchive, bytes]:
-        """Return the archive and the input; raise ``ConfigurationError`` if the trial fails."""
-        job_calls = cast("Sequence[RemoteCall]", calls)
-        return self.builder.prepare_job(self.archive_for(job_calls), job_calls)
-
-    def time_calls(self) -> None:
-        """Measure how long a call takes, by running some of the waiting calls on this computer."""
-        self.archive_for([self._waiting_calls[0]])
-        if not self.call_time.was_tried:  # the archive was reused
-            self.trials.time_calls(self._waiting_calls)
-
-    def try_calls(self, calls: Sequence[PoolCall]) -> None:
-        """Get an archive for *calls*.  If that takes a trial, it shows how long a call takes."""
-        self.archive_for(cast("Sequence[RemoteCall]", calls))
-
-    def archive_for(
-        self, calls: Sequence[RemoteCall], others: Sequence[RemoteCall] = ()
-    ) -> FunctionArchive:
-        """Return an archive that can run *calls*; build one if necessary.
-
-        A trial takes its sample from the waiting calls, or else from the *others*.
-        """
-        if self._build_error:
-            raise self._build_error
-        # This raises if the calls contain a password or another credential that must not be sent.
-        self.builder.store.guard.check([*self.builder.function.credentials_in_calls.found.values()])
-        lacks_files = self.builder.updates.lacks_returned_files
-        outdated = [archive for archive in self._archives if lacks_files(archive, calls)]
-        self._archives = [archive for archive in self._archives if archive not in outdated]
-        for archive in self._archives:
-            if archive.has_all_definitions():
-                current = self._with_current_files(archive, calls)
-                return self._with_current_needs(current)
-        try:
-            added = self._add_archive(calls, outdated[0] if outdated else None, others)
-            return self._with_current_needs(added)
-        except ConfigurationError as error:
-            self._build_error = error
-            raise
-
-    def _with_current_needs(self, archive: FunctionArchive) -> FunctionArchive:
-        """Return *archive*, or its replacement if calls have missed programs or variables."""
-        has_programs = archive.requirements.programs == self.builder.programs.needs
-        if has_programs and self.builder.variables.are_all_in(archive.requirements):
-            return archive
-        replacement = self.builder.repack(archive, archive.requirements)
-        replacement.inherited = archive.inherited
-        replacement.returned_count = archive.returned_count
-        self._archives.remove(archive)
-        self._store(replacement)
-        return replacement
-
-    def _with_current_files(
-        self, archive: FunctionArchive, calls: Sequence[RemoteCall]
-    ) -> FunctionArchive:
-        """Return *archive*, or its replacement if the program has added or removed files."""
-        if not self._follows_files or self.builder.updates.follow_files(archive, calls):
-            return archive
-        try:
-            replacement = self._add_archive(calls, replaced=archive)
-        except ConfigurationError as error:
-            # The calls may not need those files, in which case the program is correct.
-            self._follows_files = False
-            archive.add_notes([notes.outdated_files(self.name, error)])
-            return archive
-        self._archives.remove(archive)
-        return replacement
-
-    def _add_archive(
-        self,
-        calls: Sequence[RemoteCall],
-        replaced: FunctionArchive | None,
-        others: Sequence[RemoteCall] = (),
-    ) -> FunctionArchive:
-        inherited = (replaced.inherited or replaced.requirements) if replaced else None
-        archive = self._reload_archive() or self.trials.new_archive(
-            calls,
-            list(self._waiting_calls or others),
-            inherited,
-        )
-        archive.inherited = inherited
-        archive.returned_count = max(call.returned_before for call in calls)
-        self._store(archive)
-        return archive
-
-    def _store(self, archive: FunctionArchive) -> None:
-        self.builder.store.archives.add_function(archive.packed)
-        archive.packed = replace(archive.packed, data=b"")  # it is on disk now: free the memory
-        self._archives.append(archive)
-
-    def _reload_archive(self) -> FunctionArchive | None:
-        """Return the last archive of an earlier run, if it is valid.
-
-        Only the first call of this method looks at earlier archives.
-        """
-        # A host notices that a call misses a file only if the archive lists it.
-        stored = [] if self._earlier.changes.searches.has_found_new_file else self._earlier_archives
-        self._earlier_archives = []
-        archive = self.builder.reload(stored[-1]) if stored else None
-        return archive if archive and archive.has_all_definitions() else None
+        return self._reports.stored(archive)
 
 
-def _is_named_by_call(file: LargeFile) -> bool:
-    return file.is_of_call and not is_for_values(file.name)
+def _needs_review(job: SentJob, output: JobOutput, position: int, is_cached: bool) -> bool:
+    """Most calls return just a value, which leaves nothing to review."""
+    if position in output.exceptions:
+        return not is_cached or position in output.reports
+    if position in output.reports or position in output.returned_files:
+        return position < len(output.results)
+    return job.requirements.starts_program and not is_cached and position < len(output.results)

@@ -12,21 +12,20 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from pyboinc.analysis.send_policy import RequestedBy
+from pyboinc.analysis.send_policy import RequestedBy, SendRules
 from pyboinc.archive.packing import PackedArchive
 from pyboinc.backend_api import Hosts
 from pyboinc.config import Settings
 from pyboinc.executor.cache.stored_jobs import StoredArchive
 from pyboinc.executor.call_reads import Dependency, first_change, state_of
-from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.archive_updates import ArchiveUpdates
 from pyboinc.executor.remote.file_requests import FileRequests
-from pyboinc.executor.remote.function_programs import (
-    FunctionPrograms,
-)
+from pyboinc.executor.remote.function_programs import FunctionPrograms
 from pyboinc.executor.remote.logical_clock import next_moment
+from pyboinc.executor.remote.needs import Needs
+from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.archive_contents import (
     find_credentials,
     load_archive,
@@ -36,16 +35,17 @@ from pyboinc.executor.remote.packing.archive_contents import (
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive, PreparedJob
 from pyboinc.executor.remote.packing.include_matches import IncludeMatches
 from pyboinc.executor.remote.packing.job_inputs import JobInputs
-from pyboinc.executor.remote.packing.requirements import Requirements, variables_matching
-from pyboinc.executor.remote.patterns.derived_outputs import extend
-from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
-from pyboinc.executor.remote.program.remote_function import (
-    RemoteCall,
-    RemoteFunction,
+from pyboinc.executor.remote.packing.requirements import (
+    Requirements,
+    TrialState,
+    variables_matching,
 )
+from pyboinc.executor.remote.packing.value_packer import ValuePacker
+from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
+from pyboinc.executor.remote.program.remote_function import RemoteCall, RemoteFunction
 from pyboinc.executor.remote.program.separate_values import values_in
 from pyboinc.executor.remote.results.host_reports import HostReports
-from pyboinc.executor.remote.variable_requests import VariableRequests
+from pyboinc.executor.remote.variable_requests import has_variables, with_variables
 from pyboinc.executor.remote.work_directories import WorkDirectories
 from pyboinc.filesystem import disk
 from pyboinc.jobdir import JobDirectory
@@ -62,7 +62,8 @@ _MANY_ARCHIVES = 50
 class ArchiveBuilder:
     """Builds the archives and jobs of one *function* in the job *directory*.
 
-    *store* keeps the archives, refuses credentials, and knows which classes outputs may contain.
+    *registrar* keeps the archives, refuses credentials, and knows the classes allowed in outputs.
+    *waiting_calls* are those that later jobs will run.
     """
 
     def __init__(
@@ -70,29 +71,32 @@ class ArchiveBuilder:
         function: RemoteFunction,
         settings: Settings,
         hosts: Hosts,
-        store: CallRegistrar,
+        registrar: CallRegistrar,
         directory: JobDirectory,
+        waiting_calls: Iterable[RemoteCall],
     ) -> None:
-        function.outgoing.are_hosts_private = hosts.are_private
-        work_directories = WorkDirectories(function)
         self.function = function
+        self.program = function.program
         self.settings = settings
         self.hosts = hosts
-        self.store = store
+        self.needs = needs = Needs(function, SendRules.of(hosts.are_private))
         self.outputs = declared_outputs(settings, function.program.job_directory)
-        self.call_time = CallTime()
         self.programs = FunctionPrograms(settings.programs, settings.optional_programs)
         self.skips_trial = settings.skip_trial or bool(self.programs.missing_here)
+        self.writers = directory.writers
         self.reports = HostReports(function, directory.writers)
-        self.requests = FileRequests(function, work_directories, directory.writers, store.guard)
-        self.variables = VariableRequests(hosts.are_private)
+        self.guard = registrar.guard
+        self.archives = registrar.archives
+        self._classes = registrar.classes
+        self._large_files = directory.large_files
+        self._packer = ValuePacker(function, hosts.take_large_files, waiting_calls)
+        directories = WorkDirectories(function)
+        self.requests = FileRequests(needs, directories, directory.writers, registrar.guard)
         self.jobs = JobInputs(
-            function, settings, hosts, store.guard, directory, work_directories, self.programs
+            needs, settings, hosts, registrar.guard, directory, directories, self._packer
         )
-        self._included = IncludeMatches(function, settings)
-        self.updates = ArchiveUpdates(
-            function, settings, self._included, self.reports, self.jobs.written_by_trials
-        )
+        self._included = IncludeMatches(needs, settings)
+        self.updates = ArchiveUpdates(needs, settings, self._included, self.reports)
         self._has_told_of_initializer = False
         self._announced_suffixes: set[str] = set()  # of the files that were sent on request
 
@@ -103,21 +107,21 @@ class ArchiveBuilder:
         return Requirements(
             outputs=self.outputs,
             returns_any_file=returns_any_file(self.settings),
-            input_patterns=list(self.function.derived_inputs.patterns),
+            input_patterns=sorted(self.needs.known.input_patterns),
             imported_variables=[] if self.settings.gpus else None,
             are_hosts_private=self.hosts.are_private,
-            is_tested=True,
+            trial=TrialState.PASSED,
             home=self.name_of_home(),
-            derived=self.function.derived_outputs,
+            derived=self.needs.outputs,
         )
 
     def name_of_home(self, paths_used: Iterable[str] = ()) -> str:
         """Return where ``~`` leads on hosts; "" to keep the user's name from public ones."""
         home = home_directory()
         visible = (path for path in paths_used if path != home and not path.startswith(f"{home}/."))
-        paths = self.function.program.job_directory, *visible
+        paths = self.program.job_directory, *visible
         is_used = any(Path(path).is_relative_to(home) for path in paths)
-        return self.function.program.name_of(home) if is_used or self.hosts.are_private else ""
+        return self.program.name_of(home) if is_used or self.needs.rules.reveals_directories else ""
 
     def pack(self, requirements: Requirements) -> FunctionArchive:
         """Pack an archive with the current contents of the needed files.
@@ -130,13 +134,15 @@ class ArchiveBuilder:
         revision = function.definitions.revision
         pickles = function.pickles()
         moment = next_moment()
-        requirements = self._with_current_states(self.variables.add_to(requirements))
-        self.store.classes.add_installed(function.definitions.classes())
-        self.store.guard.check(find_credentials(function, requirements))
+        requirements = self._with_current_states(requirements)
+        self._classes.add_installed(function.definitions.classes())
+        self.guard.check(find_credentials(self.needs, requirements))
         available = self.requests.list_available(requirements)
-        packed = pack_archive(function, requirements, pickles, self.hosts.destination, available)
+        packed = pack_archive(self.needs, requirements, pickles, self.hosts.destination, available)
         values = values_in(pickles.values())
-        return FunctionArchive(function, revision, requirements, packed, values, checked_at=moment)
+        return FunctionArchive(
+            self.needs, revision, requirements, packed, values, checked_at=moment
+        )
 
     def repack(self, archive: FunctionArchive, requirements: Requirements) -> FunctionArchive:
         """Like :meth:`pack`, but keep the warnings about *archive*."""
@@ -145,7 +151,18 @@ class ArchiveBuilder:
         new.add_notes(note for note in archive.packed.notes if isinstance(note, Alert))
         return new
 
+    def updated(self, archive: FunctionArchive) -> FunctionArchive:
+        """Return *archive*, or its replacement if calls need further programs or variables."""
+        known = self.needs.known
+        requirements = archive.requirements
+        is_current = requirements.programs == known.programs and has_variables(
+            requirements, known.variables
+        )
+        return archive if is_current else self.repack(archive, requirements)
+
     def _with_current_states(self, requirements: Requirements) -> Requirements:
+        known = self.needs.known
+        requirements = with_variables(requirements, known.variables)
         included = self._included_files(requirements)
         variables = variables_matching(self.settings.send_env)
         reads = [
@@ -153,7 +170,7 @@ class ArchiveBuilder:
             *(Dependency(ReadKind.PATH, name) for name in included),
             *(Dependency(ReadKind.ENVIRONMENT, name) for name in variables),
         ]
-        states = {read: state_of(read, self.function.program.job_directory) for read in reads}
+        states = {read: state_of(read, self.program.job_directory) for read in reads}
         return replace(
             requirements,
             reads=states,
@@ -161,15 +178,21 @@ class ArchiveBuilder:
             named_variables=variables,
             trusts_results=self.settings.trust_results,
             declared_programs=self.programs.declared.entries,
-            programs=dict(sorted(self.programs.needs.items())),
+            programs=dict(sorted(known.programs.items())),
+            derived=known.outputs,
         )
 
     def _included_files(self, requirements: Requirements) -> list[str]:
-        late = self.function.find_late_files(requirements.paths) if self.hosts.are_managed else []
+        late = self.function.find_late_files(requirements.paths) if self.hosts.are_managed else {}
+        self.needs.add(Observation(file_reasons=late))
         return [
             *self._included.search_without_cache(),
-            *map(self.function.program.recorded_name, map(str, late)),
+            *map(self.program.recorded_name, late),
         ]
+
+    def store(self, archive: FunctionArchive) -> None:
+        self.archives.add_function(archive.packed)
+        archive.packed = replace(archive.packed, data=b"")  # it is on disk now: free the memory
 
     def save_replaced_names(self, archive: FunctionArchive, names: Sequence[str]) -> None:
         """Store which definitions the program has replaced, so that a later run can warn too."""
@@ -186,15 +209,15 @@ class ArchiveBuilder:
     def reload(self, stored: StoredArchive) -> FunctionArchive | None:
         """Return the archive of an earlier run, unless it is untested or out of date."""
         function = self.function
-        requirements = Requirements.from_stored(stored.manifest["needs"], function.derived_outputs)
-        if not (requirements.is_tested and self._matches_settings(requirements)):
+        requirements = Requirements.from_stored(stored.manifest["needs"], self.needs.outputs)
+        if not (requirements.trial.is_tested and self._matches_settings(requirements)):
             return None
         if programs_in(stored.path) != requirements.needed_programs():
             return None
         digests = stored.manifest["generator_states"]
         if {name: chosen_seed(digests[name]) for name in digests} != function.seeds:
             return None
-        extend(function.derived_inputs.patterns, requirements.input_patterns)
+        self.needs.add(Observation(input_patterns=set(requirements.input_patterns)))
         if not self._has_current_files(stored, requirements):
             return None
         # The stored pickles include the package settings that the trial found.  Add them here too,
@@ -205,10 +228,9 @@ class ArchiveBuilder:
                 return None
             function.program.add_compiled_modules()
         # A file that changes during this run is sent again, if the earlier run has sent it.
-        function.outgoing.request(
-            names_in_archive(function, requirements, stored.path), RequestedBy.CALL
-        )
-        self.store.guard.check(find_credentials(function, requirements))
+        sent = map(self.program.path_for, names_in_archive(function, requirements, stored.path))
+        self.needs.add(Observation.of_reason(sent, RequestedBy.CALL))
+        self.guard.check(find_credentials(self.needs, requirements))
         revision = function.definitions.revision
         packed = load_archive(function, requirements, stored.path)
         if packed is None:
@@ -218,13 +240,13 @@ class ArchiveBuilder:
             values = {name: function.encoder.values.reload(name, digests[name]) for name in digests}
         except FileNotFoundError:
             return None
-        self.store.classes.add_installed(function.definitions.classes())
-        self.programs.update(requirements.programs)
-        self.jobs.packer.adopt(stored.path, self.jobs.directory.large_files)
+        self._classes.add_installed(function.definitions.classes())
+        self.needs.add(Observation(programs=requirements.programs))
+        self._packer.adopt(stored.path, self._large_files)
         with suppress(FileNotFoundError):
             replaced = self._path_of_replaced_names(packed).read_text("utf-8").splitlines()
             packed = replace(packed, notes=tuple(map(notes.replaced_definition, replaced)))
-        return FunctionArchive(function, revision, requirements, packed, values)
+        return FunctionArchive(self.needs, revision, requirements, packed, values)
 
     def _matches_settings(self, requirements: Requirements) -> bool:
         is_for_gpu = requirements.imported_variables is not None
@@ -239,7 +261,7 @@ class ArchiveBuilder:
         )
 
     def _has_current_files(self, stored: StoredArchive, requirements: Requirements) -> bool:
-        job_directory = self.function.program.job_directory
+        job_directory = self.program.job_directory
         # The archive lists the user's files, so that hosts notice when a call looks for one.
         returned = JobPaths(Path(job_directory)).returned_files
         if returned.exists() and returned.stat().st_mtime > stored.path.stat().st_mtime:
@@ -247,16 +269,23 @@ class ArchiveBuilder:
         return (
             not first_change(requirements.reads, job_directory, {})
             and self._included_files(requirements) == requirements.included_files
-            and self.store.archives.has_large_files(stored.path.stem)
+            and self.archives.has_large_files(stored.path.stem)
         )
 
     # Jobs.
 
-    def prepare_job(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> PreparedJob:
+    def check_arguments(self) -> None:
+        """Raise ``ConfigurationError`` if any call has a credential that must not be sent."""
+        credentials = self.function.credentials_in_calls
+        self.guard.check([*credentials.found.values()])
+
+    def prepare_job(
+        self, archive: FunctionArchive, calls: Sequence[RemoteCall], seconds_per_call: float | None
+    ) -> PreparedJob:
         """Return the stored archive and the input of a job that runs *calls*."""
-        job = self.jobs.for_hosts(archive, calls, self.call_time.seconds)
-        if job.packed.digest not in self.store.archives.stored:
-            self.store.archives.store(job.packed)
+        job = self.jobs.for_hosts(archive, calls, seconds_per_call)
+        if job.packed.digest not in self.archives.stored:
+            self.archives.store(job.packed)
             self.reports.carry_over(archive.packed.digest, job.packed.digest)
         return job.with_notes(self._notes_about_job(archive, calls))
 
@@ -264,17 +293,18 @@ class ArchiveBuilder:
         self, archive: FunctionArchive, calls: Sequence[RemoteCall]
     ) -> Iterator[str]:
         function = self.function
-        if self.jobs.packer.list_count == _MANY_ARCHIVES:
+        if self._packer.list_count == _MANY_ARCHIVES:
             yield notes.many_archives(function.name, _MANY_ARCHIVES)
         may_need_note = function.has_initializer and not self._has_told_of_initializer
         if may_need_note and (changed := archive.changed_files()):
             self._has_told_of_initializer = True
             yield notes.initializer_sees_change(function.name, min(changed))
+        known = self.needs.known
         extra = {function.program.name_of(path) for call in calls for path in call.extra_paths}
         requested = sorted(
             name
             for name in extra
-            if name in self.requests.granted and Path(name).suffix not in self._announced_suffixes
+            if name in known.requested_files and Path(name).suffix not in self._announced_suffixes
         )
         if requested:
             self._announced_suffixes.update(Path(name).suffix for name in requested)

@@ -9,7 +9,7 @@ or removals.
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence, Set
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -18,14 +18,12 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.executor.cache.earlier_results import EarlierResults
 from pyboinc.executor.call_reads import first_change, state_of, without_kind
 from pyboinc.executor.remote.logical_clock import next_moment
+from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.packing.include_matches import IncludeMatches
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs
-from pyboinc.executor.remote.program.remote_function import (
-    RemoteCall,
-    RemoteFunction,
-)
+from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.filesystem import disk
@@ -39,13 +37,16 @@ _MAX_ADDED_BYTES = 1 << 20
 
 @dataclass
 class ArchiveUpdates:
-    """Tracks changes to the input files of *function*, ignoring those *written_by_trials*."""
+    """Tracks changes to the input files of the function that has these *needs*."""
 
-    function: RemoteFunction
+    needs: Needs
     settings: Settings
     included: IncludeMatches
     reports: HostReports
-    written_by_trials: Set[str]  # the builder keeps adding to it
+
+    def __post_init__(self) -> None:
+        self.function = self.needs.function
+        self.program = self.needs.program
 
     def lacks_returned_files(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> bool:
         """Whether *calls* may need files that were returned after *archive* was made."""
@@ -59,7 +60,7 @@ class ArchiveUpdates:
 
     def _has_stale_listing(self, requirements: Requirements) -> bool:
         """Whether a directory listing or glob result from the trial may be out of date."""
-        directory = self.function.program.job_directory
+        directory = self.program.job_directory
         for read, state in requirements.reads.items():
             # Later calls may glob for other declared outputs, which only a new trial can reveal.
             # Undeclared outputs need no trial, because a call that misses one is resubmitted.
@@ -84,11 +85,12 @@ class ArchiveUpdates:
             included = self.included.for_call(submitted_at)
         except ConfigurationError:
             return False  # building an archive reports that
-        program = self.function.program
+        program = self.program
+        written_by_trials = self.needs.known.written_by_trials
         added = {
             name
             for name in included - archive.files - program.sources.keys()
-            if program.path_for(name) not in self.written_by_trials
+            if program.path_for(name) not in written_by_trials
             and program.path_for(name) not in RETURNED_PATHS  # those lead to a new archive
         }
         if self._has_removed_file(archive) or (added and not self._can_add(archive, added)):
@@ -104,17 +106,18 @@ class ArchiveUpdates:
             *(archive.inherited or Requirements()).paths,
         }
         arguments = self.function.encoder.use_counts
-        paths = {name: self.function.program.path_for(name) for name in archive.files}
+        written_by_trials = self.needs.known.written_by_trials
+        paths = {name: self.program.path_for(name) for name in archive.files}
         return any(
             path not in arguments or name in common
             for name, path in paths.items()
-            if not os.path.isfile(path) and path not in self.written_by_trials
+            if not os.path.isfile(path) and path not in written_by_trials
         )
 
     def _can_add(self, archive: FunctionArchive, names: set[str]) -> bool:
         """Whether the files *names* can be attached to each job, avoiding a new archive."""
         reads = without_kind(archive.requirements.reads, ReadKind.COMMAND_DIRECTORY)
-        paths = [Path(self.function.program.path_for(name)) for name in names]
+        paths = [Path(self.program.path_for(name)) for name in names]
         # Only an archive records which files are executable, and what the first call's searches
         # have found.  A later run could not reuse results whose archive has outdated searches.
         searches = {
@@ -125,7 +128,7 @@ class ArchiveUpdates:
         return (
             sum(map(disk.size_of, paths)) <= _MAX_ADDED_BYTES
             and not any(os.access(path, os.X_OK) for path in paths)
-            and not first_change(searches, self.function.program.job_directory, {})
+            and not first_change(searches, self.program.job_directory, {})
         )
 
     def has_new_included_files(
@@ -140,15 +143,15 @@ class ArchiveUpdates:
             included = self.included.named_for_call(call.submitted_at)
         except ConfigurationError:
             return False  # building an archive reports that
-        roots = self.function.program.output_roots
-        outputs = declared_outputs(self.settings, self.function.program.job_directory)
-        has_missed = self.reports.may_have_missed_files(job.bundle)
+        roots = self.program.output_roots
+        outputs = declared_outputs(self.settings, self.program.job_directory)
+        has_missed = self.reports.doubts_about(job.bundle).may_lack_inputs
         # Unlike a resumed run, a new run starts with all the files that the previous one created.
         # A subprocess might read them, and its reads cannot be observed.
         may_find_later_files = requirements.starts_program and earlier.has_last_run_finished
 
         def is_new_input(name: str) -> bool:
-            path = self.function.program.path_for(name)
+            path = self.program.path_for(name)
             if not matches_outputs(path, roots, outputs):
                 if has_missed:
                     return True

@@ -14,9 +14,8 @@ from __future__ import annotations
 
 import glob
 import os
-from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
 
@@ -25,14 +24,10 @@ from pyboinc.analysis.job_files import MAX_MEMBERS, read_beginning
 from pyboinc.analysis.send_policy import has_suspicious_name
 from pyboinc.archive.credential_guard import CredentialGuard
 from pyboinc.errors import ConfigurationError
-from pyboinc.executor.remote.logical_clock import next_moment
+from pyboinc.executor.remote.needs import MAX_BYTES_FOR_EACH_HOST, Needs
+from pyboinc.executor.remote.observation import Observation, merge
 from pyboinc.executor.remote.packing.requirements import Requirements
-from pyboinc.executor.remote.patterns.derived_inputs import MAX_BYTES_FOR_EACH_HOST
-from pyboinc.executor.remote.patterns.derived_outputs import extend
-from pyboinc.executor.remote.program.remote_function import (
-    RemoteCall,
-    RemoteFunction,
-)
+from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.work_directories import WorkDirectories, file_behind
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir.text_log import TextLog
@@ -43,28 +38,30 @@ from pyboinc.slave.calls.unsent_files import MAX_LOCAL_FILES
 
 @dataclass
 class FileRequests:
-    """Handles the requests of *function*'s calls.  *writers* says which function wrote a file.
+    """Judges the requests of calls with these *needs*.  *writers* says which function wrote a file.
 
     File names are relative to the job directory.
     """
 
-    function: RemoteFunction
+    needs: Needs
     directories: WorkDirectories
     writers: TextLog
     guard: CredentialGuard
-    granted: Counter[str] = field(default_factory=Counter, init=False)
-    """For each file, how many calls have got it on request."""
+
+    def __post_init__(self) -> None:
+        self.function = self.needs.function
+        self.program = self.needs.program
 
     def list_available(self, requirements: Requirements) -> Iterator[str]:
         """Yield the files for which a call stops at once, because a request would succeed."""
-        if not self.function.outgoing.are_hosts_private:
+        if not self.needs.rules.grants_requests:
             return
         entries = self.directories.walk(self.directories.for_inputs())
         for entry in islice(entries, MAX_LOCAL_FILES):
             is_excluded = has_suspicious_name(entry.name) or self.is_old_output(
                 entry.path, requirements
             )
-            name = self.function.program.name_of(entry.path)
+            name = self.program.name_of(entry.path)
             is_excluded = is_excluded or (entry.is_symlink() and not self.is_allowed(name))
             if not is_excluded and os.path.isfile(entry):
                 yield name
@@ -75,26 +72,26 @@ class FileRequests:
             return False
         if writer := self.writers.get(path):
             return writer == self.function.name
-        return matches_outputs(path, self.function.program.output_roots, requirements.outputs)
+        return matches_outputs(path, self.program.output_roots, requirements.outputs)
 
     def is_allowed(self, name: str) -> bool:
-        function = self.function
-        if function.derived_inputs.allows_request(name):
+        needs = self.needs
+        if needs.may_be_input(name):
             return True
-        if not function.outgoing.are_hosts_private:
+        if not needs.rules.grants_requests:
             return False
-        path = function.program.path_for(name)
+        path = self.program.path_for(name)
         if not (RETURNED_PATHS.is_from_hosts(path) or self.directories.has_visible_input(path)):
             return False
         # A link's own name says nothing about the file that would be sent.
         paths = {path, file_behind(path)}
-        return len(function.outgoing.select(paths).sent) == len(paths)
+        return len(needs.select(paths).sent) == len(paths)
 
     def _can_be_sent(self, name: str) -> bool:
         """Whether the file *name* is allowed, can be read, and has no credential."""
         if not self.is_allowed(name):
             return False
-        path = Path(self.function.program.path_for(name))
+        path = Path(self.program.path_for(name))
         try:
             read_beginning(path)
             self.guard.check(credentials_in_large_files({name: path}))
@@ -102,43 +99,47 @@ class FileRequests:
             return False
         return True
 
-    def grant(self, call: RemoteCall, names: Iterable[str], are_inputs: bool) -> bool:
-        """Give *call* the allowed files among *names*; return whether there are any.
+    def grant(self, call: RemoteCall, names: Iterable[str], are_inputs: bool) -> Observation:
+        """Grant *call* the allowed files among *names*.
 
-        If they *are_inputs* for certain, all later jobs get files like them too.
+        Later jobs get a file too once a second call has asked for it.  If the files *are_inputs*
+        for certain, they get all files like them.
         """
-        program = self.function.program
         allowed = self._with_imported_modules(filter(self._can_be_sent, names))
         if not allowed:
-            return False
-        has_asked_before = any(program.name_of(path) in self.granted for path in call.extra_paths)
-        self.granted.update(allowed)
-        call.add_paths(map(program.path_for, allowed))
-        call.submitted_at = next_moment()  # so that the patterns are matched again for it
-        inputs = self.function.derived_inputs
+            return Observation()
+        known = self.needs.known
+        earlier_requests = known.requested_files
+        has_asked_before = not earlier_requests.isdisjoint(
+            map(self.program.name_of, call.extra_paths)
+        )
+        granted = Observation()
+        patterns = [glob.escape(name) for name in allowed if name in earlier_requests]
         if are_inputs or has_asked_before:
-            inputs.observe(allowed)
-            self._send_to_all(inputs.patterns_for(allowed))
-        else:
-            self._send_to_all([glob.escape(name) for name in allowed if self.granted[name] > 1])
-        return True
+            granted = Observation.of_inputs(allowed)
+            patterns = merge(known, granted).patterns_for(allowed)
+        return replace(
+            granted,
+            paths_by_call={call: set(map(self.program.path_for, allowed))},
+            requested_files=allowed,
+            input_patterns=self._if_all_can_be_sent(set(patterns) - known.input_patterns),
+        )
 
     def are_too_many(self, names: Collection[str]) -> bool:
         """Whether these files are too many or too large to send on a guess."""
-        size = self.function.derived_inputs.size_of(names)
-        return len(names) > MAX_MEMBERS or size > MAX_BYTES_FOR_EACH_HOST
+        return len(names) > MAX_MEMBERS or self.needs.size_of(names) > MAX_BYTES_FOR_EACH_HOST
 
-    def _send_to_all(self, patterns: Iterable[str]) -> None:
-        inputs = self.function.derived_inputs
-        if new := set(patterns).difference(inputs.patterns):
-            matches = inputs.select(new).sent
-            are_too_many = self.are_too_many({*matches, *inputs.files()})
-            if not are_too_many and all(map(self._can_be_sent, matches)):
-                extend(inputs.patterns, new)
+    def _if_all_can_be_sent(self, patterns: set[str]) -> set[str]:
+        """Return the *patterns* if every host may get all their matches, and otherwise none."""
+        if not patterns:
+            return patterns
+        matches = self.needs.select_matches(patterns).sent
+        are_too_many = self.are_too_many({*matches, *self.needs.inputs_for_every_host()})
+        return patterns if not are_too_many and all(map(self._can_be_sent, matches)) else set()
 
     def _with_imported_modules(self, names: Iterable[str]) -> set[str]:
         """Add the modules beside a requested script, which a subprocess would miss unobserved."""
-        program = self.function.program
+        program = self.program
         found: set[str] = set()
         pending = list(names)
         while pending:

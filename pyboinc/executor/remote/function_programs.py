@@ -17,6 +17,7 @@ from collections.abc import Collection, Iterable, Mapping
 from enum import IntEnum
 
 from pyboinc.archive.declared_programs import DeclaredPrograms, name_on_path
+from pyboinc.executor.remote.observation import Observation
 from pyboinc.introspection.user_code import is_users_file
 from pyboinc.slave.job_environment import COMMANDS
 from pyboinc.slave.needed_programs import NeededPrograms
@@ -40,25 +41,22 @@ class ProgramNeed(IntEnum):
 
 
 class FunctionPrograms:
-    """The programs of one function, besides the *entries* of the setting ``programs``."""
+    """Judges a function's programs, given the settings ``programs`` and ``optional_programs``.
+
+    *known* is what has been observed about them so far.
+    """
 
     def __init__(self, entries: Iterable[str], optional: Iterable[str] = ()) -> None:
         self.declared = DeclaredPrograms(entries)
         self.missing_here = self.declared.missing_here()
-        self.needs: dict[str, int] = {}
         self.optional = set(optional)
-        self.harmless_queries: set[str] = set()
 
-    def update(self, needs: Mapping[str, int]) -> None:
-        for name, need in needs.items():
-            self.needs[name] = int(max(need, self.needs.get(name, need)))
-
-    def add_seen(self, names: Iterable[str]) -> None:
-        """Add the programs that a local run's commands have named."""
-        for name in filter(self.is_installed_here, map(name_on_path, names)):
-            is_sent = os.path.isabs(name) and is_users_file(name)
-            if not is_sent and os.path.basename(name) not in _BASIC_COMMANDS:
-                self.update({name: ProgramNeed.POSSIBLE})
+    def observe_commands(self, names: Iterable[str]) -> Observation:
+        """Return the possible programs among the *names* in a local run's commands."""
+        installed = filter(self.is_installed_here, map(name_on_path, names))
+        unsent = (name for name in installed if not (os.path.isabs(name) and is_users_file(name)))
+        listed = (name for name in unsent if os.path.basename(name) not in _BASIC_COMMANDS)
+        return Observation(programs=dict.fromkeys(listed, ProgramNeed.POSSIBLE.value))
 
     def is_installed_here(self, name: str) -> bool:
         """Whether *name* is a program of this computer, other than Python, which jobs bring."""
@@ -66,32 +64,38 @@ class FunctionPrograms:
         is_python = os.path.basename(name) in COMMANDS or name in _INTERPRETERS
         return name.isprintable() and not (is_relative or is_python) and bool(shutil.which(name))
 
-    def is_undecided(self, name: str) -> bool:
+    def is_undecided(self, name: str, known: Observation) -> bool:
         """Whether *name* is installed here, and no call's result has been compared for it."""
-        is_compared = name in programs_of(self.harmless_queries)
-        is_required = self.needs.get(name) == ProgramNeed.REQUIRED
+        is_compared = name in programs_of(known.harmless_queries)
+        is_required = known.programs.get(name) == ProgramNeed.REQUIRED
         return not (is_compared or is_required) and self.is_installed_here(name)
 
-    def dispensable(self, queries: Collection[str]) -> set[str]:
+    def dispensable(self, queries: Collection[str], known: Observation) -> set[str]:
         """Return the programs that a successful call with these failed *queries* did not need."""
-        others = set(queries) - self.harmless_queries
+        others = set(queries) - known.harmless_queries
         return self.optional | (programs_of(queries) - programs_of(others))
 
-    def untried(self) -> set[str]:
+    def untried(self, known: Observation) -> set[str]:
         """Return the programs of which it is unknown whether calls need them."""
-        possible = {name for name, need in self.needs.items() if need == ProgramNeed.POSSIBLE}
+        possible = {name for name, need in known.programs.items() if need == ProgramNeed.POSSIBLE}
         return possible - {*self.declared.programs, *self.declared.packages}
 
-    def needed_among(self, not_found: Iterable[str], absent: Iterable[str]) -> set[str]:
+    def needed_among(
+        self, not_found: Iterable[str], absent: Iterable[str], known: Observation
+    ) -> set[str]:
         """Return the programs without which a call on a host must be taken to have gone wrong.
 
-        The arguments are from its report.  A program that is missing here too is none of them.
+        The names are from its report.  A program that is missing here too is none of them.
         """
-        needed = {name for name in absent if self.needs.get(name) == ProgramNeed.REQUIRED}
+        needed = {name for name in absent if known.programs.get(name) == ProgramNeed.REQUIRED}
         for name in not_found:
             if self.is_installed_here(name) or name in self.declared.packages:
                 needed.add(name)
         return needed
+
+
+def require(names: Iterable[str]) -> Observation:
+    return Observation(programs=dict.fromkeys(names, ProgramNeed.REQUIRED.value))
 
 
 def programs_of(queries: Iterable[str]) -> set[str]:

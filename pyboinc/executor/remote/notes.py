@@ -46,9 +46,9 @@ def refusal(hosts: Hosts, problem: str, has_sent_jobs: bool) -> str:
     return f"nothing was sent to {hosts.destination}: {problem}"
 
 
-def follow_up(function: str, hosts: Hosts) -> str:
+def follow_up(function: str, has_time_limit: bool) -> str:
     text = f"running a call of {function}() here too, to see which files it uses"
-    if hosts.are_private:
+    if has_time_limit:
         return text
     return f"{text}; to avoid that, name its files with include=[...] and outputs=[...]"
 

@@ -6,12 +6,14 @@ As with files, only a private host gets one on request, and never one that may b
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable, Set
+from dataclasses import replace
 
+from pyboinc.analysis.send_policy import SendRules
 from pyboinc.archive.credential_guard import CredentialSearch
 from pyboinc.credentials import environment, may_be_random_key, may_name_a_credential
 from pyboinc.executor.call_reads import ARGUMENTS, Dependency
+from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.requirements import Requirements, environment_of
 from pyboinc.master.caller import program_arguments
 from pyboinc.messages.formatting import shell_quote
@@ -19,31 +21,24 @@ from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.calls.unsent_variables import COMMAND_LINE
 
 
-@dataclass
-class VariableRequests:
-    """Handles the requests of one function's calls.  All its later jobs get what is *granted*."""
+def grant_variables(names: Iterable[str], sent_with: Requirements, rules: SendRules) -> Observation:
+    """Grant the allowed ones among the *names*, which a job *sent_with* others has missed."""
+    if not rules.grants_requests:
+        return Observation()
+    return Observation(variables=set(filter(_is_harmless, set(names) - _names_sent(sent_with))))
 
-    are_hosts_private: bool
-    granted: set[str] = field(default_factory=set, init=False)
 
-    def grant(self, names: Iterable[str], sent_with: Requirements) -> list[str]:
-        """Return the allowed ones among the *names*, which a job *sent_with* others has missed."""
-        missed = set(names).difference(_names_sent(sent_with))
-        allowed = sorted(filter(_is_harmless, missed)) if self.are_hosts_private else []
-        self.granted.update(allowed)
-        return allowed
+def has_variables(requirements: Requirements, names: Set[str]) -> bool:
+    return not names or names <= _names_sent(requirements)
 
-    def are_all_in(self, requirements: Requirements) -> bool:
-        return not self.granted or self.granted <= _names_sent(requirements)
 
-    def add_to(self, requirements: Requirements) -> Requirements:
-        """Return *requirements* with the granted variables.  Packing computes their states."""
-        reads = dict.fromkeys(map(_dependency_on, sorted(self.granted)), "")
-        return replace(
-            requirements,
-            reads=requirements.reads | reads,
-            sends_arguments=requirements.sends_arguments or COMMAND_LINE in self.granted,
-        )
+def with_variables(requirements: Requirements, names: Set[str]) -> Requirements:
+    """Return *requirements* with the variables *names*.  Packing computes their states."""
+    return replace(
+        requirements,
+        reads=requirements.reads | dict.fromkeys(map(_dependency_on, sorted(names)), ""),
+        sends_arguments=requirements.sends_arguments or COMMAND_LINE in names,
+    )
 
 
 def _dependency_on(name: str) -> Dependency:

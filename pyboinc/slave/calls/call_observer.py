@@ -119,9 +119,9 @@ class CallObserver:
         """Return the *report* of the last call with the observations about it."""
         options = self._options
         report = report._replace(
-            missed=self._missed.names(),
-            read=self._names(self.writes.read),
-            not_found=sorted(self._missed_programs.not_found),
+            missing_inputs=self._missed.names(),
+            outputs_read=self._names(self.writes.read),
+            missing_programs=sorted(self._missed_programs.not_found),
             missing_variables=self._variables.missing(),
         )
         if not options.reports:  # the rest may differ between the hosts of a quorum
@@ -129,10 +129,10 @@ class CallObserver:
         return report._replace(
             looked_for=self.unsent.searches_of_call(counts_created=options.is_trial),
             overwritten=self._overwritten_unread(),
-            programs=sorted(self._programs),
-            absent=sorted(self._missed_programs.absent),
+            started_programs=sorted(self._programs),
+            absent_programs=sorted(self._missed_programs.absent),
             failed_queries=self._missed_programs.queries(),
-            unset=sorted(self._variables.read_by_libraries),
+            unset_variables=sorted(self._variables.read_by_libraries),
         )
 
     def _overwritten_unread(self) -> list[str]:

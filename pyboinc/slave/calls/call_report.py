@@ -9,19 +9,19 @@ from pyboinc.errors import RejectedResult
 
 MAX_REPORT_BYTES = 8_000_000
 
-_NAME_LISTS = (
-    "looked_for",
-    "overwritten",
-    "optional",
-    "missed",
-    "read",
-    "programs",
-    "unset",
-    "not_found",
-    "absent",
-    "failed_queries",
-    "missing_variables",
-)
+_STORED_KEYS = {
+    "unreturned_files": "left",
+    "optional_files": "optional",
+    "missing_inputs": "missed",
+    "outputs_read": "read",
+    "started_programs": "programs",
+    "unset_variables": "unset",
+    "missing_programs": "not_found",
+    "absent_programs": "absent",
+}
+"""The fields that have another name in a job's output."""
+
+_FIELDS_BY_KEY = {key: field for field, key in _STORED_KEYS.items()}
 
 
 class CallReport(NamedTuple):
@@ -36,21 +36,21 @@ class CallReport(NamedTuple):
     #: the files that its Python code has overwritten without having looked for them
     overwritten: Sequence[str] = ()
     #: in a trial, why each of its files cannot be returned
-    left: Mapping[str, str] = {}
+    unreturned_files: Mapping[str, str] = {}
     #: under a quorum, its files that need not agree; see ``validation/optional_files.py``
-    optional: Sequence[str] = ()
+    optional_files: Sequence[str] = ()
     #: the files that it was stopped for, or that it has named in a command and did not have
-    missed: Sequence[str] = ()
+    missing_inputs: Sequence[str] = ()
     #: those of the job's possible outputs that its Python code has read
-    read: Sequence[str] = ()
+    outputs_read: Sequence[str] = ()
     #: the programs that it has started
-    programs: Sequence[str] = ()
+    started_programs: Sequence[str] = ()
     #: the user's environment variables that its libraries have found unset
-    unset: Sequence[str] = ()
+    unset_variables: Sequence[str] = ()
     #: the programs that its subprocesses have not found, or for lack of which it has failed
-    not_found: Sequence[str] = ()
+    missing_programs: Sequence[str] = ()
     #: other programs in its commands that its host does not have
-    absent: Sequence[str] = ()
+    absent_programs: Sequence[str] = ()
     #: the commands whose program was not found, and would have got no file and no standard input
     failed_queries: Sequence[str] = ()
     #: the environment variable for which it was stopped, or ``sys.argv``
@@ -61,7 +61,8 @@ class CallReport(NamedTuple):
         report = self
         keep = max(map(len, self))
         while any(report):
-            fields = {name: value for name, value in report._asdict().items() if value}
+            values = report._asdict().items()
+            fields = {_STORED_KEYS.get(name, name): value for name, value in values if value}
             data = json.dumps(fields, ensure_ascii=False).encode("utf-8", "replace")
             if len(data) <= min(max_bytes, MAX_REPORT_BYTES):
                 return data
@@ -78,7 +79,7 @@ class CallReport(NamedTuple):
             stdout=shorten_text(self.stdout, keep),
             stderr=shorten_text(self.stderr, keep) + notes,
             records=[*self.records[:head], *self.records[tail:]],
-            left=dict(list(self.left.items())[:keep]),
+            unreturned_files=dict(list(self.unreturned_files.items())[:keep]),
             **{field: getattr(self, field)[:keep] for field in _NAME_LISTS},
         )
 
@@ -86,7 +87,7 @@ class CallReport(NamedTuple):
         return (
             _is_list_of(str, [self.stdout, self.stderr])
             and _is_list_of(dict, self.records)
-            and type(self.left) is dict
+            and type(self.unreturned_files) is dict
             and all(_is_list_of(str, getattr(self, field)) for field in _NAME_LISTS)
         )
 
@@ -96,12 +97,20 @@ class CallReport(NamedTuple):
         if len(data) > MAX_REPORT_BYTES:
             raise RejectedResult(f"a call's messages have more than {MAX_REPORT_BYTES:,} bytes")
         try:
-            report = cls(**json.loads(data))
+            stored = {**json.loads(data)}
+            report = cls(**{_FIELDS_BY_KEY.get(key, key): stored[key] for key in stored})
             if report._is_well_formed():
                 return report
         except (ValueError, TypeError, RecursionError):
             pass
         raise RejectedResult("a call's messages are malformed")
+
+
+_NAME_LISTS = [
+    field
+    for field in CallReport._fields
+    if field not in ("stdout", "stderr", "records", "unreturned_files")
+]
 
 
 def _is_list_of(item_type: type, items: Any) -> bool:

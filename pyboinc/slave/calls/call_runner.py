@@ -222,9 +222,9 @@ class _CallRunner:
 
     def _add_report(self, index: int, report: CallReport) -> None:
         left = self._files.left_by_call if self._options.is_trial else {}
-        report = self._observer.add_to(report._replace(left=left))
+        report = self._observer.add_to(report._replace(unreturned_files=left))
         self._output.add_report(index, report)
-        if report.not_found:
+        if report.missing_programs:
             self._to_be_resent.add(index)
 
     def finish(self, last_index: int) -> Any:

@@ -40,7 +40,7 @@ class CallsOutput:
         self._files.collect_after_error(index)
 
     def add_report(self, index: int, report: CallReport) -> None:
-        report = report._replace(optional=self._files.optional_names(index))
+        report = report._replace(optional_files=self._files.optional_names(index))
         if data := report.encode():
             self._store_report(index, data)
 

@@ -33,8 +33,8 @@ from pyboinc_simulator.probes.probe import (
     VARIABLE_LOSSES,
     Interruption,
     JobRepair,
-    Observation,
     Probe,
+    ProbeObservation,
     SlaveStep,
     StateLoss,
 )
@@ -338,7 +338,7 @@ class _CauseSearch:
         created = (step.subject for step in writes if step.details["mode"] in ("open", "truncate"))
         return {name for name in created if counts[name] == 1}
 
-    def _leftovers_read(self) -> list[Observation]:
+    def _leftovers_read(self) -> list[ProbeObservation]:
         return [step for step in self._compared.result.processes[-1] if step.kind == SlaveStep.READ]
 
     def wrong_second_checkpoint(self) -> ResumeExplanation | None:
@@ -386,7 +386,7 @@ class _CauseSearch:
         return JobRepair(loop, (save.kind, len(steps) - steps[::-1].index(save)))
 
     @cached_property
-    def _survey(self) -> tuple[Observation, ...]:
+    def _survey(self) -> tuple[ProbeObservation, ...]:
         """The observations of a resumed process that compares its state with the saved one."""
         if not self._at_save.loop:
             return ()
@@ -394,7 +394,7 @@ class _CauseSearch:
         files = tuple(name for name in self._written if name != own_checkpoint)
         return self._run_with(self._at_save._replace(watched_files=files)).processes[-1]
 
-    def observed_at_resume(self, *kinds: StateLoss) -> list[Observation]:
+    def observed_at_resume(self, *kinds: StateLoss) -> list[ProbeObservation]:
         return [step for step in self._survey if step.kind in kinds]
 
     def _undisturbed(self, repetition: int = 0) -> ProbeResult:
@@ -403,7 +403,7 @@ class _CauseSearch:
     def _run_with(self, repair: JobRepair) -> ProbeResult:
         return self._jobs.probe(self._job, self._probe._replace(repair=repair))
 
-    def _is_right_without(self, losses: Sequence[Observation]) -> bool:
+    def _is_right_without(self, losses: Sequence[ProbeObservation]) -> bool:
         variables = tuple(loss.subject for loss in losses if loss.kind in VARIABLE_LOSSES)
         files = tuple(loss.subject for loss in losses if loss.kind in FILE_LOSSES)
         return self._is_right_with(self._at_save._replace(variables=variables, files=files))
@@ -502,6 +502,6 @@ def _changed_variables(
     return f"at its next checkpoint {shorten_list(texts, _MAX_NAMES_SHOWN)}" if texts else ""
 
 
-def _checkpoints(process: tuple[Observation, ...]) -> list[dict[str, str]]:
+def _checkpoints(process: tuple[ProbeObservation, ...]) -> list[dict[str, str]]:
     """Return the variables that were recorded at each checkpoint of a *process*."""
     return [step.details for step in process if step.kind == SlaveStep.CHECKPOINT]

@@ -8,16 +8,18 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
 
-from pyboinc_simulator.probes.probe import VARIABLE_LOSSES, Observation, StateLoss
+from pyboinc_simulator.probes.probe import VARIABLE_LOSSES, ProbeObservation, StateLoss
 
 PUT_FILES_BACK = "When the job resumes, put its files back as they were at the checkpoint"
 
 
-def name_of(loss: Observation) -> str:
+def name_of(loss: ProbeObservation) -> str:
     return f"`{loss.subject}`" if loss.kind in VARIABLE_LOSSES else loss.subject
 
 
-def describe(losses: Sequence[Observation], resumed: Sequence[Observation]) -> tuple[str, str]:
+def describe(
+    losses: Sequence[ProbeObservation], resumed: Sequence[ProbeObservation]
+) -> tuple[str, str]:
     """Return the cause and the fix.  *resumed* has all observations of the resumed process."""
     causes, fixes = zip(*_describe_each(losses, resumed), strict=True)
     pronoun = "it is" if len(losses) == 1 else "they are"
@@ -30,7 +32,7 @@ def describe(losses: Sequence[Observation], resumed: Sequence[Observation]) -> t
 
 
 def _describe_each(
-    losses: Sequence[Observation], resumed: Sequence[Observation]
+    losses: Sequence[ProbeObservation], resumed: Sequence[ProbeObservation]
 ) -> Iterator[tuple[str, str]]:
     if names := ", ".join(name_of(loss) for loss in losses if loss.kind == StateLoss.RESET):
         yield (
@@ -44,7 +46,7 @@ def _describe_each(
             yield _describe_file(loss, resumed)
 
 
-def _describe_altered(loss: Observation) -> tuple[str, str]:
+def _describe_altered(loss: ProbeObservation) -> tuple[str, str]:
     name = name_of(loss)
     saved = loss.details["saved"]
     resumed = loss.details["resumed"]
@@ -62,7 +64,7 @@ def _describe_altered(loss: Observation) -> tuple[str, str]:
     )
 
 
-def _describe_file(loss: Observation, resumed: Sequence[Observation]) -> tuple[str, str]:
+def _describe_file(loss: ProbeObservation, resumed: Sequence[ProbeObservation]) -> tuple[str, str]:
     name = loss.subject
     fix = (
         f"Flush {name} before each checkpoint, and save its size in the checkpoint. On a resume, "

@@ -21,7 +21,7 @@ from pyboinc_simulator.checks.varying_outputs import (
     has_same_effect,
 )
 from pyboinc_simulator.probes.launcher import ProbeResult
-from pyboinc_simulator.probes.probe import Observation, Probe, SlaveStep, Trait
+from pyboinc_simulator.probes.probe import Probe, ProbeObservation, SlaveStep, Trait
 
 _MAX_NAMES_SHOWN = 3
 
@@ -99,7 +99,7 @@ def _complaints(without_files: ProbeResult, with_files: ProbeResult) -> list[str
 def _explain(jobs: JobExperiments, job: int, probe: Probe, finding: Finding) -> Finding:
     """Return *finding* with the fewest files that have the same effect as all of them."""
 
-    def suffice(files: list[Observation]) -> bool:
+    def suffice(files: list[ProbeObservation]) -> bool:
         limited = probe._replace(only_files=tuple(file.subject for file in files))
         return has_same_effect(jobs, job, probe, limited)
 
@@ -129,9 +129,9 @@ def _explain(jobs: JobExperiments, job: int, probe: Probe, finding: Finding) -> 
     return replace(finding, fix=fix)
 
 
-def _supplied(result: ProbeResult) -> list[Observation]:
+def _supplied(result: ProbeResult) -> list[ProbeObservation]:
     return [*result.observed(SlaveStep.LOOKUP), *result.observed(SlaveStep.COPIED)]
 
 
-def _names_of(files: list[Observation]) -> str:
+def _names_of(files: list[ProbeObservation]) -> str:
     return shorten_list(list(dict.fromkeys(file.subject for file in files)), _MAX_NAMES_SHOWN)

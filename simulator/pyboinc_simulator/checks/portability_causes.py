@@ -24,7 +24,7 @@ from pyboinc_simulator.checks.job_experiments import (
 from pyboinc_simulator.checks.shrink import shrink
 from pyboinc_simulator.checks.varying_outputs import has_same_effect
 from pyboinc_simulator.probes.launcher import ProbeResult
-from pyboinc_simulator.probes.probe import OTHER_CORES, Observation, Probe, Trait
+from pyboinc_simulator.probes.probe import OTHER_CORES, Probe, ProbeObservation, Trait
 
 _TOLERANCES = {
     "relative=1e-9": close_to(1e-9),
@@ -110,7 +110,7 @@ def explain(jobs: JobExperiments, job: int, probe: Probe, trait: str, finding: F
 
 def _contacts_at_fault(
     jobs: JobExperiments, job: int, probe: Probe, trait: str
-) -> list[Observation]:
+) -> list[ProbeObservation]:
     """Return the contacts on the fewest lines at which *trait* has the whole effect of *probe*."""
 
     def suffice(lines: list[str]) -> bool:
@@ -206,10 +206,10 @@ def _as_value(word: str) -> complex | str:
         return word
 
 
-def _lines_of(contacts: list[Observation]) -> list[str]:
+def _lines_of(contacts: list[ProbeObservation]) -> list[str]:
     return list(dict.fromkeys(contact.location for contact in contacts))
 
 
-def _names_of(contacts: list[Observation]) -> str:
+def _names_of(contacts: list[ProbeObservation]) -> str:
     subjects = dict.fromkeys(contact.subject for contact in contacts)
     return shorten_list(list(subjects), _MAX_SUBJECTS_SHOWN)

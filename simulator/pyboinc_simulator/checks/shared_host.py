@@ -19,7 +19,7 @@ from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.job_experiments import JobExperiments
 from pyboinc_simulator.checks.varying_outputs import compare_probe, effect_on_answer
 from pyboinc_simulator.probes.launcher import ProbeResult
-from pyboinc_simulator.probes.probe import MAX_PAUSES, Observation, Probe, Sharing, SlaveStep
+from pyboinc_simulator.probes.probe import MAX_PAUSES, Probe, ProbeObservation, Sharing, SlaveStep
 
 NAME = "shared-host"
 
@@ -151,14 +151,14 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     )
 
 
-def _shared_writes(result: ProbeResult) -> list[Observation]:
+def _shared_writes(result: ProbeResult) -> list[ProbeObservation]:
     return [
         *result.observed(SlaveStep.SHARED_WRITE),
         *result.observed(SlaveStep.UNSEEN_SHARED_WRITE),
     ]
 
 
-def _names_of(writes: list[Observation]) -> str:
+def _names_of(writes: list[ProbeObservation]) -> str:
     return shorten_list(list(dict.fromkeys(write.subject for write in writes)), _MAX_FILES_SHOWN)
 
 

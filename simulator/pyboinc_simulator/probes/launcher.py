@@ -30,8 +30,8 @@ from pyboinc_simulator.probes.blas import variables_for_other_kernel
 from pyboinc_simulator.probes.probe import (
     CLOCK_READINGS,
     Interruption,
-    Observation,
     Probe,
+    ProbeObservation,
     ProbeOrder,
     SlaveStep,
     Trait,
@@ -58,14 +58,14 @@ class ProbeResult:
     output: bytes | None
     exit_code: int | None
     stderr: str
-    processes: tuple[tuple[Observation, ...], ...]
+    processes: tuple[tuple[ProbeObservation, ...], ...]
     """The observations of each process.  The job gets a new process whenever it is resumed."""
     other_job: ProbeResult | None = None
     """The result of the second job, if the probe ran one on the same host."""
     was_stopped_early: bool = False
     """Whether ``output`` is the checkpoint at which ``early_stop.py`` has ended the job."""
 
-    def observed(self, kind: str) -> list[Observation]:
+    def observed(self, kind: str) -> list[ProbeObservation]:
         """Return all observations of one *kind*, which is a ``SlaveStep`` or a ``Trait``."""
         return [
             observation
@@ -118,7 +118,7 @@ class ProbedJob:
         slot.mkdir(parents=True)
         (slot / INPUT).write_bytes(self.input)
         unpack(self.archive, self.archive.removesuffix(".zip"))
-        observations: list[tuple[Observation, ...]] = []
+        observations: list[tuple[ProbeObservation, ...]] = []
         clock_readings = 0
         for interruption in (*probe.interruptions, None):
             (slot / OUTPUT).unlink(missing_ok=True)
@@ -233,11 +233,11 @@ def _require_working_probe(result: ProbeResult) -> None:
         raise InternalError(f"PyBOINC could not start the job: {reason}")
 
 
-def _take_observations(file: Path) -> tuple[Observation, ...]:
+def _take_observations(file: Path) -> tuple[ProbeObservation, ...]:
     """Read the observations that a process has written to *file*, and delete the file."""
     try:
         lines = file.read_text().splitlines()
     except FileNotFoundError:
         return ()
     file.unlink()
-    return tuple(Observation(*json.loads(line)) for line in lines)
+    return tuple(ProbeObservation(*json.loads(line)) for line in lines)

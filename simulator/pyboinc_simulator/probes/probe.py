@@ -1,7 +1,7 @@
 """Describes a probe: under which conditions it runs a job, and what it can observe.
 
-The checks build a :class:`Probe`, and get back :class:`Observation` records.  A probe can give the
-host *traits*, such as having no network.  It can kill the slave at a *step*, such as a checkpoint.
+The checks build a :class:`Probe`, and get back :class:`ProbeObservation` records.  A probe can give
+the host *traits*, such as having no network, and kill the slave at a *step*, such as a checkpoint.
 It can also run a second job on the same host, with which the job shares the home and temporary
 directories.
 """
@@ -222,7 +222,7 @@ CLOCK_READINGS = "clock readings"
 """A key in the ``details`` of a KILLED observation: how often the job has read its fake clock."""
 
 
-class Observation(NamedTuple):
+class ProbeObservation(NamedTuple):
     """Something that a probed job did, at the *location* ``file:line`` in the user's code.
 
     *kind* is a :class:`SlaveStep`, or a :class:`Trait` that affected the job.  *subject* is the

@@ -11,7 +11,7 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from posixpath import dirname
 
 from pyboinc_simulator.probes.launcher import ProbeResult
-from pyboinc_simulator.probes.probe import SLOT_WRITES, Observation, SlaveStep
+from pyboinc_simulator.probes.probe import SLOT_WRITES, ProbeObservation, SlaveStep
 
 
 def abandoned_files(
@@ -47,7 +47,7 @@ def abandoned_by_job(
     ]
 
 
-def _creators(steps: Iterable[Observation]) -> dict[str, str]:
+def _creators(steps: Iterable[ProbeObservation]) -> dict[str, str]:
     """Return the line that first wrote each file or, if a C library did so, renamed it."""
     lines: dict[str, str] = {}
     for step in steps:

@@ -20,6 +20,8 @@ from pyboinc.executor.dispatch.program_wait import ProgramWait
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.remote.call_review import CallReview, ReturnedCall
 from pyboinc.executor.remote.function_programs import FunctionPrograms, ProgramNeed, other_pythons
+from pyboinc.executor.remote.observation import Observation
+from pyboinc.executor.remote.packing.requirements import TrialState
 from pyboinc.executor.remote.trials.launcher import Trial, TrialPair
 from pyboinc.executor.remote.trials.program_trials import does_the_same, has_gone_wrong
 from pyboinc.slave.calls.call_report import CallReport
@@ -68,8 +70,7 @@ def test_program_is_required_only_if_its_absence_makes_the_call_fail(
 )
 def test_call_is_sent_again_for_a_program_that_it_needed(need, not_found, absent, needed):
     programs = FunctionPrograms(["named=1"])
-    programs.update({"sort": need})
-    assert programs.needed_among(not_found, absent) == needed
+    assert programs.needed_among(not_found, absent, Observation(programs={"sort": need})) == needed
 
 
 @pytest.mark.parametrize(
@@ -163,13 +164,12 @@ def test_untried_call_that_ignores_a_missing_program_is_sent_again(tmp_path):
     [(7, [], False), (None, [], True), ("out1.dat", ["out*.dat"], True)],
 )
 def test_absent_program_is_needed_if_the_call_lacks_its_output(result, files_of_trial, is_needed):
-    function = Mock(derived_outputs=Mock(patterns=files_of_trial, varying=[]))
-    review = CallReview(function, Mock(), Mock(), FunctionPrograms([]), Mock(), [], Mock())
-    requirements = Mock(is_trial_incomplete=False, needed_programs=NeededPrograms)
-    output = JobOutput([result], reports={0: CallReport(absent=["sort"])})
-    assert (
-        review.require_missed_programs(ReturnedCall(Mock(), requirements, output, 0)) is is_needed
-    )
+    needs = Mock(outputs=Mock(patterns=files_of_trial, varying=[]), known=Observation())
+    review = CallReview(Mock(needs=needs, programs=FunctionPrograms([])), Mock())
+    requirements = Mock(trial=TrialState.PASSED, needed_programs=NeededPrograms)
+    output = JobOutput([result], reports={0: CallReport(absent_programs=["sort"])})
+    missed = review.observe_programs(ReturnedCall(Mock(), requirements, output, 0))
+    assert bool(missed.programs) is is_needed
 
 
 ON_ANOTHER_COMPUTER = """if "-try-" not in os.getcwd():
@@ -242,6 +242,5 @@ def test_other_pythons_are_those_outside_the_programs_environment(
     [(["probe: probe 1"], {"probe"}), (["probe: probe 2"], set()), ([], set())],
 )
 def test_comparison_vouches_only_for_the_same_command_line(queries, dispensable):
-    programs = FunctionPrograms([])
-    programs.harmless_queries.add("probe: probe 1")
-    assert programs.dispensable(queries) == dispensable
+    known = Observation(harmless_queries={"probe: probe 1"})
+    assert FunctionPrograms([]).dispensable(queries, known) == dispensable

@@ -11,16 +11,15 @@ from unittest.mock import Mock
 from zipfile import ZipFile
 
 import pytest
-from pool_files import Landing, script
+from pool_files import Landing, needs_of, script
 from served_pools import run
 
 from pyboinc.archive.credential_guard import CredentialGuard
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.job_output import unpack_output
 from pyboinc.executor.remote.file_requests import FileRequests
-from pyboinc.executor.remote.outgoing_files import OutgoingFiles
-from pyboinc.executor.remote.packing.requirements import Requirements
-from pyboinc.executor.remote.patterns.derived_inputs import DerivedInputs
+from pyboinc.executor.remote.observation import Observation
+from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.results.installations import is_in_installation
 from pyboinc.executor.remote.results.messages import show_messages
@@ -169,7 +168,7 @@ def test_file_without_a_pattern_arrives_only_from_a_private_host(
     job = Path(project.program.job_directory)
     landing = Landing(job)
     requirements = Requirements(
-        returns_any_file=True, are_hosts_private=is_private, is_trial_incomplete=True
+        returns_any_file=True, are_hosts_private=is_private, trial=TrialState.SKIPPED
     )
     directories = WorkDirectories(project).for_outputs()
     landing.sent_with(requirements.with_files({"input.txt": ""}), work_directories=directories)
@@ -259,10 +258,9 @@ def test_file_without_a_pattern_is_sent_on_request_only_to_a_private_host(
 
 
 def requests_of(project, is_private=True):
-    project.outgoing = OutgoingFiles(project.program.job_directory, are_hosts_private=is_private)
-    project.derived_inputs = DerivedInputs(project.outgoing, DerivedOutputs())
+    needs = needs_of(project.program.job_directory, is_private)
     guard = CredentialGuard(sends_jobs=lambda: True)
-    return FileRequests(project, WorkDirectories(project), writers=None, guard=guard)
+    return FileRequests(needs, WorkDirectories(project), writers=None, guard=guard)
 
 
 @pytest.mark.parametrize("is_private", [True, False], ids=["private", "public"])
@@ -283,7 +281,7 @@ def test_returned_file_is_sent_again_only_if_hosts_supplied_all_of_it(
         path.write_text(after)
     requests = requests_of(project, is_private)
     assert requests.is_allowed(path.name) is (is_private and is_hosts_own)
-    assert bool(project.outgoing.select([path.name]).sent) is is_hosts_own
+    assert bool(requests.needs.select([path.name]).sent) is is_hosts_own
 
 
 def test_file_that_the_function_spells_out_is_given_without_its_directory(tmp_path, project):
@@ -317,9 +315,9 @@ def test_requested_file_with_a_password_reaches_no_job(project):
     (job / "2.ini").write_text("db_pass" + 'word = "dummy-4711-words"')
     requests = requests_of(project)
     call = Mock(extra_paths=frozenset())
-    assert not requests.grant(call, ["2.ini"], are_inputs=True)
-    assert requests.grant(call, ["1.ini"], are_inputs=True)
-    assert project.derived_inputs.patterns == []
+    assert requests.grant(call, ["2.ini"], are_inputs=True) == Observation()
+    granted = requests.grant(call, ["1.ini"], are_inputs=True)
+    assert (granted.requested_files, granted.input_patterns) == ({"1.ini"}, set())
 
 
 @pytest.mark.parametrize(
@@ -381,9 +379,8 @@ def test_host_gets_a_file_on_request_only_if_a_pattern_covers_it(tmp_path, name,
     (tmp_path / "data").mkdir()
     for existing in ("data/7.csv", "data/salaries.csv", "notes.csv"):
         (tmp_path / existing).write_text("1")
-    outgoing = OutgoingFiles(str(tmp_path), are_hosts_private=True)
-    inputs = DerivedInputs(outgoing, DerivedOutputs(), ["data/[0-9]*.csv"])
-    assert inputs.allows_request(name) is is_sent
+    needs = needs_of(tmp_path, True, input_patterns={"data/[0-9]*.csv"})
+    assert needs.may_be_input(name) is is_sent
 
 
 ASKS_ONLY_ON_A_HOST = """is_host = not os.path.exists(".pyboinc") and "-try-" not in os.getcwd()

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from pyboinc.analysis.send_policy import SendRules
 from pyboinc.executor.remote import variable_requests
 from pyboinc.executor.remote.packing.requirements import Requirements
-from pyboinc.executor.remote.variable_requests import VariableRequests
+from pyboinc.executor.remote.variable_requests import grant_variables, has_variables, with_variables
 
 
 @pytest.mark.parametrize("is_private", [True, False], ids=["private", "public"])
@@ -37,9 +38,10 @@ def test_only_a_private_host_gets_a_variable_and_never_a_secret_one(
     monkeypatch.setattr(variable_requests, "program_arguments", lambda: [value])
     if value and name != "sys.argv":
         monkeypatch.setenv(name, value)
-    requests = VariableRequests(is_private)
-    assert requests.grant([name], Requirements()) == [name] * (is_private and is_sent_if_private)
+    rules = SendRules.of(is_private)
+    granted = grant_variables([name], Requirements(), rules).variables
+    assert granted == ({name} if is_private and is_sent_if_private else set())
 
-    with_it = requests.add_to(Requirements())
-    assert requests.are_all_in(with_it)
-    assert requests.grant([name], with_it) == []  # or a host could have a call resent forever
+    with_it = with_variables(Requirements(), granted)
+    assert has_variables(with_it, granted)
+    assert not grant_variables([name], with_it, rules).variables  # or a call is resent forever

@@ -26,9 +26,7 @@ from typing import Any
 from zipfile import ZipFile
 
 from pyboinc import codec
-from pyboinc.analysis.job_files import (
-    check_size,
-)
+from pyboinc.analysis.job_files import check_size
 from pyboinc.app_versions import slave_half
 from pyboinc.archive import large_files
 from pyboinc.archive.credential_guard import CredentialSearch, FoundCredential
@@ -37,31 +35,22 @@ from pyboinc.archive.packing import PackedArchive
 from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.remote.function_programs import other_pythons
+from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.packing.data_files import (
     describe_large_files,
-    files_to_send,
     read_data_files,
     withheld_notes,
 )
-from pyboinc.executor.remote.packing.requirements import (
-    Requirements,
-    environment_of,
-)
+from pyboinc.executor.remote.packing.requirements import Requirements, environment_of
 from pyboinc.executor.remote.packing.summary import summarize
 from pyboinc.executor.remote.packing.value_packer import is_for_values
-from pyboinc.executor.remote.program.remote_function import (
-    RemoteFunction,
-)
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.program.separate_values import PickledVariables, values_in
 from pyboinc.jobdir.archive_store import ListedFiles
 from pyboinc.master.caller import program_arguments
 from pyboinc.messages.formatting import Remark, shell_quote
 from pyboinc.slave import calls as layout
-from pyboinc.slave.calls.unsent_files import (
-    MAX_LOCAL_FILES,
-    hash_of_directory,
-    hash_of_name,
-)
+from pyboinc.slave.calls.unsent_files import MAX_LOCAL_FILES, hash_of_directory, hash_of_name
 from pyboinc.slave.portable_paths import absolute_path, relative_name
 from pyboinc.worker.directory_watcher import walk_directories
 
@@ -73,18 +62,19 @@ _TOO_MANY_FILES = (
 
 
 def pack_archive(
-    function: RemoteFunction,
+    needs: Needs,
     requirements: Requirements,
     pickles: Mapping[str, PickledVariables],
     destination: str,
     available_files: Iterable[str],
 ) -> PackedArchive:
-    """Pack the archive for *function*.
+    """Pack the archive for the function that has these *needs*.
 
     *destination* is how the summary refers to the receivers, such as "the lab's computers".
     They may request the *available_files*.
     """
-    selection = files_to_send(function, requirements.paths)
+    function = needs.function
+    selection = needs.select_data(requirements.paths)
     data_files = read_data_files(function, selection)
     files = data_files._replace(small=function.program.sources | data_files.small)
     local_files = list(islice(function.program.local_files(), MAX_LOCAL_FILES))
@@ -95,10 +85,10 @@ def pack_archive(
     manifest["data_files"] = sorted(selection.sent)
     manifest["values"] = {name: value.digest for name, value in values_in(pickles.values()).items()}
 
-    notes = withheld_notes(function, requirements, selection)
+    notes = withheld_notes(needs, requirements, selection)
     if len(local_files) == MAX_LOCAL_FILES:
         notes.append(_TOO_MANY_FILES.format(limit=MAX_LOCAL_FILES))
-    summary = summarize(function, requirements, manifest, files.sizes(), destination)
+    summary = summarize(needs, requirements, manifest, files.sizes(), destination)
 
     members = _program_members(function, files.small, manifest, summary)
     members |= {name: pickled.member for name, pickled in pickles.items()}
@@ -144,11 +134,10 @@ def _hash_local_names(function: RemoteFunction, local_files: Iterable[str]) -> b
     return b"".join([*map(hash_of_name, local_files), *map(hash_of_directory, directories)])
 
 
-def find_credentials(
-    function: RemoteFunction, requirements: Requirements
-) -> Iterator[FoundCredential]:
-    """Yield the credentials that the archive for *function* would contain."""
-    data_files = read_data_files(function, files_to_send(function, requirements.paths))
+def find_credentials(needs: Needs, requirements: Requirements) -> Iterator[FoundCredential]:
+    """Yield the credentials that an archive with these *requirements* would contain."""
+    function = needs.function
+    data_files = read_data_files(function, needs.select_data(requirements.paths))
     yield from data_files._replace(small=function.program.sources | data_files.small).credentials()
     yield from function.credentials_in_variables()
     search = CredentialSearch()

@@ -5,30 +5,17 @@ Small files are packed.  Large ones are only listed, and hosts download them sep
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.analysis.job_files import (
-    MAX_ARCHIVE_BYTES,
-    choose_large_files,
-    read_to_send,
-    size_of,
-)
-from pyboinc.analysis.send_policy import (
-    RequestedBy,
-    Withheld,
-    reason_not_to_send,
-)
+from pyboinc.analysis.job_files import MAX_ARCHIVE_BYTES, choose_large_files, read_to_send, size_of
+from pyboinc.analysis.send_policy import RequestedBy, Withheld, reason_not_to_send
 from pyboinc.archive import large_files
 from pyboinc.archive.credential_guard import CredentialSearch, FoundCredential
-from pyboinc.executor.remote.outgoing_files import Selection
-from pyboinc.executor.remote.packing.requirements import (
-    Requirements,
-)
-from pyboinc.executor.remote.program.remote_function import (
-    RemoteFunction,
-)
+from pyboinc.executor.remote.needs import Needs, Selection
+from pyboinc.executor.remote.packing.requirements import Requirements
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.master.slave_archives import credentials_in_large_files
 from pyboinc.messages.formatting import shorten_list
 from pyboinc.slave import calls as layout
@@ -36,22 +23,9 @@ from pyboinc.slave import calls as layout
 _MAX_FILES_SHOWN = 5
 
 
-def files_to_send(
-    function: RemoteFunction, reads: Iterable[str], is_for_trial: bool = False
-) -> Selection:
-    """Apply the send policy to the data files in *reads*, ignoring directories and modules."""
-    program = function.program
-    names = map(program.name_of, map(program.path_for, reads))
-    data = (name for name in names if name not in program.sources)
-    return function.outgoing.select(data, is_for_trial)
-
-
-def withheld_notes(
-    function: RemoteFunction, requirements: Requirements, selection: Selection
-) -> list[str]:
-    derived = function.derived_inputs.select(requirements.input_patterns)
-    withheld = selection.withheld | derived.withheld
-    return [describe_withheld(function, withheld)] if withheld else []
+def withheld_notes(needs: Needs, requirements: Requirements, selection: Selection) -> list[str]:
+    withheld = selection.withheld | needs.select_matches(requirements.input_patterns).withheld
+    return [describe_withheld(needs.function, withheld)] if withheld else []
 
 
 def describe_withheld(function: RemoteFunction, withheld: Mapping[str, Withheld]) -> str:

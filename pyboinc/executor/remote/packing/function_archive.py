@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from hashlib import sha256
 from io import BytesIO
 from itertools import filterfalse
@@ -17,34 +17,25 @@ from typing import NamedTuple
 
 from pyboinc import codec
 from pyboinc.analysis.file_digests import flush_if_not_hashed
-from pyboinc.analysis.send_policy import (
-    may_name_a_secret,
-)
+from pyboinc.analysis.send_policy import may_name_a_secret
 from pyboinc.archive import large_files
 from pyboinc.archive.credential_guard import CredentialGuard
 from pyboinc.archive.packing import PackedArchive
-from pyboinc.executor.call_reads import (
-    Dependency,
-    state_of,
-)
+from pyboinc.executor.call_reads import Dependency, state_of
 from pyboinc.executor.program_calls import encode_job_input
+from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.packing.data_files import (
     FilesToSend,
     describe_large_files,
     split_files,
 )
-from pyboinc.executor.remote.packing.requirements import (
-    Requirements,
-)
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.packing.value_packer import (
     ArchiveValues,
     RemainingCapacity,
     ValuePacker,
 )
-from pyboinc.executor.remote.program.remote_function import (
-    RemoteCall,
-    RemoteFunction,
-)
+from pyboinc.executor.remote.program.remote_function import RemoteCall, RemoteFunction
 from pyboinc.executor.remote.program.separate_values import SeparateValue
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir.archive_store import ArchiveStore, ListedFiles
@@ -53,10 +44,7 @@ from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.archive import MAX_SIGNED_BYTES
 from pyboinc.slave.calls.input_files import FILE_PREFIX, LARGE_FILE_PREFIX, digests_of_code
 from pyboinc.slave.calls.job_options import JobOptions
-from pyboinc.slave.calls.unsent_files import (
-    UNSENT_FILES_ATTACHMENT,
-    hash_of_name,
-)
+from pyboinc.slave.calls.unsent_files import UNSENT_FILES_ATTACHMENT, hash_of_name
 from pyboinc.slave.files_left import is_hidden
 from pyboinc.slave.large_files import MAX_LARGE_FILES
 from pyboinc.slave.portable_paths import relative_name
@@ -74,40 +62,59 @@ class PreparedJob(NamedTuple):
         return self._replace(packed=replace(self.packed, notes=(*self.packed.notes, *notes)))
 
 
-@dataclass(eq=False)
 class FunctionArchive:
-    """A packed archive for *function*.
+    """A *packed* archive for the function that has these *needs*.
 
     *revision* is that of the function's definitions when the archive was packed.  It grows
     whenever a call refers to a new function or class, which makes this archive out of date.
+    *variables* are the large values to which its own pickles refer, and which every job needs.
     """
 
-    function: RemoteFunction
-    revision: int
-    requirements: Requirements
-    packed: PackedArchive
-    variables: Mapping[str, SeparateValue]
-    """The large values to which the archive's own pickles refer, and which every job needs."""
-    returned_count: int = 0
-    """The number of files that calls had returned when the archive was last checked for them."""
-    checked_at: int = 0
-    """The logical time at which the archive's files were last compared with the user's."""
-    added_files: set[str] = field(default_factory=set)
-    """The included files that are newer than the archive, and therefore go with each job."""
-    inherited: Requirements | None = None
-    """The requirements of the first archive that this one replaces.
-
-    Those of later archives are not accumulated, because they would grow without bound.
-    """
-
-    def __post_init__(self) -> None:
-        self._size = len(self.packed.data)
-        self._large_count = len(ListedFiles.of(BytesIO(self.packed.data)).large)
-        self._last_variant: tuple[ArchiveValues, PackedArchive] | None = None
-        directory = self.function.program.job_directory
+    def __init__(
+        self,
+        needs: Needs,
+        revision: int,
+        requirements: Requirements,
+        packed: PackedArchive,
+        variables: Mapping[str, SeparateValue],
+        checked_at: int = 0,
+    ) -> None:
+        self.needs = needs
+        self.function = needs.function
+        self.program = needs.program
+        self.revision = revision
+        self.packed = packed
+        self.variables = variables
         self.files = {
-            name for name in self.requirements.paths if os.path.isfile(Path(directory, name))
+            name for name in requirements.paths if os.path.isfile(needs.program.path_for(name))
         }
+        self.checked_at = checked_at
+        """The logical time at which the archive's files were last compared with the user's."""
+        self.returned_count = 0
+        """The number of files that calls had returned when it was last checked for them."""
+        self.added_files: set[str] = set()
+        """The included files that are newer than the archive, and therefore go with each job."""
+        self.inherited: Requirements | None = None
+        """The requirements of the first archive that this one replaces.
+
+        Those of later archives are not accumulated, because they would grow without bound.
+        """
+        self._requirements = requirements
+        self._sends_guesses = requirements.send_rules.sends_guesses
+        self._size = len(packed.data)
+        self._large_count = len(ListedFiles.of(BytesIO(packed.data)).large)
+        self._last_variant: tuple[ArchiveValues, PackedArchive] | None = None
+
+    @property
+    def requirements(self) -> Requirements:
+        """What it was packed for, with the latest knowledge of the calls' outputs."""
+        if self._requirements.derived is not self.needs.outputs:
+            self._requirements = replace(self._requirements, derived=self.needs.outputs)
+        return self._requirements
+
+    @requirements.setter
+    def requirements(self, requirements: Requirements) -> None:
+        self._requirements = requirements
 
     def add_notes(self, notes: Iterable[str]) -> None:
         """Add messages to show to the user when a job is created from this archive."""
@@ -130,11 +137,11 @@ class FunctionArchive:
         those do not fit, a variant of the archive lists the large ones.  *packer* adds the values.
         """
         wanted = [*self._names_for(calls), *options.possible_outputs]
-        paths = self.function.outgoing.select(wanted, options.is_trial).sent
+        paths = self.needs.select(wanted, options.is_trial).sent
         files = split_files(paths, other_bytes=0, limit=codec.DEFAULT.bytes)
         guard.check(files.credentials())
 
-        directory = self.function.program.job_directory
+        directory = self.program.job_directory
         executable = [name for name in files.small if os.access(Path(directory, name), os.X_OK)]
         attachments = self._file_attachments(files)
         attachments |= options._replace(executable=sorted(executable) or ()).as_attachments()
@@ -156,12 +163,12 @@ class FunctionArchive:
         )
 
     def _code_in(self, attachments: Mapping[str, bytes]) -> set[bytes]:
-        code = digests_of_code(attachments, self.function.program.path_for, self.files)
+        code = digests_of_code(attachments, self.program.path_for, self.files)
         return {digest for _, digest in code}
 
     def _file_attachments(self, files: FilesToSend) -> dict[str, bytes]:
         """Return the content of each small file, and the recorded state of each large one."""
-        program = self.function.program
+        program = self.program
         attachments = {FILE_PREFIX + name: content for name, content in files.small.items()}
         for path in files.large.values():
             name = program.recorded_name(str(path))
@@ -174,8 +181,8 @@ class FunctionArchive:
         returned = RETURNED_PATHS.latest_of_first(max(call.returned_before for call in calls))
         if not returned:
             return {}
-        names = {relative_name(path, self.function.program.job_directory) for path in returned}
-        names.difference_update(self.requirements.derived.overwritten)
+        names = {relative_name(path, self.program.job_directory) for path in returned}
+        names.difference_update(self.needs.outputs.overwritten)
         return {UNSENT_FILES_ATTACHMENT: b"".join(map(hash_of_name, sorted(names)))}
 
     def _with_values(self, values: ArchiveValues) -> PackedArchive:
@@ -203,29 +210,29 @@ class FunctionArchive:
 
     def named_files(self, calls: Iterable[RemoteCall]) -> set[str]:
         """Return the names of the files that go with *calls*, because their arguments name them."""
-        roots = self.function.program.output_roots
+        roots = self.program.output_roots
         paths = (path for call in calls for path in call.files)
         sent = (path for path in paths if self.requirements.sends_named_file(path, roots))
-        return set(map(self.function.program.recorded_name, sent)) - self.requirements.paths.keys()
+        return set(map(self.program.recorded_name, sent)) - self.requirements.paths.keys()
 
     def possible_outputs(self, calls: Sequence[RemoteCall]) -> list[str]:
         """Return the files sent with *calls* that may be outputs rather than inputs.
 
         In ``convert("a.tif", "a.png")``, for example, the second may be left from an earlier run.
         """
-        program = self.function.program
+        program = self.program
         names = set(self._unread_arguments(calls))
-        if self.requirements.are_hosts_private:
+        if self._sends_guesses:
             paths = [path for call in calls for path in call.extra_paths]
-            if self.requirements.is_trial_incomplete:
+            if self.requirements.trial.is_incomplete:
                 paths += map(program.path_for, [*self.named_files(calls), *self.added_files])
-            resembles_input = self.function.derived_inputs.resembles_input
+            resembles_input = self.needs.known.resembles_input
             names.update(filterfalse(resembles_input, map(program.name_of, paths)))
         return sorted(filter(self._is_old_file_outside_archive, names))
 
     def _unread_arguments(self, calls: Sequence[RemoteCall]) -> Iterator[str]:
         """Yield the files that arguments name, if no trial saw a call read such a file."""
-        program = self.function.program
+        program = self.program
         paths = {path for call in calls for path in call.files}
         if self.requirements.sends_named_files or not paths:
             return
@@ -233,19 +240,19 @@ class FunctionArchive:
         for path in paths:
             file_name = os.path.basename(path)
             is_sensitive = is_hidden(program.name_of(path)) or may_name_a_secret(file_name)
-            is_withheld = is_sensitive and not self.requirements.are_hosts_private
+            is_withheld = is_sensitive and not self._sends_guesses
             if as_if_read.sends_named_file(path, program.output_roots) and not is_withheld:
                 yield program.name_of(path)
 
     def _is_old_file_outside_archive(self, name: str) -> bool:
-        program = self.function.program
+        program = self.program
         path = program.path_for(name)
         is_in_archive = name in program.sources or program.recorded_name(path) in self.files
         return os.path.isfile(path) and not is_in_archive and path not in RETURNED_PATHS
 
     def names_sent(self, calls: Sequence[RemoteCall]) -> set[str]:
         """Return the names that the files and directories of a job of *calls* have on a host."""
-        program = self.function.program
+        program = self.program
         extra = (path for call in calls for path in call.extra_paths)
         names = *self.files, *self.added_files, *self.named_files(calls), *extra
         sent = {program.name_of(program.path_for(name)) for name in names}
@@ -253,7 +260,7 @@ class FunctionArchive:
 
     def changed_files(self) -> set[str]:
         """Return the needed files that have changed or appeared since the archive was packed."""
-        directory = self.function.program.job_directory
+        directory = self.program.job_directory
         for name in self.files:
             flush_if_not_hashed(os.path.join(directory, name))
         return {
@@ -265,9 +272,7 @@ class FunctionArchive:
 
     def _names_for(self, calls: Sequence[RemoteCall]) -> list[str]:
         """Return the files that *calls* name or need, and those that are newer than the archive."""
-        extra = {
-            self.function.program.recorded_name(path) for call in calls for path in call.extra_paths
-        }
+        extra = {self.program.recorded_name(path) for call in calls for path in call.extra_paths}
         names = self.changed_files() | self.added_files | self.named_files(calls)
         return sorted(names | (extra - self.files))
 

@@ -16,8 +16,9 @@ from pyboinc.analysis.include_patterns import IncludeSearch
 from pyboinc.analysis.send_policy import RequestedBy
 from pyboinc.config import Settings
 from pyboinc.executor.remote.logical_clock import next_moment
+from pyboinc.executor.remote.needs import Needs
+from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs
-from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.slave.calls.output_patterns import patterns_by_directory
 from pyboinc.slave.portable_paths import absolute_path, relative_name
 
@@ -28,11 +29,10 @@ class IncludeMatches:
     The methods raise ``ConfigurationError`` if ``include`` matches nothing, or too much.
     """
 
-    def __init__(self, function: RemoteFunction, settings: Settings) -> None:
-        program = function.program
+    def __init__(self, needs: Needs, settings: Settings) -> None:
+        program = needs.program
         self._program = program
-        self._derived = function.derived_inputs
-        self._outgoing = function.outgoing
+        self._needs = needs
         root = program.include_root
         declared = declared_outputs(settings, program.job_directory)
         outputs = patterns_by_directory(program.output_roots, declared)
@@ -58,8 +58,11 @@ class IncludeMatches:
                 program.recorded_name(str(path)): None for path in chain(*paths)
             }
             # The searches already exclude files that a wildcard is not allowed to send.
-            self._outgoing.request(self._included_names, RequestedBy.NAME)
-        derived = map(program.recorded_name, map(program.path_for, self._derived.files()))
+            named = map(program.path_for, self._included_names)
+            self._needs.add(Observation.of_reason(named, RequestedBy.NAME))
+        derived = map(
+            program.recorded_name, map(program.path_for, self._needs.inputs_for_every_host())
+        )
         self._all_names = self._included_names | dict.fromkeys(derived)
         self._searched_at = moment
         return list(self._all_names)

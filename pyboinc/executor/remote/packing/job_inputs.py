@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain, filterfalse, islice
 
@@ -14,16 +14,13 @@ from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError, EncodeError
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.executor.remote import notes
-from pyboinc.executor.remote.function_programs import FunctionPrograms
 from pyboinc.executor.remote.logical_clock import next_moment
+from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive, PreparedJob
 from pyboinc.executor.remote.packing.value_packer import ValuePacker
 from pyboinc.executor.remote.patterns.output_directories import MAX_DIRECTORIES, OutputDirectories
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs
-from pyboinc.executor.remote.program.remote_function import (
-    RemoteCall,
-    RemoteFunction,
-)
+from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.work_directories import WorkDirectories
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir import JobDirectory
@@ -48,19 +45,21 @@ _MIN_SECONDS_NEARBY = 10.0
 
 @dataclass
 class JobInputs:
-    """Prepares the jobs of *function* in the job *directory*."""
+    """Prepares the jobs in *directory* of the function that has these *needs*."""
 
-    function: RemoteFunction
+    needs: Needs
     settings: Settings
     hosts: Hosts
     guard: CredentialGuard
     directory: JobDirectory
     work_directories: WorkDirectories
-    programs: FunctionPrograms
-    written_by_trials: set[str] = field(default_factory=set)
-    """What trials have left among the real files.  Their calls must not find it on a host."""
-    _existing: list[str] = field(default_factory=list, init=False)
-    _searched_at: int = field(default=0, init=False)
+    packer: ValuePacker
+
+    def __post_init__(self) -> None:
+        self.function = self.needs.function
+        self.program = self.needs.program
+        self._existing: list[str] = []
+        self._searched_at = 0
 
     @property
     def has_quorum(self) -> bool:
@@ -98,24 +97,22 @@ class JobInputs:
         requirements = archive.requirements
         options = self._options(archive)._replace(
             headers=self._headers_for(calls),
-            shared_directories=self.function.derived_outputs.shared_directories or (),
+            shared_directories=tuple(self.needs.outputs.shared_directories),
             starts_program=requirements.starts_program
-            or (requirements.is_trial_incomplete and self.has_quorum),
-            is_trial_incomplete=requirements.is_trial_incomplete,
-            optional_programs=sorted(self.programs.optional) or (),
+            or (requirements.trial.is_incomplete and self.has_quorum),
+            is_trial_incomplete=requirements.trial.is_incomplete,
+            optional_programs=sorted(self.settings.optional_programs) or (),
             has_quorum=self.has_quorum,
             only=self._stable_patterns(archive),
         )
-        if self.hosts.are_private:
+        if requirements.send_rules.grants_requests:
             directories = self.work_directories.for_outputs()
             options = options._replace(
-                work_directories=[*map(self.function.program.name_of, directories)],
+                work_directories=[*map(self.program.name_of, directories)],
                 stops_at_miss=not self.hosts.are_simulated,  # that depends on real time
             )
-            if not requirements.is_trial_incomplete:
-                options = options._replace(
-                    known_outputs=self.function.derived_outputs.patterns or ()
-                )
+            if not requirements.trial.is_incomplete:
+                options = options._replace(known_outputs=tuple(self.needs.outputs.patterns))
         if self.returns_messages:
             options = options._replace(reports=True, loggers=self.function.loggers)
         return options
@@ -123,10 +120,11 @@ class JobInputs:
     def _stable_patterns(self, archive: FunctionArchive) -> list[str] | None:
         """Return the undeclared files to which a quorum limits a job; None if there is no limit."""
         requirements = archive.requirements
-        derived = self.function.derived_outputs
+        derived = self.needs.outputs
         if not (self.has_quorum and requirements.returns_any_file):
             return None
-        if requirements.is_trial_incomplete and self.hosts.are_private and not derived.is_disputed:
+        takes_any_file = requirements.placement_rules.places_without_pattern
+        if requirements.trial.is_incomplete and takes_any_file and not derived.is_disputed:
             return None  # the server finds out on which files the hosts agree
         return [pattern for pattern in derived.patterns if pattern not in derived.varying]
 
@@ -147,21 +145,21 @@ class JobInputs:
         return self._prepare(archive, calls, options, attachments)
 
     def _options(self, archive: FunctionArchive) -> JobOptions:
-        derived = self.function.derived_outputs
+        derived = self.needs.outputs
         return JobOptions(
             returns_any_file=archive.requirements.returns_any_file,
-            skipped=derived.skipped or (),
+            skipped=tuple(derived.skipped),
             starts_program=archive.requirements.starts_program,
         )
 
     def _headers_for(self, calls: Sequence[RemoteCall]) -> dict[str, str]:
         """Add the returned files that are like one with a header, or *calls* would miss them."""
-        derived = self.function.derived_outputs
+        derived = self.needs.outputs
         common = {name: derived.headers[name] for name in derived.common}
         if not any(derived.headers.values()):
             return common
         paths = RETURNED_PATHS.latest_of_first(max(call.returned_before for call in calls))
-        names = map(self.function.program.name_of, filter(os.path.isfile, paths[-_MAX_HEADERS:]))
+        names = map(self.program.name_of, filter(os.path.isfile, paths[-_MAX_HEADERS:]))
         similar = {name: header for name in names if (header := derived.header_for(name))}
         return similar | common
 
@@ -172,15 +170,18 @@ class JobInputs:
         options: JobOptions,
         attachments: Mapping[str, bytes],
     ) -> PreparedJob:
+        known = self.needs.known
         submitted_at = max(call.submitted_at for call in calls)
         directories = {path for call in calls for path in call.extra_paths}
-        directories.update(self._output_directories.for_call(submitted_at))
-        if self.hosts.are_private:
+        directories.update(
+            self._output_directories.for_call(submitted_at, known.outputs.directories)
+        )
+        if archive.requirements.send_rules.reveals_directories:
             # A host searches them all after each call, which would slow quick calls down.
-            count = _MAX_EXISTING if archive.requirements.is_trial_incomplete else MAX_DIRECTORIES
+            count = _MAX_EXISTING if archive.requirements.trial.is_incomplete else MAX_DIRECTORIES
             directories.update(self._existing_directories(submitted_at)[:count])
-        directories = set(filter(os.path.isdir, directories - self.written_by_trials))
-        names = sorted(map(self.function.program.name_of, directories))
+        directories = set(filter(os.path.isdir, directories - known.written_by_trials))
+        names = sorted(map(self.program.name_of, directories))
         all_attachments = {
             **directory_attachments(names),
             **limit_attachments(self.directory.run_record.max_output),
@@ -206,20 +207,13 @@ class JobInputs:
         return bool(self._creators.get(path))  # earlier releases did not record the function
 
     @cached_property
-    def packer(self) -> ValuePacker:
-        return ValuePacker(self.function, self.hosts.take_large_files)
-
-    @cached_property
     def _creators(self) -> TextLog:
         return TextLog(self.directory.paths.creators)
 
     @cached_property
     def _output_directories(self) -> OutputDirectories:
-        function = self.function
-        outputs = declared_outputs(self.settings, function.program.job_directory)
-        return OutputDirectories(
-            function.program.output_roots, outputs, function.derived_outputs, function.directories
-        )
+        outputs = declared_outputs(self.settings, self.program.job_directory)
+        return OutputDirectories(self.program.output_roots, outputs, self.function.directories)
 
 
 def _unsent_variables(archive: FunctionArchive) -> dict[str, bytes]:
@@ -227,7 +221,7 @@ def _unsent_variables(archive: FunctionArchive) -> dict[str, bytes]:
     requirements = archive.requirements
     names = [name for name in all_variable_names() if not name.startswith("PYBOINC_")]
     if (
-        requirements.is_trial_incomplete
+        requirements.trial.is_incomplete
         and not requirements.sends_arguments
         and program_arguments()
     ):

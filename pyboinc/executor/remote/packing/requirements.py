@@ -9,29 +9,49 @@ import os
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
+from enum import Enum
 from fnmatch import fnmatchcase
 from functools import cached_property
 from typing import Any
 
+from pyboinc.analysis.send_policy import SendRules
 from pyboinc.credentials import environment
-from pyboinc.executor.call_reads import (
-    Dependency,
-    Reads,
-    as_record,
-    of_kind,
-    reads_in,
-    with_kind,
-)
-from pyboinc.executor.remote.function_programs import (
-    programs_for_archive,
-)
+from pyboinc.executor.call_reads import Dependency, Reads, as_record, of_kind, reads_in, with_kind
+from pyboinc.executor.remote.function_programs import programs_for_archive
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
+from pyboinc.executor.remote.results.placement_policy import PlacementRules
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.reuse.os_hooks import ALL_VARIABLES
 from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.calls.output_patterns import JOB_DIRECTORY_ROOT, matches_outputs
 from pyboinc.slave.needed_programs import NeededPrograms
 from pyboinc.slave.portable_paths import relative_name
+
+
+class TrialState(Enum):
+    """How far a trial has confirmed an archive.  The values are those of ``_TRIAL_KEYS``."""
+
+    PASSED = (True, False, False)
+    CUT_SHORT = (True, True, False)
+    """The calls have passed, but were stopped before their end."""
+    RUNNING = (False, True, True)
+    """The archive is provisional: its jobs are sent while the trial continues."""
+    SKIPPED = (False, True, False)
+    UNRECORDED = (False, False, False)
+    """The archive is that of an earlier release."""
+
+    @property
+    def is_tested(self) -> bool:
+        """Whether a later run may send the archive again."""
+        return self in (TrialState.PASSED, TrialState.CUT_SHORT)
+
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether no call has been seen to its end, so that hosts must observe more."""
+        return self in (TrialState.CUT_SHORT, TrialState.RUNNING, TrialState.SKIPPED)
+
+
+_TRIAL_KEYS = ("is_tested", "is_trial_incomplete", "awaits_trial")
 
 
 @dataclass(frozen=True)
@@ -74,12 +94,7 @@ class Requirements:
     """Whether the files were selected for private hosts; None in archives of earlier releases."""
     trusts_results: bool = False
     """Whether hosts pickle the results that the codec refuses."""
-    is_tested: bool = False
-    """Whether the archive passed a trial, so that a later run may send it again."""
-    is_trial_incomplete: bool = False
-    """Whether the trial was skipped, or was stopped before its calls finished."""
-    awaits_trial: bool = False
-    """Whether the archive is provisional: its jobs were sent while the trial was still running."""
+    trial: TrialState = TrialState.UNRECORDED
     declared_programs: list[str] = field(default_factory=list)
     """The entries of the setting ``programs``."""
     programs: dict[str, int] = field(default_factory=dict)
@@ -89,18 +104,34 @@ class Requirements:
 
     @classmethod
     def from_stored(cls, stored: Mapping[str, Any], derived: DerivedOutputs) -> Requirements:
-        return replace(cls(**stored), reads=reads_in(stored["reads"]), derived=derived)
+        trial = TrialState(tuple(stored.get(key, False) for key in _TRIAL_KEYS))
+        others = {key: stored[key] for key in stored if key not in _TRIAL_KEYS}
+        return replace(cls(**others), reads=reads_in(stored["reads"]), trial=trial, derived=derived)
 
     def as_stored(self) -> dict[str, Any]:
         """Return the form for an archive's manifest."""
         stored = {attribute.name: getattr(self, attribute.name) for attribute in fields(self)}
-        del stored["derived"]
+        del stored["derived"], stored["trial"]
+        stored.update(zip(_TRIAL_KEYS, self.trial.value, strict=True))
         return stored | {"reads": as_record(self.reads)}
 
     @cached_property
     def paths(self) -> dict[str, str]:
         """The states of the files and directories among the ``reads``, by name."""
         return of_kind(self.reads, ReadKind.PATH)
+
+    @property
+    def send_rules(self) -> SendRules:
+        return SendRules.of(self.are_hosts_private)
+
+    @property
+    def placement_rules(self) -> PlacementRules:
+        return PlacementRules.of(self.are_hosts_private)
+
+    @property
+    def relies_on_requests(self) -> bool:
+        """Whether hosts must ask for what calls need later, since the trial has not seen it."""
+        return self.trial.is_incomplete and self.send_rules.grants_requests
 
     def needed_programs(self) -> NeededPrograms:
         return programs_for_archive(self.declared_programs, self.programs)

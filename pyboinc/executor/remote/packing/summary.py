@@ -20,13 +20,9 @@ from types import ModuleType
 from typing import Any
 
 from pyboinc.credentials import hide_environment, kind_of_named_value, redact
-from pyboinc.executor.remote.packing.requirements import (
-    Requirements,
-)
-from pyboinc.executor.remote.program.remote_function import (
-    RemoteFunction,
-    shown_name,
-)
+from pyboinc.executor.remote.needs import Needs
+from pyboinc.executor.remote.packing.requirements import Requirements
+from pyboinc.executor.remote.program.remote_function import RemoteFunction, shown_name
 from pyboinc.messages.formatting import format_size, pluralize, shell_quote
 from pyboinc.messages.log import replace_in_log
 from pyboinc.slave.calls.output_patterns import covers
@@ -41,20 +37,21 @@ _NO_BREAK = "\0"
 
 
 def summarize(
-    function: RemoteFunction,
+    needs: Needs,
     requirements: Requirements,
     manifest: Mapping[str, Any],
     sizes: Mapping[str, int],
     destination: str,
 ) -> str:
     """Return the summary, and register a version without values for the log file."""
+    function = needs.function
     variables = _describe_sent_variables(function, requirements)
     sections = {
         "files": _describe_files(function, requirements, sizes),
         "variables": [name + description for name, description in variables.items()],
         "arguments": [redact(shell_quote(*manifest["arguments"]))],
         "environment": list(manifest["environment"]),
-        "each call": _describe_per_call_files(function, requirements),
+        "each call": _describe_per_call_files(needs, requirements),
         "they need": [*function.packages(requirements.paths), *_describe_programs(requirements)],
     }
     without_values = {
@@ -92,12 +89,13 @@ def _describe_programs(requirements: Requirements) -> list[str]:
     ]
 
 
-def _describe_per_call_files(function: RemoteFunction, requirements: Requirements) -> list[str]:
+def _describe_per_call_files(needs: Needs, requirements: Requirements) -> list[str]:
+    function = needs.function
     entries = []
     has_file_arguments = any(map(os.path.isabs, list(function.encoder.use_counts)))
     if requirements.sends_named_files or has_file_arguments:
         entries.append("the files that it names")
-    if not function.derived_inputs.are_sent_in_advance:
+    if needs.known.has_too_many_inputs:
         patterns = map(function.program.display_name, requirements.input_patterns)
         entries += [f"what it reads of {pattern}" for pattern in patterns]
     return entries

@@ -7,10 +7,11 @@ allowed to return.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
+from typing import Any
 
 from pyboinc.filesystem import disk
 from pyboinc.jobdir.archive_store import write_if_changed
@@ -19,42 +20,48 @@ from pyboinc.reuse.hashing import digest
 from pyboinc.slave.calls.output_patterns import covers
 
 
-@dataclass
+@dataclass(frozen=True)
 class DerivedOutputs:
     """A function's output files.  Names and patterns are relative to the job directory."""
 
-    patterns: list[str] = field(default_factory=list)
+    patterns: Collection[str] = ()
     """The files that calls may return, if the setting ``outputs`` is not given."""
-    appended: list[str] = field(default_factory=list)
+    appended: Collection[str] = ()
     """Patterns for existing files that local trials appended to."""
-    rewritten: list[str] = field(default_factory=list)
+    rewritten: Collection[str] = ()
     """Patterns for existing files that local trials overwrote.  A host sees these as new files."""
-    varying: list[str] = field(default_factory=list)
+    varying: Collection[str] = ()
     """The *patterns* whose files differ between runs, and so would never pass a quorum."""
-    headers: dict[str, str] = field(default_factory=dict)
+    headers: Mapping[str, str] = field(default_factory=dict)
     """Maps each file that calls append to onto its header, such as a CSV file's column names."""
-    common: list[str] = field(default_factory=list)
+    common: Collection[str] = ()
     """The files in *headers* that several calls share.  Hosts create them in advance."""
-    appended_unobserved: list[str] = field(default_factory=list)
+    appended_unobserved: Collection[str] = ()
     """The files in *headers* that C code or a subprocess appends to, which hosts cannot detect."""
-    overwritten: list[str] = field(default_factory=list)
+    overwritten: Collection[str] = ()
     """The files that every call overwrites."""
-    skipped: list[str] = field(default_factory=list)
+    skipped: Collection[str] = ()
     """The files that all calls write, and that stay on their hosts."""
-    directories: list[str] = field(default_factory=list)
+    directories: Collection[str] = ()
     """Patterns for the user's directories to which calls write."""
-    shared_directories: list[str] = field(default_factory=list)
+    shared_directories: Collection[str] = ()
     """The absolute paths of the directories that the calls' commands name without translation."""
     is_disputed: bool = False
     """Whether the hosts of a quorum have disagreed, perhaps on the calls' files."""
 
-    def update(self, other: DerivedOutputs) -> None:
-        """Merge *other* into this object."""
-        for name, items in vars(other).items():
-            if isinstance(items, list):
-                extend(getattr(self, name), items)
-        self.headers |= other.headers
-        self.is_disputed |= other.is_disputed
+    def merged(self, other: DerivedOutputs) -> DerivedOutputs:
+        """Return what both objects show, with each list sorted."""
+        if other == _NOTHING:
+            return self
+        lists: dict[str, Any] = {
+            name: tuple(sorted({*items, *getattr(other, name)}))
+            for name, items in vars(self).items()
+            if name not in ("headers", "is_disputed")
+        }
+        headers = {**self.headers, **other.headers}
+        return DerivedOutputs(
+            **lists, headers=headers, is_disputed=self.is_disputed or other.is_disputed
+        )
 
     def covers(self, name: str) -> bool:
         return any(covers(pattern, name) for pattern in self.patterns)
@@ -75,33 +82,23 @@ class DerivedOutputs:
     def is_rewritten(self, name: str) -> bool:
         return any(covers(pattern, name) for pattern in self.rewritten)
 
-    def give_up(self) -> bool:
-        """Stop collecting undeclared outputs, because the hosts of a quorum disagreed.
-
-        Return whether any were being collected.
-        """
-        extend(self.varying, self.patterns)
-        self.is_disputed = True
-        return bool(self.patterns)
-
     def save(self, state_directory: str, version: str) -> None:
         """Write this object to disk, for later runs of the same *version* of the function."""
         path = _path_of(state_directory, version)
-        if self != DerivedOutputs() or path.exists():
+        if self != _NOTHING or path.exists():
             disk.make_directory(path.parent)
             write_if_changed(path, json.dumps(asdict(self)).encode())
 
     @classmethod
     def load(cls, state_directory: str, version: str) -> DerivedOutputs:
         with suppress(FileNotFoundError):
-            return cls(**json.loads(_path_of(state_directory, version).read_bytes()))
-        return cls()
+            stored = json.loads(_path_of(state_directory, version).read_bytes())
+            return _NOTHING.merged(cls(**stored))
+        return _NOTHING
+
+
+_NOTHING = DerivedOutputs()
 
 
 def _path_of(state_directory: str, version: str) -> Path:
     return Path(state_directory, PARTS_DIRECTORY, f"outputs-{digest(version.encode()).hex()}")
-
-
-def extend(items: list[str], new_items: Iterable[str]) -> None:
-    """Add *new_items* to *items* in place, keeping the list sorted and free of duplicates."""
-    items[:] = sorted({*items, *new_items})

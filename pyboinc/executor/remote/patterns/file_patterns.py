@@ -15,6 +15,7 @@ See ``output_patterns.covers`` for the matching rules.
 
 from __future__ import annotations
 
+import glob
 import posixpath
 import re
 from collections.abc import Iterable, Iterator, Sequence, Set
@@ -173,3 +174,9 @@ def _drop_redundant(patterns: Set[str], names: Sequence[str]) -> set[str]:
         for pattern in patterns
         if not any(matches[pattern] < other for other in matches.values())
     }
+
+
+def find_matches(job_directory: str, patterns: Iterable[str]) -> Iterator[str]:
+    """Yield the names of the files and directories that derived *patterns* match."""
+    for pattern in patterns:
+        yield from glob.iglob(pattern, root_dir=job_directory)

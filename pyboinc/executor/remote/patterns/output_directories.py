@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from itertools import chain, islice
 
 from pyboinc.executor.remote.logical_clock import next_moment
-from pyboinc.executor.remote.patterns.derived_inputs import find_matches
-from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
+from pyboinc.executor.remote.patterns.file_patterns import find_matches
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES
 from pyboinc.reuse.program_reads import PROGRAM_READS
@@ -34,7 +33,7 @@ class OutputDirectories:
     They come from three sources:
 
     * the *patterns* of the setting ``outputs``, resolved against *roots*;
-    * the directory patterns *derived* from trials;
+    * the directory patterns that were derived from trials;
     * directories that the main program created below the function's *directories*.
     """
 
@@ -42,22 +41,20 @@ class OutputDirectories:
         self,
         roots: Sequence[str],
         patterns: Sequence[str],
-        derived: DerivedOutputs,
         directories: Callable[[], Sequence[str]],
     ) -> None:
         self._roots = roots
         self._patterns = patterns
-        self._derived = derived
         self._directories = directories
         self._paths: list[str] = []
         self._searched_at = 0
-        self._searched_for: list[str] = []
+        self._searched_for: Collection[str] = ()
 
-    def for_call(self, submitted_at: int) -> list[str]:
+    def for_call(self, submitted_at: int, derived: Collection[str]) -> list[str]:
         """Return the directories for a call, searching again if the cached list may be stale."""
-        if submitted_at > self._searched_at or self._derived.directories != self._searched_for:
+        if submitted_at > self._searched_at or derived != self._searched_for:
             self._searched_at = next_moment()
-            self._searched_for = list(self._derived.directories)
+            self._searched_for = derived
             declared = find_output_directories(self._roots, self._patterns)
             undeclared = chain(self._derived_from_trials(), self._made_by_program())
             self._paths = [

@@ -26,10 +26,7 @@ from pyboinc.executor.remote.program.definition_registry import LoadedClassRegis
 from pyboinc.executor.remote.program.replaced_functions import describe_functions, describe_numbers
 from pyboinc.executor.remote.program.separate_values import PickledVariables, pickle_variables
 from pyboinc.executor.value_store import is_large_array
-from pyboinc.executor.variable_pickler import (
-    VariableName,
-    origins_of_imports,
-)
+from pyboinc.executor.variable_pickler import VariableName, origins_of_imports
 from pyboinc.reuse.object_keys import Dependencies, is_users_module
 from pyboinc.slave.call_format import CALLS_BUDGET
 from pyboinc.slave.program import names_in
@@ -49,7 +46,7 @@ class Definitions:
     """The user's variables that they use, but that cannot be pickled."""
 
     def __init__(self, live: LiveFunction, encoder: CallEncoder) -> None:
-        self._live = live
+        self._dependencies = live.dependencies
         self._encoder = encoder
         self._result_classes: list[type] = []
         self._examined_classes: set[type] = set()
@@ -77,7 +74,7 @@ class Definitions:
     def classes(self) -> list[type]:
         """Return the classes that occur in the calls' arguments, or in the result of the trial."""
         # A solver's wrapper often ends with `return subprocess.run(...)`, which no trial may reach.
-        usual = [CompletedProcess] if "subprocess" in self._live.dependencies.modules else []
+        usual = [CompletedProcess] if "subprocess" in self._dependencies.modules else []
         return list(dict.fromkeys([*self._encoder.classes(), *self._result_classes, *usual]))
 
     def add_package_settings(self, names: Iterable[VariableName]) -> bool:
@@ -131,7 +128,7 @@ class Definitions:
                 if (module, name.rpartition(".")[0]) in owners
             }
             self._methods |= methods
-            unsent = dependencies.variables.keys() - self._live.dependencies.variables.keys()
+            unsent = dependencies.variables.keys() - self._dependencies.variables.keys()
             descriptions = describe_functions(methods) | describe_numbers(unsent)
             self.imported_values = descriptions | self.imported_values
 
@@ -143,7 +140,7 @@ class Definitions:
         """
         names = {"__call__", *self._encoder.method_names}
         unused = dict(self._methods)
-        pending = [self._live.dependencies, dependencies]
+        pending = [self._dependencies, dependencies]
         while pending:
             found = pending.pop()
             # These are new sets, because another thread may be reading the old ones.
@@ -171,13 +168,13 @@ class Definitions:
             revision = self._encoder.definition_count()
             definitions = dict(self._encoder.definitions)
             self._examine_new_classes()
-            dependencies = find_dependencies(definitions, "", self._live.dependencies.names_read)
+            dependencies = find_dependencies(definitions, "", self._dependencies.names_read)
             self.functions = dependencies.functions
             self._find_packages(dependencies)
             named_functions = describe_functions(dependencies.named_functions)
             self.imported_values = named_functions | self.imported_values
             self.imports = origins_of_imports(dependencies.names_read)
-            for name in self._live.dependencies.variables:  # these are pickled with the function
+            for name in self._dependencies.variables:  # these are pickled with the function
                 dependencies.variables.pop(name, None)
             dependencies.variables.update(self.package_settings)
             contents = definitions, self._installed_classes()

@@ -17,7 +17,7 @@ import sys
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from concurrent.futures import Future
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from importlib.machinery import PathFinder
 from itertools import chain, zip_longest
@@ -39,9 +39,6 @@ from pyboinc.executor.program_calls import (
     split_callable,
 )
 from pyboinc.executor.remote.logical_clock import next_moment
-from pyboinc.executor.remote.outgoing_files import OutgoingFiles
-from pyboinc.executor.remote.patterns.derived_inputs import DerivedInputs
-from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.program.call_encoder import CallEncoder, arguments_by_place
 from pyboinc.executor.remote.program.definitions import Definitions
 from pyboinc.executor.remote.program.imported_files import ImportedFiles
@@ -84,12 +81,11 @@ class RemoteCall(PoolCall):
     """How many files other calls had returned when it was submitted."""
     submitted_at: int = field(default_factory=next_moment)
     extra_paths: frozenset[str] = frozenset()
-    """Further files and directories that go with it, because it has turned out to need them."""
-    was_tried_here: bool = False
-    """Whether it has been tried on this computer because of what a host has reported."""
+    """Further files and directories that go with it, which ``Needs.add`` collects."""
 
-    def add_paths(self, paths: Iterable[str]) -> None:
-        self.extra_paths = self.extra_paths.union(paths)
+    def with_paths(self, paths: Iterable[str]) -> RemoteCall:
+        """Return a copy for a trial, whose further *paths* do not go to hosts."""
+        return replace(self, extra_paths=self.extra_paths.union(paths))
 
 
 class RemoteFunction(FunctionSnapshot):
@@ -102,12 +98,11 @@ class RemoteFunction(FunctionSnapshot):
     def __init__(self, live: LiveFunction, number: int, call_counts: Counter[bytes]) -> None:
         super().__init__(live, number, call_counts)
         self.live = live  # kept, because later calls may need a new archive
+        self._initializer = live.runner.initializer
+        self._dependencies = live.dependencies
         self.program = ImportedFiles(str(live.directory))
         self.encoder = CallEncoder(ValueEncoder(str(live.directory), self.values))
         self.named_directories = self.encoder.values.named_directories
-        self.derived_outputs = DerivedOutputs.load(self.state_directory, self.version)
-        self.outgoing = OutgoingFiles(str(live.directory), self.encoder.use_counts)
-        self.derived_inputs = DerivedInputs(self.outgoing, self.derived_outputs)
         self.loggers = describe_loggers()
         self.late_files = LateFiles(self.name, self.program)
         # The *plain* function lacks the arguments that a partial or a method has bound to it.
@@ -130,9 +125,9 @@ class RemoteFunction(FunctionSnapshot):
 
     def _pickle_function(self) -> PickledVariables:
         """Pickle the function and the initializer; raise ``EncodeError`` if that is impossible."""
-        functions = self._plain_function, self.live.runner.initializer
+        functions = self._plain_function, self._initializer
         try:
-            return pickle_variables(functions, self.live.dependencies, self.encoder.values)
+            return pickle_variables(functions, self._dependencies, self.encoder.values)
         except EncodeError:
             raise
         except Exception as error:
@@ -144,7 +139,7 @@ class RemoteFunction(FunctionSnapshot):
     def _labelled_functions(self) -> dict[str, Any]:
         """Return the bound values and the functions, keyed by their labels in error messages."""
         return self.bound_values() | {
-            "the pool's initializer": self.live.runner.initializer,
+            "the pool's initializer": self._initializer,
             f"{self.name}()": self._plain_function,
         }
 
@@ -156,12 +151,12 @@ class RemoteFunction(FunctionSnapshot):
 
     def string_constants(self) -> Iterator[str]:
         """Yield the string literals in the code that the calls may run."""
-        for function in (*self.live.dependencies.functions, *self.definitions.functions):
+        for function in (*self._dependencies.functions, *self.definitions.functions):
             yield from _strings_in(function.__code__)
 
     def unsent_values(self) -> dict[str, Any]:
         """Return the user's variables that calls use but hosts don't get, keyed by label."""
-        variables = self.live.dependencies.variables
+        variables = self._dependencies.variables
         unsent = {name: variables[name] for name in self.unsent_variables}
         return _labelled_variables(unsent | self.definitions.unsent_variables)
 
@@ -193,24 +188,23 @@ class RemoteFunction(FunctionSnapshot):
             imported |= top_level_imports(Path(self.program.job_directory, name))
         return set(filter(_is_installed, imported - vars(builtins).keys()))
 
-    def find_late_files(self, files_read: Iterable[str]) -> list[Path]:
-        """Return the user's files that later calls may need; see ``late_imports.py``.
+    def find_late_files(self, files_read: Iterable[str]) -> dict[str, RequestedBy]:
+        """Return the user's files that later calls may need, and why; see ``late_imports.py``.
 
         *files_read* are the first call's files.  Afterwards, `packages` covers the returned files.
         """
-        functions = [*self.live.dependencies.functions, *self.definitions.functions]
+        functions = [*self._dependencies.functions, *self.definitions.functions]
         functions = [function for function in functions if is_users_module(function.__module__)]
         modules = {str(item.__module__) for item in [*functions, *self.definitions.classes()]}
         modules |= {module for module, _ in self.sent_variables()}
         modules |= {origin[0] for origin in self.definitions.imports.values()}
         files = self.late_files.find(functions, modules, files_read)
-        self.outgoing.request(map(str, files), RequestedBy.RELATED)
-        self.outgoing.request(map(str, filter(_is_code, files)), RequestedBy.NAME)
-        return files
+        code = RequestedBy.RELATED | RequestedBy.NAME
+        return {str(path): code if _is_code(path) else RequestedBy.RELATED for path in files}
 
     def sent_variables(self) -> dict[VariableName, Any]:
         """Return the variables that the archive contains, by module and name."""
-        variables = self.live.dependencies.variables
+        variables = self._dependencies.variables
         sent = {name: variables[name] for name in variables if name not in self._unpicklable}
         return sent | self.definitions.sent_variables | self.definitions.package_settings
 
@@ -222,7 +216,7 @@ class RemoteFunction(FunctionSnapshot):
         """
         functions = [self._plain_function]
         values: dict[str, Any] = {}
-        if (initializer := self.live.runner.initializer) is not None:
+        if (initializer := self._initializer) is not None:
             functions.append(split_callable(initializer)[0])
         # The pool has bound `initargs` with a partial.  If the user's initializer is a partial too,
         # its arguments come first.
@@ -245,7 +239,7 @@ class RemoteFunction(FunctionSnapshot):
             findings += search.in_value(full_name, f"the variable {full_name}", value, name)
         place = f"the definition of {self.name}()"
         definitions = [*self.encoder.definitions.copy().values()]
-        definitions += self._plain_function, self.live.runner.initializer
+        definitions += self._plain_function, self._initializer
         findings += search.in_value(self.name, place, definitions)
         yield from findings
         # Search the pickled bytes too, but skip the secrets that were found above.  The user may

@@ -107,7 +107,7 @@ class Destinations:
             file.name in each.headers or glob.escape(file.name) in each.appended
             for each in file.derived
         )
-        if is_seen_in_trial or not file.job.requirements.is_trial_incomplete:
+        if is_seen_in_trial or not file.job.requirements.trial.is_incomplete:
             return is_seen_in_trial
         has_appended_before = self._writers.get(str(file.path)) == file.function.name
         return has_appended_before or file.display_name in file.outputs
@@ -162,7 +162,7 @@ def missing_permission(file: ReceivedFile) -> str | None:
     relative = file.name_in_work_directory
     reason = reason_to_need_pattern(
         relative,
-        are_hosts_private=bool(file.job.requirements.are_hosts_private),
+        rules=file.job.requirements.placement_rules,
         is_in_installation=is_in_installation(str(file.path), file.roots),
     )
     return reason or _problem_with_links(file.path, str(relative).count("/"))

@@ -18,6 +18,7 @@ from pyboinc.backend_api import Hosts
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError, SlaveError
 from pyboinc.executor.job_output import JobOutput, UnloadedPickle
+from pyboinc.executor.remote.results.placement_policy import PlacementRules
 from pyboinc.executor.remote.results.sent_jobs import SentJobs
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.text_log import TextLog
@@ -39,7 +40,7 @@ class HostPickles:
 
     def check_hosts(self, hosts: Hosts) -> None:
         """If the run's *hosts* are public, distrust all existing jobs, and refuse the setting."""
-        if hosts.are_private:
+        if PlacementRules.of(hosts.are_private).loads_pickles:
             return
         if count := len(self._directory.spool):
             self._exposed_jobs.set(self._directory.run_record.token, str(count))
@@ -62,7 +63,9 @@ class HostPickles:
             return False
         sent = self._sent_jobs.get(sequence)
         return bool(
-            sent and sent.requirements.are_hosts_private and sent.requirements.trusts_results
+            sent
+            and sent.requirements.placement_rules.loads_pickles
+            and sent.requirements.trusts_results
         )
 
 

@@ -16,23 +16,17 @@ from __future__ import annotations
 
 import glob
 import os
-from collections.abc import Collection, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import chain
-from pathlib import Path
 
 from pyboinc.analysis.missed_files import find_missed_files
 from pyboinc.analysis.send_policy import may_name_a_secret
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.remote.packing.requirements import Requirements
-from pyboinc.executor.remote.program.remote_function import (
-    RemoteCall,
-    RemoteFunction,
-)
+from pyboinc.executor.remote.program.remote_function import RemoteCall, RemoteFunction
+from pyboinc.executor.remote.results.doubts import ArchiveDoubts, Doubt
 from pyboinc.executor.returned_paths import RETURNED_PATHS
-from pyboinc.filesystem import disk
-from pyboinc.jobdir.paths import PARTS_DIRECTORY
 from pyboinc.jobdir.text_log import TextLog
 from pyboinc.messages.formatting import Alert, excerpt_line, shorten_list
 from pyboinc.slave.calls.call_files import path_of
@@ -41,20 +35,6 @@ from pyboinc.slave.files_left import warning_in
 
 _MAX_WARNING_CHARACTERS = 400
 
-_KINDS = (
-    "disputed",
-    "left",
-    "removed",
-    "extended",
-    "missing",
-    "different",
-    "paths",
-    "lacked",
-    "unobserved",
-    "unset",
-    "programs",
-)
-"""The kinds of warnings.  Each is stored in a file that is named after it and the archive."""
 
 _DIFFERENT_CONTENT = (
     "writes other bytes to {files} on a host than here. "
@@ -97,32 +77,32 @@ class HostReports:
 
     def __init__(self, function: RemoteFunction, writers: TextLog) -> None:
         self._function = function
+        self._program = function.program
         self._writers = writers
-        self._reported_kinds: set[str] = set()
+        self._reported: set[Doubt] = set()
+
+    def doubts_about(self, archive: str) -> ArchiveDoubts:
+        return ArchiveDoubts(self._function.state_directory, archive)
 
     def stored(self, archive: str) -> list[str]:
         """Return the warnings of earlier runs about the jobs of *archive*."""
-        return self._take_unreported(stored_warnings(self._function.state_directory, archive))
+        return self._take_unreported(self.doubts_about(archive).warnings())
 
     def carry_over(self, archive: str, replacement: str) -> None:
-        """Copy the stored warnings about *archive* to its *replacement*."""
-        for kind, text in stored_warnings(self._function.state_directory, archive).items():
-            disk.publish(self._path_of(kind, replacement), text.encode("utf-8", "replace"))
-
-    def may_have_missed_files(self, archive: str) -> bool:
-        return any(self._path_of(kind, archive).exists() for kind in ("lacked", "unobserved"))
+        """Copy the doubts about *archive* to its *replacement*."""
+        self.doubts_about(replacement).add(self.doubts_about(archive).warnings())
 
     def of_trial(self, archive: str, stderr: str, removed: Sequence[str]) -> list[str]:
         """Return the new warnings about a trial, whose local call has *removed* these files."""
         return self.store(archive, self._changes_not_returned(stderr, removed))
 
     def of_missing_files(self, archive: str, warning: str) -> list[str]:
-        return self.store(archive, {"missing": warning})
+        return self.store(archive, {Doubt.MISSING_OUTPUTS: warning})
 
     def of_different_files(self, archive: str, names: Sequence[str]) -> list[str]:
         """Warn that the files *names* have different content in the sandbox and locally."""
         warning = _DIFFERENT_CONTENT.format(files=shorten_list(names))
-        return self.store(archive, {"different": warning})
+        return self.store(archive, {Doubt.DIFFERENT_OUTPUTS: warning})
 
     def of_unobserved_reads(
         self, archive: str, requirements: Requirements, names: set[str]
@@ -132,8 +112,8 @@ class HostReports:
         *names* were read by C code or a subprocess during a trial.  Hosts cannot observe such
         reads, so a missing file would go unnoticed there.
         """
-        program = self._function.program
-        roots = self._function.program.output_roots
+        program = self._program
+        roots = self._program.output_roots
         named = list(self._function.encoder.use_counts) if requirements.sends_named_files else []
         similar = find_missed_files(
             (program.job_directory, program.working_directory),
@@ -144,7 +124,7 @@ class HostReports:
         if not similar:
             return []
         warning = _UNOBSERVED_READ.format(file=min(names), similar=shorten_list(similar))
-        return self.store(archive, {"unobserved": warning})
+        return self.store(archive, {Doubt.UNOBSERVED_INPUTS: warning})
 
     def of_job(
         self,
@@ -158,32 +138,35 @@ class HostReports:
         report = FileReport.read(stderr)
         warnings = self._changes_not_returned(stderr, [*report.removed])
         if extended := self._existing_outputs(requirements, report.extended):
-            warnings["extended"] = _APPENDED_TO_EMPTY.format(files=shorten_list(extended))
+            warnings[Doubt.EXTENDED_FILES] = _APPENDED_TO_EMPTY.format(files=shorten_list(extended))
         if disputed := _disputed_files(output):
-            warnings["disputed"] = _DISPUTED_FILES.format(files=shorten_list(disputed))
+            warnings[Doubt.DISPUTED_FILES] = _DISPUTED_FILES.format(files=shorten_list(disputed))
         if names := [*report.with_host_paths]:
-            warnings["paths"] = _HOST_PATH_IN_FILE.format(files=shorten_list(names))
-        is_known = "lacked" in self._reported_kinds and self._path_of("lacked", archive).exists()
+            warnings[Doubt.HOST_PATHS] = _HOST_PATH_IN_FILE.format(files=shorten_list(names))
+        is_known = (
+            Doubt.MISSING_INPUTS in self._reported
+            and Doubt.MISSING_INPUTS in self.doubts_about(archive)
+        )
         if calls and not is_known:
-            roots = self._function.program.output_roots
+            roots = self._program.output_roots
             files = chain.from_iterable(output.returned_files.values())
             returned = {path_of(file, roots) for file in files}
             if missed := self.describe_missed_files(requirements, calls, report, returned):
-                warnings["lacked"] = missed
+                warnings[Doubt.MISSING_INPUTS] = missed
         return self.store(archive, warnings)
 
-    def _changes_not_returned(self, stderr: str, removed: Sequence[str]) -> dict[str, str]:
+    def _changes_not_returned(self, stderr: str, removed: Sequence[str]) -> dict[Doubt, str]:
         warnings = {}
         if files_left := warning_in(stderr):
-            warnings["left"] = files_left
+            warnings[Doubt.LEFT_FILES] = files_left
         if removed:
-            warnings["removed"] = _REMOVED_FILES.format(files=shorten_list(removed))
+            warnings[Doubt.REMOVED_FILES] = _REMOVED_FILES.format(files=shorten_list(removed))
         return warnings
 
     def _existing_outputs(self, requirements: Requirements, names: Iterable[str]) -> list[str]:
         """Return the *names* that are outputs and already exist locally."""
-        roots = self._function.program.output_roots
-        paths = {name: self._function.program.path_for(name) for name in names}
+        roots = self._program.output_roots
+        paths = {name: self._program.path_for(name) for name in names}
         return [
             name
             for name, path in paths.items()
@@ -228,7 +211,7 @@ class HostReports:
         """
         if not patterns:
             return []
-        roots = self._function.program.output_roots
+        roots = self._program.output_roots
         named = (path for call in calls for path in call.files)
         on_host = [path for path in named if requirements.sends_named_file(path, roots)]
         on_host += [*requirements.paths, *requirements.output_folders]
@@ -258,27 +241,21 @@ class HostReports:
         others = find(set(patterns) - output_patterns, on_host, partial(is_input, False))
         return sorted({*near_outputs, *others})
 
-    def store(self, archive: str, warnings: dict[str, str]) -> list[str]:
-        """Store the *warnings*, by kind, about the jobs of *archive*; return the new ones."""
-        texts = {}
-        for kind, warning in warnings.items():
-            printable = excerpt_line(warning, _MAX_WARNING_CHARACTERS)
-            texts[kind] = f"{self._function.name}() {printable}"
-            path = self._path_of(kind, archive)
-            if not path.exists():
-                disk.make_directory(path.parent)
-                disk.publish(path, texts[kind].encode("utf-8", "replace"))
+    def store(self, archive: str, warnings: Mapping[Doubt, str]) -> list[str]:
+        """Record doubts about the jobs of *archive*; return those *warnings* that are new."""
+        texts = {
+            doubt: f"{self._function.name}() {excerpt_line(warning, _MAX_WARNING_CHARACTERS)}"
+            for doubt, warning in warnings.items()
+        }
+        self.doubts_about(archive).add(texts)
         return self._take_unreported(texts)
 
-    def _take_unreported(self, warnings: dict[str, str]) -> list[str]:
+    def _take_unreported(self, warnings: Mapping[Doubt, str]) -> list[str]:
         new: list[str] = [
-            Alert(warnings[kind]) for kind in warnings if kind not in self._reported_kinds
+            Alert(warnings[doubt]) for doubt in warnings if doubt not in self._reported
         ]
-        self._reported_kinds.update(warnings)
+        self._reported.update(warnings)
         return new
-
-    def _path_of(self, kind: str, archive: str) -> Path:
-        return _path_of_warning(self._function.state_directory, kind, archive)
 
 
 def _disputed_files(output: JobOutput) -> list[str]:
@@ -286,21 +263,8 @@ def _disputed_files(output: JobOutput) -> list[str]:
     disputed: set[str] = set()
     for position, report in output.reports.items():
         returned = (name for _, name, _ in output.returned_files.get(position, ()))
-        disputed |= set(report.optional).difference(returned)
+        disputed |= set(report.optional_files).difference(returned)
     return sorted(disputed)
-
-
-def stored_warnings(state_directory: str, archive: str) -> dict[str, str]:
-    """Return the warnings about the jobs of *archive*, by kind."""
-    warnings = {}
-    for kind in _KINDS:
-        with suppress(FileNotFoundError):
-            warnings[kind] = _path_of_warning(state_directory, kind, archive).read_text("utf-8")
-    return warnings
-
-
-def _path_of_warning(state_directory: str, kind: str, archive: str) -> Path:
-    return Path(state_directory, PARTS_DIRECTORY, f"{kind}-{archive}")
 
 
 def _pattern_of_similar_files(name: str) -> str:

@@ -33,6 +33,7 @@ from __future__ import annotations
 
 import re
 from enum import Enum, auto
+from typing import NamedTuple
 
 _EXECUTED_FILE_PATTERN = re.compile(
     r"""
@@ -61,6 +62,24 @@ _TOOL_ENTRY_PATTERN = re.compile(
 _RENAME_ADVICE = "write it under another name, or remove it if an earlier run has left it"
 
 
+class PlacementRules(NamedTuple):
+    """What is taken from hosts without a run on this computer that vouches for it."""
+
+    places_without_pattern: bool
+    """Whether a file that no pattern covers may be put into a work directory."""
+    loads_pickles: bool
+    """Whether the user may set ``trust_results``."""
+
+    @classmethod
+    def of(cls, are_hosts_private: bool | None) -> PlacementRules:
+        """Archives of earlier releases have None, and were made as for public hosts."""
+        return FROM_PRIVATE_HOSTS if are_hosts_private else FROM_PUBLIC_HOSTS
+
+
+FROM_PRIVATE_HOSTS = PlacementRules(places_without_pattern=True, loads_pickles=True)
+FROM_PUBLIC_HOSTS = PlacementRules(places_without_pattern=False, loads_pickles=False)
+
+
 class Existing(Enum):
     """What is at the path of a returned file."""
 
@@ -73,7 +92,10 @@ class Existing(Enum):
 
 
 def reason_to_need_pattern(
-    name: str | None, *, are_hosts_private: bool = True, is_in_installation: bool = False
+    name: str | None,
+    *,
+    rules: PlacementRules = FROM_PRIVATE_HOSTS,
+    is_in_installation: bool = False,
 ) -> str | None:
     """Return why a file that no pattern covers is not put in place, or None if it is.
 
@@ -82,7 +104,7 @@ def reason_to_need_pattern(
     >>> [reason_to_need_pattern(name) for name in ("out/1.csv", "out/Makefile")]
     [None, 'has a name that tools execute']
     """
-    if not are_hosts_private:
+    if not rules.places_without_pattern:
         return "is unlike any file that the calls have written here"
     if name is None:
         return "is outside the directories that the program works in or names"

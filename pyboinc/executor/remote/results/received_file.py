@@ -121,9 +121,7 @@ class ReceivedFile:
         if any(each.is_rewritten(self.name) for each in self.derived):
             return False
         # The review sends such a call again with the file, if that is allowed and in doubt.
-        requirements = self.job.requirements
-        is_reviewed = requirements.is_trial_incomplete and requirements.are_hosts_private
-        return self.kind == APPENDED or bool(is_reviewed)
+        return self.kind == APPENDED or self.job.requirements.relies_on_requests
 
     @property
     def is_scratch(self) -> bool:
@@ -136,7 +134,7 @@ class ReceivedFile:
         """Whether the file at its path goes with this call or with others, to be read."""
         requirements = self.job.requirements
         if self.name in self.job.options.possible_outputs:
-            return self.name in self.report.read
+            return self.name in self.report.outputs_read
         if requirements.returns_any_file and self.job.digest_of(self.path) is not None:
             return True
         path = str(self.path)

@@ -47,6 +47,7 @@ class ReturnedFiles:
 
     def __init__(self, directory: JobDirectory, warn: Callable[[str], None]) -> None:
         self._directory = directory
+        self._writers = directory.writers
         self._notes = FileNotes(warn)
         self._destinations = Destinations(directory)
         self._creators = TextLog(directory.paths.creators)
@@ -88,7 +89,7 @@ class ReturnedFiles:
             if problem is None:
                 self._place(file, position, is_new)
             elif file.name not in file.function.derived_outputs.skipped:
-                may_be_allowed = file.is_append and file.job.requirements.is_trial_incomplete
+                may_be_allowed = file.is_append and file.job.requirements.trial.is_incomplete
                 if may_be_allowed or problem == missing_permission(file):
                     problem = f"{problem}; {advise_outputs(files)}"
                 left_out[file.display_name] = problem
@@ -120,7 +121,7 @@ class ReturnedFiles:
         for entry in takewhile(lambda each: not each.exists(), [file.path, *file.path.parents]):
             self._creators.set(str(entry), str(file.job.sequence))
             if entry != file.path:
-                self._directory.writers.set(f"{entry}/", file.function.name)
+                self._writers.set(f"{entry}/", file.function.name)
 
     def _append(self, key: str, file: ReceivedFile, is_new: bool, is_from_hosts: bool) -> None:
         path = file.path
@@ -129,7 +130,7 @@ class ReturnedFiles:
             self._notes.users_file(file, "appended to", self._keep(path))
         header, rows = _header_and_rows(file)
         self._appends.append(key, path, rows, header)
-        self._directory.writers.set(str(path), file.function.name)
+        self._writers.set(str(path), file.function.name)
         if is_from_hosts:
             self._destinations.record_append(path)
 
@@ -146,7 +147,7 @@ class ReturnedFiles:
                 self._keep_existing(file, is_new)
             write_copy(file.path, file.content)
         self._destinations.record_write(file)
-        self._directory.writers.set(str(file.path), file.function.name)
+        self._writers.set(str(file.path), file.function.name)
 
     def _is_collision(self, file: ReceivedFile) -> bool:
         return str(file.path) in RETURNED_PATHS and not self._is_meant_to_replace(file)

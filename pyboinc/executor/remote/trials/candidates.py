@@ -10,10 +10,7 @@ from pyboinc.executor.call_reads import ARGUMENTS, Dependency
 from pyboinc.executor.inherited_files import list_open_files
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.packing.requirements import Requirements
-from pyboinc.executor.remote.program.remote_function import (
-    RemoteCall,
-    RemoteFunction,
-)
+from pyboinc.executor.remote.program.remote_function import RemoteCall, RemoteFunction
 from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.launcher import Trial
 from pyboinc.master.caller import program_arguments

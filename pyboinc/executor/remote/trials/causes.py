@@ -13,12 +13,9 @@ from collections.abc import Iterable, Iterator
 from pyboinc import system
 from pyboinc.credentials import redact
 from pyboinc.executor.paths_in_text import paths_in
-from pyboinc.executor.remote.packing.data_files import describe_withheld, files_to_send
+from pyboinc.executor.remote.packing.data_files import describe_withheld
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
-from pyboinc.executor.remote.program.remote_function import (
-    RemoteFunction,
-    shown_name,
-)
+from pyboinc.executor.remote.program.remote_function import RemoteFunction, shown_name
 from pyboinc.executor.remote.program.unsendable_objects import explain_unsendable
 from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.executor.remote.trials import trial_files
@@ -55,7 +52,7 @@ def explain_problem(
     archive: FunctionArchive, tried: TriedCalls, reports: HostReports, others: Iterable[str]
 ) -> str:
     """Return the error text for a failed comparison.  *others* are further possible causes."""
-    trials, problem, _ = tried.comparison
+    trials, problem, *_ = tried.comparison
     function = archive.function
     if confirmed := [*_absolute_paths(function, trials), *_missing_variables(function, trials)]:
         return "\n".join([*confirmed, without_advice(str(problem))])
@@ -118,7 +115,7 @@ def _missing_variables(function: RemoteFunction, trials: TrialPair) -> Iterator[
 
 
 def _withheld_files(archive: FunctionArchive) -> Iterator[str]:
-    if withheld := files_to_send(archive.function, archive.requirements.paths).withheld:
+    if withheld := archive.needs.select_data(archive.requirements.paths).withheld:
         yield describe_withheld(archive.function, withheld)
 
 

@@ -7,12 +7,13 @@ failed to find in the sandbox.  Adding files only at that point avoids sending u
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from hashlib import sha256
 from io import BytesIO
+from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 from zipfile import ZipFile
@@ -25,18 +26,18 @@ from pyboinc.config.table import count_cores, physical_memory
 from pyboinc.errors import ConfigurationError, EncodeError
 from pyboinc.executor import simulation_hooks
 from pyboinc.executor.call_reads import MISSING
+from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.local.trial_options import HIDDEN_PROGRAM, IMPORT_ONLY
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
+from pyboinc.executor.remote.needs import MAX_BYTES_FOR_EACH_HOST
+from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.function_archive import (
     FunctionArchive,
     PreparedJob,
     archive_bytes,
 )
 from pyboinc.executor.remote.packing.requirements import Requirements
-from pyboinc.executor.remote.patterns.derived_inputs import MAX_BYTES_FOR_EACH_HOST
-from pyboinc.executor.remote.program.remote_function import (
-    RemoteCall,
-)
+from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.early_sandbox import EarlySandbox
 from pyboinc.executor.remote.trials.launcher import (
@@ -89,6 +90,11 @@ class CallComparison(NamedTuple):
     problem: str | None
     supplied: MissingFiles
     """The files that the sandbox was given because the calls lacked them."""
+    paths: Sequence[Set[str]] = ()
+    """For each call, all that it has had there besides the archive and its arguments."""
+
+    def observation_of(self, calls: Sequence[RemoteCall]) -> Observation:
+        return Observation(paths_by_call=dict(zip(calls, self.paths, strict=False)))
 
 
 class TriedCalls(NamedTuple):
@@ -97,23 +103,30 @@ class TriedCalls(NamedTuple):
 
 
 class CallComparer:
-    """Tries the calls of *builder*'s function, and records how long they take."""
+    """Tries the calls of *builder*'s function, and records in *call_time* how long they take."""
 
-    def __init__(self, builder: ArchiveBuilder, launcher: TrialLauncher) -> None:
+    def __init__(
+        self, builder: ArchiveBuilder, launcher: TrialLauncher, call_time: CallTime
+    ) -> None:
         self.builder = builder
         self.launcher = launcher
+        self.call_time = call_time
+        self.needs = builder.needs
         self.function = builder.function
+        self.program = builder.program
         self.settings = builder.settings
         self.hosts = builder.hosts
         self.jobs = builder.jobs
         self.reports = builder.reports
-        self.writers = builder.requests.writers
+        self.writers = builder.writers
+        self._requests = builder.requests
+        self._archives = builder.archives
 
     def early_sandbox(
         self, calls: Sequence[RemoteCall], guess: Callable[[], FunctionArchive]
     ) -> EarlySandbox:
         """Return the sandbox that :meth:`run_locally` may start, with the archive from *guess*."""
-        return EarlySandbox(calls, guess, self._start_early, self.reports)
+        return EarlySandbox(list(calls), guess, self._start_early, self.reports)
 
     def _start_early(
         self, archive: FunctionArchive, calls: Sequence[RemoteCall], stack: ExitStack
@@ -130,13 +143,10 @@ class CallComparer:
         trial = run(beside.start_or_restart) if beside and may_overlap else run()
         if self._move_conflicting_output(trial):
             return self.run_locally(calls)
-        trial = trial_files.request_files_read(
-            self.function, trial, self.builder.requests.is_allowed
-        )
-        for path in trial_files.lasting_writes(self.function, trial):
-            self.jobs.written_by_trials.add(path)
-            if self.settings.outputs:
-                self.writers.set(path, self.function.name)
+        trial, seen = trial_files.observe_local_run(self.needs, trial, self._requests.is_allowed)
+        self.needs.add(seen)
+        for path in seen.written_by_trials if self.settings.outputs else ():
+            self.writers.set(path, self.function.name)
         self._record_duration(trial)
         # Retry without the sandbox, in case its C code locked a file that both trials use.
         has_raised = trial.output.exceptions and not trial.was_cut_short
@@ -146,7 +156,7 @@ class CallComparer:
         return trial
 
     def _record_duration(self, trial: Trial) -> None:
-        call_time = self.builder.call_time
+        call_time = self.call_time
         if self.launcher.lacks_gpu and not trial.has_only_results:
             call_time.was_tried = True  # it failed without a GPU, so its duration is meaningless
         elif not self.hosts.are_simulated:  # a simulation must not depend on real time
@@ -160,7 +170,9 @@ class CallComparer:
         leftovers = find_leftovers(self.function, self.writers)
         if not move_aside(self.function, conflict, leftovers):
             return False
-        self.jobs.written_by_trials |= leftovers  # keeps other calls' old outputs off hosts
+        self.needs.add(
+            Observation(written_by_trials=leftovers)
+        )  # keeps other old outputs off hosts
         return True
 
     def run_in_sandbox(
@@ -189,7 +201,7 @@ class CallComparer:
 
     def _archive_of(self, job: PreparedJob) -> PackedArchive:
         """Return the archive of *job* with its data, once its large files are stored."""
-        self.builder.store.archives.store_large_files(job.packed)
+        self._archives.store_large_files(job.packed)
         return replace(job.packed, data=archive_bytes(self.function, job.packed))
 
     def compare(
@@ -199,18 +211,30 @@ class CallComparer:
         calls: Sequence[RemoteCall],
         early: EarlySandbox | None = None,
     ) -> CallComparison:
-        """Run *calls* in the sandbox, and add the files that they need to their ``extra_paths``.
+        """Run copies of *calls* in the sandbox, which get the files that they need.
 
         The *early* sandbox may have made one of the runs already.
         """
-
-        calls[0].add_paths(trial_files.directories_written_to(self.function, local))
+        directories = trial_files.directories_written_to(self.function, local)
+        calls = _copies(calls, [directories])
         job = self.jobs.for_trial(archive, calls)
         marker = _passed_trial_marker(archive.requirements, job)
         if marker is not None and marker.exists():
             trials = TrialPair(self.function.name, local, local._replace(stderr=""))
-            return CallComparison(trials, None, MissingFiles.none())
-        trials, supplied = self._run_adding_files(archive, local, calls, job, early)
+            return CallComparison(trials, None, MissingFiles.none(), _paths_of(calls))
+
+        supplied = MissingFiles.none()
+        trials, missing = self._run_sandbox(archive, local, calls, job, early)
+        for _ in range(_MAX_REPEATS):
+            if not (missing.names and self._should_supply(archive, trials, calls, missing)):
+                break
+            larger = _copies(calls, (map(self.program.path_for, each) for each in missing.by_call))
+            if (larger_job := self._job_with(archive, larger, missing)) is None:
+                break
+            calls = larger
+            supplied = supplied.joined(missing)
+            trials, missing = self._run_sandbox(archive, local, calls, larger_job, early)
+
         problem = self._find_problem(archive, trials, calls)
         if problem and early and early.was_taken:
             # Confirm the problem in a regular sandbox, which runs with nothing in parallel.
@@ -222,37 +246,23 @@ class CallComparer:
             # The marker is a directory, because the simulator would count a new file as one that
             # the user's program has written.
             marker.mkdir(parents=True, exist_ok=True)
-        return CallComparison(trials, problem, supplied)
+        return CallComparison(trials, problem, supplied, _paths_of(calls))
 
-    def _run_adding_files(
+    def _run_sandbox(
         self,
         archive: FunctionArchive,
         local: Trial,
         calls: Sequence[RemoteCall],
-        first_job: PreparedJob,
+        job: PreparedJob,
         early: EarlySandbox | None,
     ) -> tuple[TrialPair, MissingFiles]:
-        """Rerun the sandbox while files are missing; return the last trials and the added files."""
-
-        def run(job: PreparedJob) -> tuple[TrialPair, MissingFiles]:
-            # While the sandbox runs, a host's request may give the same calls further files.
-            sent = archive.names_sent(calls)
-            remote = early.take(archive, calls, local) if early else None
-            trials = TrialPair(self.function.name, local, remote or self._run_job(job))
-            sent.update(map(self.function.program.name_of, self.jobs.written_by_trials))
-            return trials, trial_files.find_missing_files(archive, calls, trials, sent)
-
-        supplied = MissingFiles.none()
-        trials, missing = run(first_job)
-        for _ in range(_MAX_REPEATS):
-            if not (missing.names and self._should_supply(archive, trials, calls, missing)):
-                break
-            larger_job = self._job_with(archive, calls, missing)
-            if larger_job is None:
-                break
-            supplied = supplied.joined(missing)
-            trials, missing = run(larger_job)
-        return trials, supplied
+        """Run the *job* of *calls* once; return both trials, and the files that it has lacked."""
+        sent = archive.names_sent(calls)
+        remote = (early.take(archive, calls, local) if early else None) or self._run_job(job)
+        sent.update(map(self.program.name_of, self.needs.known.written_by_trials))
+        self.needs.add(trial_files.observe_lookups(self.needs, remote, len(calls), sent))
+        trials = TrialPair(self.function.name, local, remote)
+        return trials, trial_files.find_missing_files(archive, calls, trials, sent)
 
     def _should_supply(
         self,
@@ -262,32 +272,27 @@ class CallComparer:
         missing: MissingFiles,
     ) -> bool:
         """Whether the *missing* files may have affected the outcome in the sandbox."""
-        are_alike = trials.are_alike(self.function.program.job_directory)
+        are_alike = trials.are_alike(self.program.job_directory)
         if are_alike and not any(self._file_differences(archive, trials)):
             return False
-        if self.hosts.are_private:
+        if archive.requirements.send_rules.sends_guesses:
             return True
         # For public hosts, extra files may stop the run with a request for `include`.  So files
         # that were only listed, or that the sandbox recreated, count only if the trials differ.
         recreated = trial_files.returned_by_host(self.function, trials.remote.output)
-        read = missing.names - missing.listed - set(map(self.function.program.name_of, recreated))
+        read = missing.names - missing.listed - set(map(self.program.name_of, recreated))
         return bool(read or self._find_problem(archive, trials, calls))
 
     def _job_with(
         self, archive: FunctionArchive, calls: Sequence[RemoteCall], missing: MissingFiles
     ) -> PreparedJob | None:
-        """Return a job of *calls* with the *missing* files; None if those cannot be sent."""
-        only_listed = self.function.derived_inputs.size_of(missing.listed)
+        """Return a job of *calls*, which have the *missing* files; None if those cannot be sent."""
+        only_listed = self.needs.size_of(missing.listed)
         if only_listed > MAX_BYTES_FOR_EACH_HOST or len(missing.listed) > MAX_MEMBERS:
             return None
-        before = [call.extra_paths for call in calls]
-        for call, names in zip(calls, missing.by_call, strict=True):
-            call.add_paths(map(self.function.program.path_for, names))
         try:
             return self.jobs.for_trial(archive, calls)
         except (ConfigurationError, EncodeError):  # they have a credential, or do not fit
-            for call, paths in zip(calls, before, strict=True):
-                call.extra_paths = paths
             if missing.names - missing.listed:
                 raise
             return None
@@ -421,9 +426,9 @@ class CallComparer:
                 for path, digest in expected.items()
                 if path in repeated
             }
-        program = self.function.program
+        program = self.program
         returned = trial_files.returned_by_host(self.function, remote)
-        returned |= dict.fromkeys(map(program.path_for, remote.report(0).left))
+        returned |= dict.fromkeys(map(program.path_for, remote.report(0).unreturned_files))
         # A local trial sees a file under its real path, and a host under that of a link to it.
         returned |= {os.path.realpath(path): returned[path] for path in list(returned)}
         missing, different = FileDifferences.between(expected, returned, program.working_directory)
@@ -432,6 +437,18 @@ class CallComparer:
         return FileDifferences(
             [*filter(may_be_result, missing)], [*filter(may_be_result, different)]
         )
+
+
+def _copies(
+    calls: Sequence[RemoteCall], paths_by_call: Iterable[Iterable[str]]
+) -> list[RemoteCall]:
+    """A host's request may change the calls themselves while a sandbox runs."""
+    padded = chain(paths_by_call, [()] * len(calls))
+    return [call.with_paths(paths) for call, paths in zip(calls, padded, strict=False)]
+
+
+def _paths_of(calls: Sequence[RemoteCall]) -> list[frozenset[str]]:
+    return [call.extra_paths for call in calls]
 
 
 def _may_overlap(settings: Settings, hosts: Hosts) -> bool:

@@ -17,17 +17,13 @@ from pyboinc.executor import simulation_hooks
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
-from pyboinc.executor.remote.packing.requirements import Requirements
+from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.trials import trial_notes
 from pyboinc.executor.remote.trials.background import BackgroundTask
 from pyboinc.executor.remote.trials.comparison import CallComparer
 from pyboinc.executor.remote.trials.findings import Repeat, TrialFindings, key_of_code
-from pyboinc.executor.remote.trials.function_trial import (
-    MAX_WAIT_SECONDS,
-    FunctionTrial,
-    sample,
-)
+from pyboinc.executor.remote.trials.function_trial import MAX_WAIT_SECONDS, FunctionTrial, sample
 from pyboinc.executor.remote.trials.launcher import OutOfMemory, time_limit
 from pyboinc.executor.remote.trials.output_trials import OutputTrials
 
@@ -65,7 +61,7 @@ class TrialCoordinator:
         )
         if self._background:
             trial.inherited = self._background.provisional.requirements
-            return trial.draft(awaits_trial=True)
+            return trial.draft(TrialState.RUNNING)
         if builder.skips_trial:
             return self._without_trial(trial)
         if builder.hosts.are_simulated:  # a simulation must not depend on real time
@@ -122,8 +118,7 @@ class TrialCoordinator:
         return archive
 
     def _from_findings(self, trial: FunctionTrial, findings: TrialFindings) -> FunctionArchive:
-        findings.pass_on(trial.function, self.builder.call_time)
-        self.builder.programs.update(findings.archive.requirements.programs)
+        findings.pass_on(trial.needs, self.comparer.call_time)
         trial.inherited = findings.archive.requirements
         if findings.repeat is Repeat.PROBE:
             trial.probe()
@@ -149,7 +144,7 @@ class TrialCoordinator:
     def _continue_in_background(
         self, trial: FunctionTrial, task: BackgroundTask[FunctionArchive]
     ) -> FunctionArchive:
-        archive = trial.draft(awaits_trial=True)
+        archive = trial.draft(TrialState.RUNNING)
         archive.add_notes([notes.trial_continues(trial.function.name)])
         trial.has_sent_jobs = True
         self._background = _BackgroundTrial(task, archive)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Self
 
@@ -34,7 +34,7 @@ StartSandbox = Callable[[FunctionArchive, Sequence[RemoteCall], ExitStack], Runn
 class EarlySandbox:
     """A context manager that runs *calls* speculatively, with the archive that *guess* returns."""
 
-    calls: Sequence[RemoteCall]
+    calls: list[RemoteCall]
     guess: Callable[[], FunctionArchive]
     start: StartSandbox
     reports: HostReports
@@ -45,7 +45,7 @@ class EarlySandbox:
     _stack: ExitStack = field(default_factory=ExitStack, init=False)
 
     def __post_init__(self) -> None:
-        self.calls = [replace(call) for call in self.calls]  # guessed files must not be sent
+        self.calls = [call.with_paths(()) for call in self.calls]  # guessed files must not be sent
 
     def __enter__(self) -> Self:
         return self
@@ -82,7 +82,8 @@ class EarlySandbox:
                 archive.requirements, [call], patterns, has_failed=True
             )
             # Lookups by C code are not reported, so fall back to the files in the arguments.
-            call.add_paths([*map(archive.function.program.path_for, names)] or call.files)
+            paths = [*map(archive.program.path_for, names)] or call.files
+            self.calls[position] = call.with_paths(paths)
         # A call may have listed a whole data set, which is too much to copy on a guess.
         new_files = _files_of(archive, self.calls) - files_before
         return bool(new_files) and sum(map(os.path.getsize, new_files)) <= MAX_ARCHIVE_BYTES

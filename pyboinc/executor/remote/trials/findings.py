@@ -17,13 +17,10 @@ from pyboinc.analysis.send_policy import RequestedBy, is_program
 from pyboinc.executor.call_reads import Dependency
 from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.local.dependency_hashes import hash_process_settings, package_variables
-from pyboinc.executor.remote.packing.data_files import files_to_send
+from pyboinc.executor.remote.needs import Needs
+from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
-from pyboinc.executor.remote.patterns.derived_outputs import extend
-from pyboinc.executor.remote.program.remote_function import (
-    RemoteCall,
-    RemoteFunction,
-)
+from pyboinc.executor.remote.program.remote_function import RemoteCall, RemoteFunction
 from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.function_trial import FunctionTrial
 from pyboinc.executor.remote.trials.launcher import Trial
@@ -52,26 +49,32 @@ class TrialFindings:
     @classmethod
     def of(cls, trial: FunctionTrial, archive: FunctionArchive) -> TrialFindings:
         settings = _library_settings(trial.function)
-        return cls(archive, trial.builder.call_time, _repeat_after(trial), settings)
+        return cls(archive, trial.comparer.call_time, _repeat_after(trial), settings)
 
     def hold_for(self, function: RemoteFunction) -> bool:
         current = _library_settings(function)
         are_same = all(current.get(name) == value for name, value in self.settings.items())
         return are_same and self.repeat is not Repeat.TRIAL
 
-    def pass_on(self, function: RemoteFunction, call_time: CallTime) -> None:
-        """Give another pool's snapshot of the same *function* all that is known about it."""
-        tried = self.archive.function
-        if function is tried:
+    def pass_on(self, needs: Needs, call_time: CallTime) -> None:
+        """Give another pool's *needs* of the same function all that is known about it."""
+        function = needs.function
+        tried = self.archive.needs
+        if needs is tried:
             return
         call_time.adopt(self.call_time)
-        function.definitions.adopt_findings(tried.definitions)
-        sent = files_to_send(tried, self.archive.files).sent
-        function.outgoing.request(sent, RequestedBy.CALL)
-        function.derived_inputs.are_sent_in_advance = tried.derived_inputs.are_sent_in_advance
-        extend(function.derived_inputs.patterns, tried.derived_inputs.patterns)
-        function.derived_outputs.update(tried.derived_outputs)
-        function.derived_outputs.save(function.state_directory, function.version)
+        if function is not tried.function:
+            function.definitions.adopt_findings(tried.function.definitions)
+        sent = map(str, tried.select_data(self.archive.files).sent.values())
+        known = Observation(
+            file_reasons=dict.fromkeys(sent, RequestedBy.CALL),
+            input_patterns=tried.known.input_patterns,
+            has_too_many_inputs=tried.known.has_too_many_inputs,
+            outputs=tried.outputs,
+            programs=self.archive.requirements.programs,
+        )
+        needs.add(known)
+        needs.save_outputs()
         if tried.program.sends_compiled:
             function.late_files.add_compiled_files()
 
@@ -98,22 +101,22 @@ def _library_settings(function: RemoteFunction) -> dict[Any, str]:
 def _repeat_after(trial: FunctionTrial) -> Repeat:
     function = trial.function
     runs = trial.local_runs
-    if not trial.comparer.launcher.has_slow_calls:
+    if not trial.launcher.has_slow_calls:
         uses_files = any(trial_files.uses_files(function, run) for run in runs.values())
         return Repeat.TRIAL if uses_files else Repeat.NOTHING
-    needs_probe = any(_has_hidden_inputs(function, call, run) for call, run in runs.items())
+    needs_probe = any(_has_hidden_inputs(trial.needs, call, run) for call, run in runs.items())
     return Repeat.PROBE if needs_probe else Repeat.NOTHING
 
 
-def _has_hidden_inputs(function: RemoteFunction, call: RemoteCall, run: Trial) -> bool:
+def _has_hidden_inputs(needs: Needs, call: RemoteCall, run: Trial) -> bool:
     """Whether *call* has found inputs in a way that a host cannot stop for."""
 
     def is_hidden_from_hosts(read: Dependency) -> bool:
-        path = function.program.path_for(read.name)
+        path = needs.program.path_for(read.name)
         if read.kind is ReadKind.OPENED:  # by C code or a subprocess
             return path not in call.files and os.path.isfile(path) and not is_program(Path(path))
         if read.kind is ReadKind.PATH and path not in call.files:
-            return os.path.isdir(path) or not function.outgoing.are_hosts_private
+            return os.path.isdir(path) or not needs.rules.grants_requests
         return read.kind is ReadKind.MATCHES
 
     return any(is_hidden_from_hosts(read) for each in run.output.records for read in each.reads)

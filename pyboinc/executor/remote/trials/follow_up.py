@@ -11,15 +11,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
+from weakref import WeakSet
 
 from pyboinc.errors import ConfigurationError, EncodeError, SlaveError
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.call_review import CallReview, CallVerdict, ReturnedCall
-from pyboinc.executor.remote.function_programs import ProgramNeed
+from pyboinc.executor.remote.function_programs import require
+from pyboinc.executor.remote.observation import Observation, merge
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
-from pyboinc.executor.remote.patterns.derived_outputs import extend
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.refusals import copy_error
 from pyboinc.executor.remote.trials import trial_files
@@ -36,17 +37,22 @@ _MAX_FRUITLESS_TRIALS = 3
 
 @dataclass
 class FollowUpTrials:
-    """The follow-up trials of one function.  *archive_for* returns an archive for a call."""
+    """The follow-up trials of one function.  *archive_for* returns an archive for calls."""
 
     review: CallReview
     comparer: CallComparer
     outputs: OutputTrials
-    archive_for: Callable[[RemoteCall], FunctionArchive]
+    archive_for: Callable[[list[RemoteCall]], FunctionArchive]
     show_note: Callable[[str], None]
     task: BackgroundTask[None] | None = field(default=None, init=False)
+    _tried_calls: WeakSet[RemoteCall] = field(default_factory=WeakSet, init=False)
     _calls_to_resend: set[RemoteCall] = field(default_factory=set, init=False)
     _fruitless_trials: int = field(default=0, init=False)
     _host_error: SlaveError | None = field(default=None, init=False)
+
+    def __post_init__(self) -> None:
+        self.needs = self.comparer.needs
+        self.function = self.comparer.function
 
     def decide(self, returned: ReturnedCall) -> CallVerdict:
         """Start a trial of the call if that may help.  After ``HOLD``, ask again when it has ended.
@@ -59,18 +65,18 @@ class FollowUpTrials:
         if self.task:
             return CallVerdict.HOLD
         if programs := self.review.programs_in_doubt(returned):
-            self.show_note(notes.comparing_without(self.comparer.function.name, sorted(programs)))
+            self.show_note(notes.comparing_without(self.function.name, sorted(programs)))
             self.task = BackgroundTask(partial(self._decide_on_programs, programs, returned))
             return CallVerdict.HOLD
         has_given_up = self._fruitless_trials >= _MAX_FRUITLESS_TRIALS
-        if call.was_tried_here or has_given_up or self.comparer.builder.skips_trial:
+        if call in self._tried_calls or has_given_up or self.comparer.builder.skips_trial:
             return CallVerdict.ACCEPT
-        call.was_tried_here = True
+        self._tried_calls.add(call)
         try:
-            archive = self.archive_for(call)
+            archive = self.archive_for([call])
         except (ConfigurationError, EncodeError):  # the host's own result stands
             return CallVerdict.ACCEPT
-        self.show_note(notes.follow_up(self.comparer.function.name, self.comparer.hosts))
+        self.show_note(notes.follow_up(self.function.name, _has_time_limit(archive)))
         self.task = BackgroundTask(partial(self._run, archive, returned))
         return CallVerdict.HOLD
 
@@ -100,7 +106,7 @@ class FollowUpTrials:
     def _run(self, archive: FunctionArchive, returned: ReturnedCall) -> None:
         needed_pattern = self.review.needs_pattern(returned)
         try:
-            with nullcontext() if self.comparer.hosts.are_private else time_limit(None):
+            with nullcontext() if _has_time_limit(archive) else time_limit(None):
                 has_new_inputs = self._try_call(archive, returned)
         except (ConfigurationError, EncodeError, OutOfMemory):  # the host's own result stands
             has_new_inputs = False
@@ -115,10 +121,10 @@ class FollowUpTrials:
             local = self.comparer.run_locally([returned.call])
         except (ConfigurationError, EncodeError, OutOfMemory):
             local = Trial.empty()
-        if does_the_same(self.comparer.function, returned, local):
-            self.review.programs.harmless_queries.update(returned.report.failed_queries)
+        if does_the_same(self.function, returned, local):
+            self.needs.add(Observation(harmless_queries=set(returned.report.failed_queries)))
         else:
-            self.review.programs.update(dict.fromkeys(names, ProgramNeed.REQUIRED))
+            self.needs.add(require(names))
 
     def _try_call(self, archive: FunctionArchive, returned: ReturnedCall) -> bool:
         """Learn from a trial of the call; return whether it has got further inputs."""
@@ -128,33 +134,37 @@ class FollowUpTrials:
             self._learn_outputs(archive, call, comparer.run_in_sandbox(archive, [call]))
             return False
 
-        paths_before = call.extra_paths
         local = comparer.run_locally([call])
-        trials, problem, supplied = comparer.compare(archive, local, [call])
+        comparison = comparer.compare(archive, local, [call])
+        trials, problem, supplied, [paths] = comparison
         has_raised = bool(trials.remote.output.exceptions)
         if not has_raised:
-            self._learn_outputs(archive, call, trials.remote)
-        needs_guess = not comparer.hosts.are_private and supplied.listed
+            self._learn_outputs(archive, call.with_paths(paths), trials.remote)
+        needs_guess = supplied.listed and not archive.requirements.send_rules.sends_guesses
         if problem or has_raised or needs_guess:
-            call.extra_paths = paths_before
             return False
 
-        inputs = comparer.function.derived_inputs
-        inputs.observe(supplied.names | trial_files.data_files_read(comparer.function, local, 0))
-        extend(inputs.patterns, inputs.patterns_for(supplied.names))
+        has_new_paths = not paths <= call.extra_paths
+        seen = Observation.of_inputs(
+            supplied.names | trial_files.data_files_read(self.needs, local, 0)
+        )
+        patterns = merge(self.needs.known, seen).patterns_for(supplied.names)
+        self.needs.add(replace(seen, paths_by_call={call: paths}, input_patterns=set(patterns)))
         self.outputs.learn_directories(local)
         if not supplied.names and self.review.lacks_expected_files(returned):
             self._blame_hosts_if_written(trials.remote)
-        has_new_directory = returned.error is not None and call.extra_paths != paths_before
-        return bool(supplied.names) or has_new_directory
+        return bool(supplied.names) or (returned.error is not None and has_new_paths)
 
     def _learn_outputs(self, archive: FunctionArchive, call: RemoteCall, trial: Trial) -> None:
         self.outputs.learn(archive, list(SandboxedCall.all_of(trial, [call])))
 
     def _blame_hosts_if_written(self, sandbox: Trial) -> None:
-        function = self.comparer.function
-        derived = function.derived_outputs
+        derived = self.needs.outputs
         for _, name, _ in sandbox.output.returned_files.get(0, ()):
             if derived.covers(name) and name not in derived.skipped and may_be_result(name):
-                self._host_error = SlaveError(notes.nothing_written(function, name))
+                self._host_error = SlaveError(notes.nothing_written(self.function, name))
                 return
+
+
+def _has_time_limit(archive: FunctionArchive) -> bool:
+    return archive.requirements.placement_rules.places_without_pattern

@@ -25,12 +25,11 @@ from pyboinc.executor.named_directories import own_directories_of
 from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
+from pyboinc.executor.remote.needs import MAX_BYTES_FOR_EACH_HOST
+from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
-from pyboinc.executor.remote.packing.requirements import Requirements
-from pyboinc.executor.remote.program.remote_function import (
-    RemoteCall,
-    RemoteFunction,
-)
+from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
+from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.program.replaced_functions import find_replaced
 from pyboinc.executor.remote.program.unsendable_objects import explain_shared_object
 from pyboinc.executor.remote.trials import trial_files, trial_notes
@@ -39,7 +38,12 @@ from pyboinc.executor.remote.trials.candidates import candidate_requirements, wi
 from pyboinc.executor.remote.trials.causes import explain_problem
 from pyboinc.executor.remote.trials.comparison import CallComparer, CallComparison, TriedCalls
 from pyboinc.executor.remote.trials.early_sandbox import EarlySandbox
-from pyboinc.executor.remote.trials.input_trials import add_derived_inputs, send_on_demand
+from pyboinc.executor.remote.trials.input_trials import (
+    describe_unobserved_inputs,
+    describe_unread_inputs,
+    observe_inputs,
+    with_common_inputs,
+)
 from pyboinc.executor.remote.trials.launcher import (
     SAMPLE_SECONDS,
     OutOfMemory,
@@ -84,13 +88,17 @@ class FunctionTrial:
         init=False, default_factory=lambda: time.monotonic() + MAX_WAIT_SECONDS
     )
 
-    @property
-    def function(self) -> RemoteFunction:
-        return self.builder.function
+    def __post_init__(self) -> None:
+        self.needs = self.builder.needs
+        self.function = self.builder.function
+        self.definitions = self.function.definitions
+        self.late_files = self.function.late_files
+        self.hosts = self.builder.hosts
+        self.launcher = self.comparer.launcher
 
     def should_start_hosts(self) -> bool:
         """Whether hosts have waited long enough.  A trial of quick calls ends soon in any case."""
-        return self.comparer.launcher.has_slow_calls and time.monotonic() >= self._deadline
+        return self.launcher.has_slow_calls and time.monotonic() >= self._deadline
 
     def run(self) -> FunctionArchive:
         """Return a tested archive; raise ``ConfigurationError`` if calls differ with every one."""
@@ -106,9 +114,9 @@ class FunctionTrial:
         with suppress(OutOfMemory):  # a draft is made from whatever has been seen
             self._probe_last_call(self._probe(self.first_call))
 
-    def draft(self, awaits_trial: bool = False) -> FunctionArchive:
+    def draft(self, state: TrialState = TrialState.SKIPPED) -> FunctionArchive:
         """Return an untested archive with what the local runs so far have read."""
-        return self._with_adjusted_contents(partial(self._draft, awaits_trial))
+        return self._with_adjusted_contents(partial(self._draft, state))
 
     def _with_adjusted_contents(self, build: Callable[[], FunctionArchive]) -> FunctionArchive:
         while True:
@@ -119,29 +127,25 @@ class FunctionTrial:
                 # crashes when it loads one.  Neither error tells the user what to do.
                 if explanation := explain_shared_object(self.function.sent_values()):
                     raise self._refusal(explanation) from error
-                if not (self.builder.hosts.are_managed and self._adjust_contents(error)):
+                if not (self.hosts.are_managed and self._adjust_contents(error)):
                     raise
 
     def _adjust_contents(self, error: ConfigurationError) -> bool:
         """Change what a lab gets after *error*; return whether another attempt may succeed."""
         if isinstance(error, ArchiveTooLarge):
-            return self.function.late_files.leave_out()
+            return self.late_files.leave_out()
         # Compiled modules rule out hosts of other platforms, so they are the last resort.
-        return self.function.late_files.add_compiled_files()
+        return self.late_files.add_compiled_files()
 
     def _refusal(self, problem: str) -> ConfigurationError:
-        return ConfigurationError(notes.refusal(self.builder.hosts, problem, self.has_sent_jobs))
+        return ConfigurationError(notes.refusal(self.hosts, problem, self.has_sent_jobs))
 
     # The untested archive.
 
-    def _draft(self, awaits_trial: bool) -> FunctionArchive:
+    def _draft(self, state: TrialState) -> FunctionArchive:
         first_run = self.local_runs.get(self.first_call)
         requirements = next(iter(self._candidates(first_run)))
-        archive = self.builder.pack(
-            replace(
-                requirements, is_tested=False, is_trial_incomplete=True, awaits_trial=awaits_trial
-            )
-        )
+        archive = self.builder.pack(replace(requirements, trial=state))
         if tried := [self._untested(archive, [call], run) for call, run in self.local_runs.items()]:
             self.outputs.learn_from_local_runs(archive, tried)
             archive = self._with_derived_inputs(archive, tried)
@@ -154,7 +158,7 @@ class FunctionTrial:
         self, archive: FunctionArchive, calls: Sequence[RemoteCall], local: Trial
     ) -> TriedCalls:
         """Stand in for a comparison, assuming that *calls* need all that they have read."""
-        read = (trial_files.data_files_read(self.function, local, n) for n in range(len(calls)))
+        read = (trial_files.data_files_read(self.needs, local, n) for n in range(len(calls)))
         unneeded = archive.names_sent(calls) | trial_files.written_unread(self.function, local)
         supplied = MissingFiles([names - unneeded for names in read], frozenset())
         trials = TrialPair(self.function.name, local, Trial.empty())
@@ -164,7 +168,7 @@ class FunctionTrial:
 
     def _run(self) -> FunctionArchive:
         # The program may submit further functions meanwhile, which this archive need not have.
-        imported_values = self.function.definitions.imported_values
+        imported_values = self.definitions.imported_values
         archive, first = self._try_first_call()
         tried = [TriedCalls([self.first_call], first)]
         if not first.problem and (sample := self._try_sample(archive, first.trials.local)):
@@ -181,14 +185,16 @@ class FunctionTrial:
 
         archive = self._with_derived_inputs(archive, tried)
         archive = self._with_imported_variables(archive, first.trials.remote)
-        if not self.builder.hosts.are_simulated:  # those have all of this computer's programs
-            hints += try_without_programs(self.comparer, archive, tried[0])
-        archive = self._with_current_programs(archive)
-        if not all(self.comparer.launcher.is_complete(run) for run in self.local_runs.values()):
+        if not self.hosts.are_simulated:  # those have all of this computer's programs
+            required, warnings = try_without_programs(self.comparer, archive, tried[0])
+            self.needs.add(required)
+            hints += warnings
+        archive = self.builder.updated(archive)
+        if not all(self.launcher.is_complete(run) for run in self.local_runs.values()):
             # No result shows whether the settings of packages matter, so they are sent in any case.
-            self.function.definitions.add_package_settings(first.trials.portable_package_settings())
+            self.definitions.add_package_settings(first.trials.portable_package_settings())
             archive = self.builder.repack(
-                archive, replace(archive.requirements, is_trial_incomplete=True)
+                archive, replace(archive.requirements, trial=TrialState.CUT_SHORT)
             )
         self.builder.save_replaced_names(archive, replaced)
         archive.add_notes(trial_notes.about(self.comparer, archive, tried, len(self.other_calls)))
@@ -198,7 +204,7 @@ class FunctionTrial:
     def _try_first_call(self) -> tuple[FunctionArchive, CallComparison]:
         """Add to an archive until the first call does the same with it as here, if possible."""
         calls = [self.first_call]
-        definitions = self.function.definitions
+        definitions = self.definitions
         guess = partial(self.builder.pack, self.inherited or self.builder.minimal_requirements())
         supplied = MissingFiles.none()
 
@@ -206,6 +212,7 @@ class FunctionTrial:
             nonlocal supplied
             archive = self.builder.pack(requirements)
             comparison = self.comparer.compare(archive, local, calls, early)
+            self.needs.add(comparison.observation_of(calls))
             supplied = supplied.joined(comparison.supplied)
             return archive, comparison._replace(supplied=supplied)
 
@@ -230,7 +237,7 @@ class FunctionTrial:
         return archive, comparison
 
     def _run_first_call(self, early: EarlySandbox) -> Trial:
-        if not self.builder.hosts.are_simulated:  # a simulation must not depend on real time
+        if not self.hosts.are_simulated:  # a simulation must not depend on real time
             probe = self._probe(self.first_call, early)
             if not probe.was_cut_short:
                 return probe
@@ -252,13 +259,13 @@ class FunctionTrial:
     def _run_locally(self, calls: Sequence[RemoteCall], early: EarlySandbox | None) -> Trial:
         local = self.comparer.run_locally(calls, beside=early)
         self.local_runs[calls[0]] = local
-        self.builder.programs.add_seen(programs_named_in(local))
+        self.needs.add(self.builder.programs.observe_commands(programs_named_in(local)))
         return local
 
     def _try_sample(self, archive: FunctionArchive, first_run: Trial) -> TriedCalls | None:
         """Try the other calls that there is time for; if files are used, at least the last one."""
         count = int(SAMPLE_SECONDS / max(first_run.seconds, 0.01))
-        is_only_for_files = not count or self.builder.hosts.are_simulated
+        is_only_for_files = not count or self.hosts.are_simulated
         if is_only_for_files:
             uses_files = archive.requirements.outputs or trial_files.uses_files(
                 self.function, first_run
@@ -267,19 +274,19 @@ class FunctionTrial:
         if not (calls := self._sample(count)):
             return None
         # What the first call was given goes into the archive in the end, so these have it too.
-        common_paths = self.first_call.extra_paths
-        with self.comparer.early_sandbox(calls, lambda: archive) as early:
-            early.calls[0].add_paths(common_paths)
+        with_common = [calls[0].with_paths(self.first_call.extra_paths), *calls[1:]]
+        with self.comparer.early_sandbox(with_common, lambda: archive) as early:
             local = self._run_locally(calls, None if first_run.was_cut_short else early)
             if is_only_for_files and (local.was_cut_short or not self._has_news(archive, calls)):
                 return self._untested(archive, calls, local)
-            calls[0].add_paths(common_paths)
-            return TriedCalls(calls, self.comparer.compare(archive, local, calls, early))
+            comparison = self.comparer.compare(archive, local, with_common, early)
+        self.needs.add(comparison.observation_of(calls))
+        return TriedCalls(calls, comparison)
 
     def _has_news(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> bool:
         """Whether the local run of *calls* has written files, or read any that they would lack."""
         local = self.local_runs[calls[0]]
-        unsent = trial_files.data_files_read(self.function, local, 0) - archive.names_sent(calls)
+        unsent = trial_files.data_files_read(self.needs, local, 0) - archive.names_sent(calls)
         written = trial_files.paths_written(self.function, local)
         return bool(unsent or written or archive.requirements.outputs)
 
@@ -303,9 +310,13 @@ class FunctionTrial:
         self, archive: FunctionArchive, tried: Sequence[TriedCalls]
     ) -> FunctionArchive:
         """Derive patterns from the *tried* calls; return an archive with all calls' inputs."""
-        requirements, problem = add_derived_inputs(archive, tried)
-        if problem:
+        seen = observe_inputs(archive, tried)
+        if problem := describe_unread_inputs(archive, tried, seen):
             raise self._refusal(problem)
+        self.needs.add(seen)
+        requirements = with_common_inputs(archive, tried)
+        if self.needs.size_of(self.needs.inputs_for_every_host()) > MAX_BYTES_FOR_EACH_HOST:
+            self._send_inputs_on_demand(archive, tried)
         before = archive.requirements
         if (
             requirements.reads == before.reads
@@ -316,25 +327,24 @@ class FunctionTrial:
         try:
             return self.builder.repack(archive, requirements)
         except ConfigurationError:  # the matches are too many, or one of them has a credential
-            if not self.function.derived_inputs.files():
+            if not self.needs.inputs_for_every_host():
                 raise
-        if problem := send_on_demand(archive, tried):
-            raise self._refusal(problem)
+        self._send_inputs_on_demand(archive, tried)
         return self.builder.repack(archive, requirements)
+
+    def _send_inputs_on_demand(self, archive: FunctionArchive, tried: Sequence[TriedCalls]) -> None:
+        self.needs.add(Observation(has_too_many_inputs=True))
+        if problem := describe_unobserved_inputs(archive, tried):
+            raise self._refusal(problem)
 
     def _with_imported_variables(self, archive: FunctionArchive, sandbox: Trial) -> FunctionArchive:
         imported = list(sandbox.imported_variables)
         # A simulation's hosts are like this computer, and its later runs skip the sandbox.
-        if not imported or self.builder.hosts.are_simulated:
+        if not imported or self.hosts.are_simulated:
             return archive
         return self.builder.repack(
             archive, replace(archive.requirements, imported_variables=imported)
         )
-
-    def _with_current_programs(self, archive: FunctionArchive) -> FunctionArchive:
-        if archive.requirements.programs == self.builder.programs.needs:
-            return archive
-        return self.builder.repack(archive, archive.requirements)
 
 
 def _passes_with_shared_home(comparison: CallComparison) -> bool:

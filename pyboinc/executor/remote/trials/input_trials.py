@@ -15,10 +15,9 @@ from dataclasses import replace
 from itertools import zip_longest
 
 from pyboinc.executor.call_reads import of_kind
+from pyboinc.executor.remote.observation import Observation, merge
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.packing.requirements import Requirements
-from pyboinc.executor.remote.patterns.derived_inputs import MAX_BYTES_FOR_EACH_HOST
-from pyboinc.executor.remote.patterns.derived_outputs import extend
 from pyboinc.executor.remote.patterns.file_patterns import with_any_stem, with_any_words
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.trials import trial_files
@@ -34,49 +33,55 @@ _INPUTS_TOO_LARGE = (
 )
 
 
-def add_derived_inputs(
-    archive: FunctionArchive, tried: Sequence[TriedCalls]
-) -> tuple[Requirements, str | None]:
-    """Return the requirements extended with the inputs of all calls, and an error text or None.
+def observe_inputs(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> Observation:
+    """Return which files the *tried* calls have used, with patterns for those of the others.
 
     Files missing for the first call are assumed to be common to all calls.  Files missing only for
     later calls are assumed to be per-call inputs, and are generalized into patterns.
     """
-    function = archive.function
-    inputs = function.derived_inputs
-    _observe_reads(function, tried)
-    first, *others = (comparison.supplied for _, comparison in tried)
-    missed_by_others = {name for supplied in others for name in supplied.names}
-    patterns = inputs.patterns_for(filter(_file_predicate(function), missed_by_others))
-    patterns = _widened_where_unobserved(archive, tried, patterns)
-    common = {name for name in first.names if not function.derived_outputs.covers(name)}
-    if not function.outgoing.are_hosts_private:
-        listed = {name for supplied in (first, *others) for name in supplied.listed}
-        wanted = listed | inputs.select(patterns, is_for_trial=True).sent.keys()
-        if unread := wanted - function.outgoing.select(wanted).sent.keys():
-            problem = _ask_for_include(function, unread, [*patterns, *sorted(listed)])
-            return archive.requirements, problem
-        common |= missed_by_others
-    extend(inputs.patterns, patterns)
-
-    requirements = _with_reads_of_outputs(archive, tried[0])
-    requirements = _with_inputs(function, requirements, common)
-    if inputs.size_of(inputs.files()) > MAX_BYTES_FOR_EACH_HOST:
-        return requirements, send_on_demand(archive, tried)
-    return requirements, None
+    needs = archive.needs
+    is_file = _file_predicate(archive.function)
+    seen = Observation()
+    for calls, comparison in tried:
+        for position, (_, missed) in enumerate(zip_longest(calls, comparison.supplied.by_call)):
+            read = trial_files.data_files_read(needs, comparison.trials.local, position)
+            seen = merge(seen, Observation.of_inputs(read.union(filter(is_file, missed or ()))))
+    patterns = merge(needs.known, seen).patterns_for(filter(is_file, _missed_by_others(tried)))
+    return replace(seen, input_patterns=set(_widened_where_unobserved(archive, tried, patterns)))
 
 
-def _with_inputs(
-    function: RemoteFunction, requirements: Requirements, common: set[str]
-) -> Requirements:
-    """Add the *common* files and directories, and the derived patterns, to *requirements*."""
-    program = function.program
-    files = set(filter(_file_predicate(function), common))
+def _missed_by_others(tried: Sequence[TriedCalls]) -> set[str]:
+    return {name for _, comparison in tried[1:] for name in comparison.supplied.names}
+
+
+def describe_unread_inputs(
+    archive: FunctionArchive, tried: Sequence[TriedCalls], seen: Observation
+) -> str | None:
+    """Return an error text if hosts would need files that were only predicted, and get none."""
+    needs = archive.needs
+    if needs.rules.sends_guesses:
+        return None
+    listed = {name for _, comparison in tried for name in comparison.supplied.listed}
+    wanted = listed | needs.select_matches(seen.input_patterns, is_for_trial=True).sent.keys()
+    if unread := wanted - needs.select(wanted).sent.keys():
+        return _ask_for_include(archive.function, unread, [*seen.input_patterns, *listed])
+    return None
+
+
+def with_common_inputs(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> Requirements:
+    """Return its requirements with the derived patterns, and what every call is to get."""
+    needs = archive.needs
+    program = archive.program
+    common = {name for name in tried[0].comparison.supplied.names if not needs.outputs.covers(name)}
+    if not needs.rules.sends_guesses:
+        common |= _missed_by_others(tried)
+    files = set(filter(_file_predicate(archive.function), common))
     reads = {program.recorded_name(program.path_for(name)): "" for name in sorted(files)}
+    requirements = _with_reads_of_outputs(archive, tried[0])
     return replace(
         requirements.with_files(reads | requirements.paths),
         output_folders=sorted({*requirements.output_folders, *(common - files)}),
-        input_patterns=list(function.derived_inputs.patterns),
+        input_patterns=sorted(needs.known.input_patterns),
     )
 
 
@@ -94,9 +99,7 @@ def _widened_where_unobserved(
         for calls, comparison in tried[1:]
         for name in trial_files.unobserved_inputs(archive, calls[0], comparison.trials.local)
     }
-    read_by_first = trial_files.data_files_read(
-        archive.function, tried[0].comparison.trials.local, 0
-    )
+    read_by_first = trial_files.data_files_read(archive.needs, tried[0].comparison.trials.local, 0)
     first_stems = {posixpath.splitext(name)[0] for name in read_by_first - unobserved}
     stems = {posixpath.splitext(name)[0] for name in unobserved - read_by_first} & first_stems
     widened = [
@@ -112,16 +115,6 @@ def _file_predicate(function: RemoteFunction) -> Callable[[str], bool]:
     return lambda name: os.path.isfile(function.program.path_for(name))
 
 
-def _observe_reads(function: RemoteFunction, tried: Sequence[TriedCalls]) -> None:
-    """Tell the function's derived inputs which files each call has used."""
-    for calls, (trials, _, supplied) in tried:
-        for position, (_, missed) in enumerate(zip_longest(calls, supplied.by_call)):
-            read = trial_files.data_files_read(function, trials.local, position)
-            function.derived_inputs.observe(
-                read.union(filter(_file_predicate(function), missed or ()))
-            )
-
-
 def _with_reads_of_outputs(archive: FunctionArchive, first: TriedCalls) -> Requirements:
     """Set ``reads_outputs`` if the first call read a file argument that looks like an output."""
     function = archive.function
@@ -134,10 +127,9 @@ def _with_reads_of_outputs(archive: FunctionArchive, first: TriedCalls) -> Requi
     return requirements
 
 
-def send_on_demand(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> str | None:
-    """Switch to sending derived inputs on request; return an error text if that cannot work."""
+def describe_unobserved_inputs(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> str | None:
+    """Return an error text if hosts could not request their inputs, since C code reads them."""
     function = archive.function
-    function.derived_inputs.are_sent_in_advance = False
     for calls, comparison in tried[1:]:
         unobserved = trial_files.unobserved_inputs(archive, calls[0], comparison.trials.local)
         if names := sorted(unobserved & comparison.supplied.names):

@@ -22,9 +22,10 @@ from tempfile import TemporaryDirectory, gettempdir
 from typing import Any, NamedTuple
 
 from pyboinc import codec
+from pyboinc.analysis.send_policy import SendRules
 from pyboinc.archive.packing import PackedArchive
 from pyboinc.config import Settings
-from pyboinc.config.limits import limit_message
+from pyboinc.config.limits import Limits, limit_message
 from pyboinc.config.soft_limits import is_soft, local_disk, local_memory
 from pyboinc.credentials import hide_environment, redact
 from pyboinc.errors import ConfigurationError, EncodeError, PyboincError, RejectedResult, SlaveError
@@ -370,6 +371,7 @@ class TrialLauncher:
     """
 
     function: RemoteFunction
+    rules: SendRules
     settings: Settings
     max_output: int
     unpack: Unpack
@@ -382,8 +384,12 @@ class TrialLauncher:
     """Regularly receives for how many seconds a slow local run has lasted."""
 
     @property
+    def _limits(self) -> Limits:
+        return self.settings.limits
+
+    @property
     def lacks_gpu(self) -> bool:
-        return device_for(self.settings.limits) == NO_DEVICE
+        return device_for(self._limits) == NO_DEVICE
 
     def is_complete(self, local: Trial) -> bool:
         """Whether a *local* run has shown all that its calls do."""
@@ -411,7 +417,7 @@ class TrialLauncher:
             raise OutOfMemory(self.function.name)
         was_cut_short = trial.seconds >= seconds
         self.has_slow_calls |= was_cut_short or trial.seconds >= SAMPLE_SECONDS
-        self.stops_sandbox = was_cut_short and self.function.outgoing.are_hosts_private
+        self.stops_sandbox = was_cut_short and self.rules.grants_requests
         return trial._replace(was_cut_short=was_cut_short, roots=[*overlaid, os.sep])
 
     def run_in_sandbox(
@@ -447,7 +453,7 @@ class TrialLauncher:
         preload = sandbox if is_sandboxed else []
         isolation = choose_isolation(self.settings.isolation)
         variables = {**simulation_hooks.trial_variables, **variables}
-        memory = self.settings.limits.memory
+        memory = self._limits.memory
         if BESIDE_LOCAL not in variables:  # two large calls at once might not fit
             memory = local_memory(memory)
         with (
@@ -472,10 +478,10 @@ class TrialLauncher:
                 input=job_input,
                 time_limit=self._seconds_until_kill(is_sandboxed),
                 memory=memory if is_sandboxed else math.inf,
-                disk=local_disk(self.settings.limits.disk, os.path.dirname(directory)),
+                disk=local_disk(self._limits.disk, os.path.dirname(directory)),
                 max_output=self.max_output,
                 cores=self.settings.cores,
-                gpu=device_for(self.settings.limits),
+                gpu=device_for(self._limits),
             )
             worker.start(request)
             yield RunningTrial(self, worker, request, is_sandboxed)
@@ -531,7 +537,7 @@ class TrialLauncher:
     def _is_out_of_memory(self, ended: EndedInstance) -> bool:
         if ended.reason is None:  # the kernel ends a process in this way when memory runs out
             return ended.signal and ended.exit_status == signal.SIGKILL
-        return ended.reason == "memory limit" and is_soft("memory", self.settings.limits.memory)
+        return ended.reason == "memory limit" and is_soft("memory", self._limits.memory)
 
 
 def _ending(ended: EndedInstance) -> str:

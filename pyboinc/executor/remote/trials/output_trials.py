@@ -10,14 +10,14 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from glob import escape
 from typing import NamedTuple
 
 from pyboinc.errors import ConfigurationError, EncodeError
 from pyboinc.executor.named_directories import own_directories_of
+from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
-from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs, extend
+from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.patterns.file_patterns import derive_patterns
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.trials import trial_files
@@ -72,19 +72,27 @@ class SandboxedCall(NamedTuple):
             yield cls(call, files, output.report(position), returns_none)
 
 
-@dataclass
 class OutputTrials:
     """Extends the derived outputs of the function that *comparer* tries."""
 
-    comparer: CallComparer
-    _names_by_call: list[set[str]] = field(default_factory=list, init=False)
-    # Stored as "directory/-".  With a dummy file name, numbers in the directory's name become
-    # wildcards only if they differ between calls.
-    _directories_by_call: list[set[str]] = field(default_factory=list, init=False)
+    def __init__(self, comparer: CallComparer) -> None:
+        self.comparer = comparer
+        self.needs = comparer.needs
+        self.function = comparer.function
+        self._writers = comparer.writers
+        self._has_quorum = comparer.jobs.has_quorum
+        self._names_by_call: list[set[str]] = []
+        # Stored as "directory/-".  With a dummy file name, numbers in the directory's name become
+        # wildcards only if they differ between calls.
+        self._directories_by_call: list[set[str]] = []
 
     @property
     def _derived(self) -> DerivedOutputs:
-        return self.comparer.function.derived_outputs
+        return self.needs.outputs
+
+    def _add(self, outputs: DerivedOutputs) -> None:
+        """Each finding takes effect at once, because the next rerun is packed with it."""
+        self.needs.add(Observation(outputs=outputs))
 
     def learn_from(self, archive: FunctionArchive, tried: Sequence[TriedCalls]) -> str | None:
         """Like :meth:`learn`, for calls that have also been tried locally."""
@@ -102,14 +110,14 @@ class OutputTrials:
         self, archive: FunctionArchive, tried: Sequence[TriedCalls]
     ) -> set[str]:
         """Record how local trials changed existing files; return the files they appended to."""
-        function = self.comparer.function
+        function = self.function
         unfinished_by_call = []
         appended_by_call = []
         rewritten_by_call = []
         for calls, comparison in tried:
             _, local, remote = comparison.trials
             self.learn_directories(local)
-            extend(self._derived.shared_directories, own_directories_of(remote.command_paths))
+            self._add(DerivedOutputs(shared_directories=own_directories_of(remote.command_paths)))
             existing = trial_files.changed_existing(function, local)
             appended = {name for name, is_append in existing.items() if is_append}
             appended_by_call.append(appended)
@@ -120,28 +128,28 @@ class OutputTrials:
                 unfinished_by_call.append(self._partial_outputs(archive, local))
             rewritten_by_call.append(rewritten)
         # A quorum needs files that never vary, which an unfinished call cannot show.
-        if archive.requirements.returns_any_file and not self.comparer.jobs.has_quorum:
-            extend(self._derived.patterns, derive_patterns(unfinished_by_call))
-        extend(self._derived.appended, derive_patterns(appended_by_call))
-        extend(self._derived.rewritten, derive_patterns(rewritten_by_call))
-        self._derived.save(function.state_directory, function.version)
+        if archive.requirements.returns_any_file and not self._has_quorum:
+            self._add(DerivedOutputs(patterns=derive_patterns(unfinished_by_call)))
+        self._add(DerivedOutputs(appended=derive_patterns(appended_by_call)))
+        self._add(DerivedOutputs(rewritten=derive_patterns(rewritten_by_call)))
+        self.needs.save_outputs()
         return set().union(*appended_by_call)
 
     def _partial_outputs(self, archive: FunctionArchive, local: Trial) -> set[str]:
         """Return the files that an interrupted trial wrote, excluding inputs that it modified."""
-        function = self.comparer.function
+        function = self.function
         written = trial_files.written_locally(function, archive.requirements, local)
         names = set(map(function.program.name_of, written))
         return names - trial_files.updated_locally(function, local)
 
     def _describe_update(self, local: Trial) -> str | None:
         """Return an error text if a call returns None and modifies an input file in place."""
-        function = self.comparer.function
+        function = self.function
         last = len(local.output.results) - 1
         if last < 0 or local.output.result_or_error(last) is not None:
             return None
         for name in filter(may_be_result, sorted(trial_files.updated_locally(function, local))):
-            if not self.comparer.writers.get(function.program.path_for(name)):
+            if not self._writers.get(function.program.path_for(name)):
                 return describe_loss(function.name, function.program.display_name(name), _INPUT)
         return None
 
@@ -156,33 +164,36 @@ class OutputTrials:
         *continued* names the existing files that the calls appended to locally.  Return an error
         text if a call's only result is a file that hosts cannot return.
         """
-        derived = self._derived
-        lost = {name: problem for run in tried for name, problem in run.report.left.items()}
+        lost = {
+            name: problem for run in tried for name, problem in run.report.unreturned_files.items()
+        }
         returns_any_file = archive.requirements.returns_any_file
         skipped = self._examine_common_files(archive, tried)
         lost |= skipped
         if returns_any_file:
-            extend(derived.skipped, skipped)
+            self._add(DerivedOutputs(skipped=skipped))
             self._names_by_call += (run.files.keys() - lost.keys() for run in tried)
-            extend(derived.patterns, derive_patterns(self._names_by_call))
-            extend(derived.appended, _patterns_covering(derived.patterns, continued))
-            if self.comparer.jobs.has_quorum:
+            self._add(DerivedOutputs(patterns=derive_patterns(self._names_by_call)))
+            self._add(
+                DerivedOutputs(appended=_patterns_covering(self._derived.patterns, continued))
+            )
+            if self._has_quorum:
                 lost |= self._find_varying(archive, tried)
-        derived.save(self.comparer.function.state_directory, self.comparer.function.version)
+        self.needs.save_outputs()
         return self._describe_loss(tried, lost) if returns_any_file else None
 
     def learn_directories(self, local: Trial) -> None:
         """Note the user's directories that a *local* trial wrote to."""
-        function = self.comparer.function
+        function = self.function
         paths = trial_files.directories_written_to(function, local)
         self._directories_by_call.append({f"{function.program.name_of(path)}/-" for path in paths})
         patterns = derive_patterns(self._directories_by_call)
-        extend(self._derived.directories, (pattern.removesuffix("/-") for pattern in patterns))
+        self._add(DerivedOutputs(directories=[pattern.removesuffix("/-") for pattern in patterns]))
 
     def _describe_loss(self, tried: Sequence[SandboxedCall], lost: Mapping[str, str]) -> str | None:
-        function = self.comparer.function
+        function = self.function
         for run in tried:
-            for name in sorted(lost.keys() & {*run.files, *run.report.left}):
+            for name in sorted(lost.keys() & {*run.files, *run.report.unreturned_files}):
                 if run.returns_none and lost[name] and may_be_result(name):
                     shown = function.program.display_name(name)
                     return describe_loss(function.name, shown, lost[name])
@@ -206,12 +217,12 @@ class OutputTrials:
                 continue
             if file and file.is_append and name in archive.names_sent([first.call]):
                 # The file was sent with the call, so its header cannot be determined.
-                extend(self._derived.appended, [escape(name)])
+                self._add(DerivedOutputs(appended=[escape(name)]))
             elif file is None:
                 if others:
                     skipped[name] = _SCRATCH
             elif is_overwritten and not may_append:
-                extend(self._derived.overwritten, [name])
+                self._add(DerivedOutputs(overwritten=[name]))
             else:
                 unclear[first.call].append(name)
         for call, names in unclear.items():
@@ -240,7 +251,7 @@ class OutputTrials:
                 if others and not is_classified:
                     updated.append(name)
                 elif others and name in self._derived.headers:
-                    extend(self._derived.common, [name])
+                    self._add(DerivedOutputs(common=[name]))
         return updated
 
     def _scratch_files(self, tried: Sequence[SandboxedCall]) -> Iterator[str]:
@@ -261,14 +272,15 @@ class OutputTrials:
         is_rewritten = name in again.report.overwritten
         added = _added_to(given, again.files.get(name), is_rewritten)
         if added or (alone.is_append and not is_rewritten):
-            self._derived.headers[name] = header_of(alone.content, added).decode("latin-1")
+            header = header_of(alone.content, added).decode("latin-1")
+            self._add(DerivedOutputs(headers={name: header}))
             if alone.kind == WRITTEN:
-                extend(self._derived.appended_unobserved, [name])
+                self._add(DerivedOutputs(appended_unobserved=[name]))
             return True
         content = again.files.get(name, Written(given, WRITTEN)).content
         may_read = escape(name) in first.report.looked_for
         if content == alone.content or (len(content) == len(alone.content) and not may_read):
-            extend(self._derived.overwritten, [name])
+            self._add(DerivedOutputs(overwritten=[name]))
             return True
         return False
 
@@ -290,11 +302,11 @@ class OutputTrials:
                 # In a job of several calls, only the first has written the header.
                 if name not in again or not again[name].content.endswith(file.content)
             )
-        extend(self._derived.varying, _patterns_covering(self._derived.patterns, varying))
+        self._add(DerivedOutputs(varying=_patterns_covering(self._derived.patterns, varying)))
         return dict.fromkeys(varying, _VARYING)
 
 
-def _patterns_covering(patterns: Sequence[str], names: Collection[str]) -> list[str]:
+def _patterns_covering(patterns: Collection[str], names: Collection[str]) -> list[str]:
     return [pattern for pattern in patterns if any(covers(pattern, name) for name in names)]
 
 
@@ -307,7 +319,7 @@ def _returned_whole(trial: Trial, calls: Sequence[RemoteCall]) -> set[str]:
 def _writers_by_file(tried: Sequence[SandboxedCall]) -> dict[str, list[SandboxedCall]]:
     writers = defaultdict(list)
     for run in tried:
-        for name in {*run.files, *run.report.left}:
+        for name in {*run.files, *run.report.unreturned_files}:
             writers[name].append(run)
     return writers
 

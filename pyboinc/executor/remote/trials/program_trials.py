@@ -15,7 +15,8 @@ from pyboinc.executor.call_reads import of_kind
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.call_review import ReturnedCall
-from pyboinc.executor.remote.function_programs import ProgramNeed
+from pyboinc.executor.remote.function_programs import require
+from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.trials import trial_files
@@ -35,13 +36,14 @@ def programs_named_in(local: Trial) -> set[str]:
 
 def try_without_programs(
     comparer: CallComparer, archive: FunctionArchive, tried: TriedCalls
-) -> list[str]:
-    """Require each program without which the *tried* calls fail; return warnings about others."""
+) -> tuple[Observation, list[str]]:
+    """Return the programs without which the *tried* calls fail, and warnings about others."""
+    required = []
     warnings = []
-    programs = comparer.builder.programs
+    untried = comparer.builder.programs.untried(archive.needs.known)
     trials = tried.comparison.trials
     deadline = time.monotonic() + _BUDGET_SECONDS
-    for name in sorted(programs.untried().intersection(trials.remote.started_programs)):
+    for name in sorted(untried.intersection(trials.remote.started_programs)):
         if time.monotonic() > deadline:
             break
         try:
@@ -49,10 +51,10 @@ def try_without_programs(
         except ConfigurationError:  # the whole job has failed, as in the pool's initializer
             without = None
         if without is None or has_gone_wrong(trials, without):
-            programs.update({name: ProgramNeed.REQUIRED})
+            required.append(name)
         elif _has_other_result(trials, without):
             warnings.append(notes.other_result_without(archive.function.name, name))
-    return warnings
+    return require(required), warnings
 
 
 def has_gone_wrong(trials: TrialPair, without: Trial) -> bool:

@@ -13,7 +13,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from contextlib import suppress
 from fnmatch import fnmatchcase
-from itertools import chain, zip_longest
+from itertools import chain, filterfalse, zip_longest
 from tempfile import gettempdir
 from typing import NamedTuple
 
@@ -25,14 +25,12 @@ from pyboinc.executor.call_reads import EXAMINED, MISSING, Dependency, Reads, as
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.own_files import Change, content_hash, hash_start
 from pyboinc.executor.paths_in_text import home_directory
+from pyboinc.executor.remote.needs import Needs
+from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.archive_contents import own_entries_of_home
-from pyboinc.executor.remote.packing.data_files import files_to_send
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.packing.requirements import Requirements
-from pyboinc.executor.remote.program.remote_function import (
-    RemoteCall,
-    RemoteFunction,
-)
+from pyboinc.executor.remote.program.remote_function import RemoteCall, RemoteFunction
 from pyboinc.executor.remote.trials.launcher import Trial, TrialPair
 from pyboinc.introspection.user_code import is_users_file
 from pyboinc.reuse.record import EXISTS, ReadKind
@@ -119,7 +117,7 @@ def _real_writes(function: RemoteFunction, trial: Trial) -> dict[str, str]:
     }
 
 
-def lasting_writes(function: RemoteFunction, trial: Trial) -> set[str]:
+def _lasting_writes(function: RemoteFunction, trial: Trial) -> set[str]:
     """Return the paths of the real files and directories that a local trial left changed."""
     real = _real_writes(function, trial)
     files = {path for path in real if real[path] != EXISTS} - {path for path, _ in _changes(trial)}
@@ -312,34 +310,39 @@ def names_read(trial: Trial) -> set[str]:
     }
 
 
-def request_files_read(
-    function: RemoteFunction, trial: Trial, can_be_requested: Callable[[str], bool]
-) -> Trial:
-    """Mark the files that a local *trial* read as wanted on hosts.
+def observe_local_run(
+    needs: Needs, trial: Trial, can_be_requested: Callable[[str], bool]
+) -> tuple[Trial, Observation]:
+    """Return a local *trial* without its doubtful reads, and what it shows about the user's files.
 
-    A file that was only examined, as with ``is_file()``, may not be needed.  If the send policy
-    withholds it, it is dropped from the returned trial, and the sandbox shows whether it matters.
+    A file that was only examined, as with ``is_file()``, may not be needed, and stays a guess.  If
+    the send policy withholds it, it is dropped, and the sandbox shows whether it matters.
     """
-    outgoing = function.outgoing
+    function = needs.function
     records = []
+    read: set[str] = set()
     for record in trial.output.records:
         reads = record.reads
         _relabel_conda_programs(function, reads)
-        if trial.was_cut_short and outgoing.are_hosts_private:
+        if trial.was_cut_short and needs.rules.grants_requests:
             # These may be old outputs, which the call would have replaced.  In the archive they
             # would count as inputs, so each call that needs one requests it instead.
             for name in filter(can_be_requested, _unopened_files(reads)):
                 del reads[Dependency(ReadKind.PATH, name)]
         states = of_kind(reads, ReadKind.PATH)
         guesses = {name for name in states if states[name].startswith(EXAMINED)}
-        if outgoing.are_hosts_private:  # they get whatever a call asks for by name
+        if needs.rules.grants_requests:  # hosts get whatever a call asks for by name
             guesses = _found_by_searches(function, reads, guesses)
-        outgoing.request(states.keys() - guesses, RequestedBy.CALL)
-        for name in guesses:
-            if files_to_send(function, [name]).withheld:
+        read |= states.keys() - guesses
+        for name in guesses - read:
+            if needs.select_data([name]).withheld:
                 del reads[Dependency(ReadKind.PATH, name)]
         records.append(record._replace(dependencies=as_record(reads)))
-    return trial._replace(output=trial.output._replace(records=records))
+    observation = Observation(
+        file_reasons=dict.fromkeys(map(function.program.path_for, read), RequestedBy.CALL),
+        written_by_trials=_lasting_writes(function, trial),
+    )
+    return trial._replace(output=trial.output._replace(records=records)), observation
 
 
 def _relabel_conda_programs(function: RemoteFunction, reads: Reads) -> None:
@@ -374,11 +377,11 @@ def _found_by_searches(function: RemoteFunction, reads: Reads, names: Set[str]) 
     return {name for name in names if is_found(path_for(name))}
 
 
-def data_files_read(function: RemoteFunction, trial: Trial, position: int) -> set[str]:
+def data_files_read(needs: Needs, trial: Trial, position: int) -> set[str]:
     """Return the names of the files that a local call read, and that may be sent."""
     records = trial.output.records[position : position + 1]
     reads = (name for record in records for name in of_kind(record.reads, ReadKind.PATH))
-    return set(files_to_send(function, reads).sent)
+    return set(needs.select_data(reads).sent)
 
 
 def paths_used(function: RemoteFunction, trial: Trial) -> set[str]:
@@ -410,7 +413,7 @@ def unobserved_inputs(archive: FunctionArchive, call: RemoteCall, trial: Trial) 
     opened = {subject for kind, subject in reads if kind is ReadKind.OPENED}
     named = {*archive.requirements.included_files, *map(function.program.recorded_name, call.files)}
     named -= {function.program.recorded_name(path) for path in call.extra_paths}
-    paths = files_to_send(function, opened - named).sent
+    paths = archive.needs.select_data(opened - named).sent
     return {name for name, path in paths.items() if not is_program(path)}
 
 
@@ -438,57 +441,56 @@ def replaced_unsent(archive: FunctionArchive, call: RemoteCall, trials: TrialPai
     return names - archive.names_sent([call]) - written_unread(function, trials.local)
 
 
+def observe_lookups(needs: Needs, sandbox: Trial, call_count: int, sent: Set[str]) -> Observation:
+    """Return the files besides those *sent* that a *sandbox* has looked up by their exact names.
+
+    For public hosts, a file counts only if it is the one that a call has failed to open.
+    """
+    output = sandbox.output
+    wanted: list[str] = []
+    for position in range(call_count):
+        names = _find_unsent(
+            needs, filterfalse(glob.has_magic, output.report(position).looked_for), sent
+        )
+        failed_to_open = isinstance(output.exceptions.get(position), FileNotFoundError)
+        if needs.rules.grants_requests or (failed_to_open and len(names) == 1):
+            wanted += names
+    return Observation.of_reason(map(needs.program.path_for, wanted), RequestedBy.CALL)
+
+
 def find_missing_files(
-    archive: FunctionArchive,
-    calls: Sequence[RemoteCall],
-    trials: TrialPair,
-    sent: Set[str],
+    archive: FunctionArchive, calls: Sequence[RemoteCall], trials: TrialPair, sent: Set[str]
 ) -> MissingFiles:
     """Return the files besides those *sent* that *calls* read locally or sought in the sandbox."""
-    function = archive.function
-    name_of = function.program.name_of
+    needs = archive.needs
     remote = trials.remote.output
-    outputs = written_unread(function, trials.local)
+    outputs = written_unread(archive.function, trials.local)
 
     by_call = []
     needed: set[str] = set()
     for position, call in enumerate(calls):
-        names = _request_exact_lookups(function, remote, position, sent)
-        names |= data_files_read(function, trials.local, position) - sent
-        needed |= names - files_to_send(function, names).withheld.keys()
+        patterns = remote.report(position).looked_for
+        names = _allowed_in_sandbox(needs, filterfalse(glob.has_magic, patterns), sent)
+        names |= data_files_read(needs, trials.local, position) - sent
+        needed |= names - needs.select_data(names).withheld.keys()
 
-        globs = filter(glob.has_magic, remote.report(position).looked_for)
-        names |= _allowed_in_sandbox(function, _find_unsent(function, globs, sent))
+        names |= _allowed_in_sandbox(needs, filter(glob.has_magic, patterns), sent)
         if position not in remote.exceptions:
             names -= outputs
         if len(calls) == 1 and not archive.requirements.sends_named_files:
-            names -= set(map(name_of, call.files))  # `sends_named_files` controls these
+            names -= set(map(archive.program.name_of, call.files))  # that field controls these
         by_call.append(names)
     return MissingFiles(by_call, listed=set(chain.from_iterable(by_call)) - needed)
 
 
-def _request_exact_lookups(
-    function: RemoteFunction, output: JobOutput, position: int, sent: Set[str]
-) -> set[str]:
-    """Request and return the unsent files that a sandboxed call looked up by exact name.
-
-    For public hosts, a file is requested only if it is the one that the call failed to open.
-    """
-    exact = (name for name in output.report(position).looked_for if not glob.has_magic(name))
-    names = _find_unsent(function, exact, sent)
-    failed_to_open = isinstance(output.exceptions.get(position), FileNotFoundError)
-    if function.outgoing.are_hosts_private or (failed_to_open and len(names) == 1):
-        function.outgoing.request(names, RequestedBy.CALL)
-    return _allowed_in_sandbox(function, names)
+def _find_unsent(needs: Needs, patterns: Iterable[str], sent: Set[str]) -> list[str]:
+    return find_missed_files((needs.program.job_directory, os.sep), patterns, sent, is_users_file)
 
 
-def _find_unsent(function: RemoteFunction, patterns: Iterable[str], sent: Set[str]) -> list[str]:
-    directories = (function.program.job_directory, os.sep)
-    return find_missed_files(directories, patterns, sent, is_users_file)
-
-
-def _allowed_in_sandbox(function: RemoteFunction, names: Sequence[str]) -> set[str]:
-    """Return the directories among *names*, and the files that the send policy allows."""
-    allowed = files_to_send(function, names, is_for_trial=True).sent
-    path_for = function.program.path_for
-    return {name for name in names if name in allowed or os.path.isdir(path_for(name))}
+def _allowed_in_sandbox(needs: Needs, patterns: Iterable[str], sent: Set[str]) -> set[str]:
+    """Return the unsent directories that match, and such files if the send policy allows them."""
+    names = _find_unsent(needs, patterns, sent)
+    allowed = needs.select_data(names, is_for_trial=True).sent
+    return {
+        name for name in names if name in allowed or os.path.isdir(needs.program.path_for(name))
+    }

@@ -31,13 +31,13 @@ def about(
     yield from _about_first_call(comparer, first)
     yield from _about_files(comparer, archive, tried)
     yield from _about_commands(archive, tried)
-    knows_all_outputs = requirements.returns_any_file and not requirements.is_trial_incomplete
-    if knows_all_outputs and function.derived_outputs.patterns:
-        patterns = [*map(function.program.display_name, function.derived_outputs.patterns)]
+    knows_all_outputs = requirements.returns_any_file and not requirements.trial.is_incomplete
+    if knows_all_outputs and archive.needs.outputs.patterns:
+        patterns = [*map(function.program.display_name, archive.needs.outputs.patterns)]
         yield Remark(f"{function.name}() brings back {shorten_list(patterns, _MAX_PATTERNS_SHOWN)}")
     has_untried_calls = call_count > sum(len(each.calls) for each in tried)
     if requirements.starts_program and (
-        requirements.is_trial_incomplete or (requirements.outputs and has_untried_calls)
+        requirements.trial.is_incomplete or (requirements.outputs and has_untried_calls)
     ):
         yield Remark(
             f"{function.name}() starts a program, whose files cannot be observed on hosts: pass "
@@ -69,7 +69,7 @@ def about_dates(comparer: CallComparer, archive: FunctionArchive, local: Trial) 
     function = comparer.function
     for name in sorted(trial_files.names_read(local) & archive.files):
         path = function.program.path_for(name)
-        is_of_this_run = path in RETURNED_PATHS or path in comparer.jobs.written_by_trials
+        is_of_this_run = path in RETURNED_PATHS or path in archive.needs.known.written_by_trials
         if comparer.writers.get(path) == function.name and not is_of_this_run:
             yield Remark(
                 f"{function.name}() uses {name} of an earlier run, but files lose their dates on "

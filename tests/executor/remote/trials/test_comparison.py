@@ -15,7 +15,7 @@ GRANT_DURING_SANDBOX = """
     def compare(self, archive, local, calls, early=None, compare=comparison.CallComparer.compare):
         def run_job(job, run_job=self._run_job):
             trial = run_job(job)
-            calls[0].add_paths(map(os.path.abspath, ["set0.txt", "set1.txt"]))
+            calls[0].extra_paths |= set(map(os.path.abspath, ["set0.txt", "set1.txt"]))
             return trial
 
         self._run_job = run_job

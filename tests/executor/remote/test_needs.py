@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import pytest
-from pool_files import script
+from pool_files import needs_of, script
 from served_pools import run
 
 from pyboinc.analysis.missed_files import find_missed_files
-from pyboinc.analysis.send_policy import RequestedBy, reason_not_to_send
+from pyboinc.analysis.send_policy import RequestedBy, SendRules, reason_not_to_send
 from pyboinc.backend_api import hosts
 from pyboinc.backends import Backend
 from pyboinc.backends.lab import hosts_of_lab
-from pyboinc.executor.remote.outgoing_files import OutgoingFiles
-from pyboinc.executor.remote.patterns.derived_inputs import DerivedInputs
-from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 
 PRIVATE = {
     "served project": hosts.OWN_COMPUTERS,
@@ -52,7 +49,7 @@ def test_which_hosts_get_a_file(tmp_path, name, requested_by, receivers):
     assert [
         kind
         for kind, its_hosts in (PRIVATE | PUBLIC).items()
-        if not reason_not_to_send(*request, are_hosts_private=its_hosts.are_private)
+        if not reason_not_to_send(*request, rules=SendRules.of(its_hosts.are_private))
     ] == RECEIVERS[receivers]
 
 
@@ -64,18 +61,22 @@ def test_file_without_a_recorded_reason_is_a_guess(tmp_path, are_private, in_adv
     names = ["1.csv", "2.csv", "3.csv", "1_addresses.csv", "1_token.csv"]
     for name in names:
         (tmp_path / name).touch()
-    outgoing = OutgoingFiles(str(tmp_path), [str(tmp_path / "2.csv")], are_private)
-    outgoing.request(["1.csv"], RequestedBy.CALL)
-    inputs = DerivedInputs(outgoing, DerivedOutputs(), ["[0-9]*.csv"])
-    assert inputs.files() == in_advance
-    assert list(filter(inputs.allows_request, names)) == in_advance + on_request
+    read = {str(tmp_path / "1.csv"): RequestedBy.CALL}
+    needs = needs_of(
+        tmp_path,
+        are_private,
+        [str(tmp_path / "2.csv")],
+        file_reasons=read,
+        input_patterns={"[0-9]*.csv"},
+    )
+    assert needs.inputs_for_every_host() == in_advance
+    assert list(filter(needs.may_be_input, names)) == in_advance + on_request
 
 
 @pytest.mark.parametrize(("pattern", "sent"), [("tokens_*.txt", ["tokens_a.txt"]), ("*.txt", [])])
 def test_wildcard_never_stands_for_the_word_token(tmp_path, pattern, sent):
     (tmp_path / "tokens_a.txt").touch()
-    outgoing = OutgoingFiles(str(tmp_path), are_hosts_private=True)
-    assert DerivedInputs(outgoing, DerivedOutputs(), [pattern]).files() == sent
+    assert needs_of(tmp_path, True, input_patterns={pattern}).inputs_for_every_host() == sent
 
 
 def test_hosts_pattern_that_is_longer_than_any_name_is_not_searched(tmp_path):

@@ -1,0 +1,136 @@
+"""Holds all that is known about what a function's calls need, and applies the send policy to it.
+
+Trials and hosts' reports only produce observations, and :meth:`Needs.add` is the one place where
+they take effect.  Every data file in an archive or a job goes through :meth:`Needs.select`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from dataclasses import replace
+from pathlib import Path
+from typing import NamedTuple
+
+from pyboinc.analysis.send_policy import (
+    TO_PRIVATE_HOSTS,
+    RequestedBy,
+    SendRules,
+    Withheld,
+    may_name_a_secret,
+    reason_not_to_send,
+)
+from pyboinc.executor.remote.observation import Observation, merge
+from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
+from pyboinc.executor.remote.patterns.file_patterns import find_matches, has_plain_numbers
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
+from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.slave.calls.output_patterns import covers
+
+MAX_BYTES_FOR_EACH_HOST = 1_000_000_000
+"""The most data sent to every host in advance.  Above this, files are sent on demand."""
+
+
+class Selection(NamedTuple):
+    """The files to send and the files withheld, keyed by name relative to the job directory."""
+
+    sent: dict[str, Path]
+    withheld: dict[str, Withheld]
+
+
+class Needs:
+    """The needs of the calls of *function*, on hosts for which these *rules* hold.
+
+    The methods take absolute paths, or names that are relative to the job directory.
+    """
+
+    def __init__(self, function: RemoteFunction, rules: SendRules) -> None:
+        self.function = function
+        self.program = function.program
+        self.rules = rules
+        self._in_arguments = function.encoder.use_counts
+        stored = DerivedOutputs.load(function.state_directory, function.version)
+        self._known = Observation(outputs=stored)
+
+    @property
+    def known(self) -> Observation:
+        """All observations so far.  What single calls need is in their ``extra_paths``."""
+        return self._known
+
+    @property
+    def outputs(self) -> DerivedOutputs:
+        return self._known.outputs
+
+    def add(self, observation: Observation) -> None:
+        # These stay with the calls, so that they are freed with them.
+        for call, paths in observation.paths_by_call.items():
+            call.extra_paths = call.extra_paths.union(paths)
+        self._known = merge(self._known, replace(observation, paths_by_call={}))
+
+    def save_outputs(self) -> None:
+        self.outputs.save(self.function.state_directory, self.function.version)
+
+    def select(self, names: Iterable[str], is_for_trial: bool = False) -> Selection:
+        """Split the existing files among *names* into sent and withheld ones.
+
+        A trial runs on this computer, so it follows the rules for private hosts.
+        """
+        return self._select(names, self._known.input_patterns, is_for_trial)
+
+    def select_data(self, names: Iterable[str], is_for_trial: bool = False) -> Selection:
+        """Like :meth:`select`, but without the program's modules, which are sent in any case."""
+        program = self.program
+        relative = map(program.name_of, map(program.path_for, names))
+        return self.select((name for name in relative if name not in program.sources), is_for_trial)
+
+    def select_matches(self, patterns: Iterable[str], is_for_trial: bool = False) -> Selection:
+        """Like :meth:`select`, for the inputs that derived *patterns* predict."""
+        patterns = set(patterns)
+        names = {
+            name
+            for pattern in patterns
+            for name in find_matches(self.program.job_directory, [pattern])
+            if self._is_predicted_by(pattern, name)
+        }
+        return self._select(sorted(names), patterns | self._known.input_patterns, is_for_trial)
+
+    def inputs_for_every_host(self) -> list[str]:
+        """Return the names of the predicted inputs, unless they are sent on request."""
+        known = self._known
+        return (
+            [] if known.has_too_many_inputs else [*self.select_matches(known.input_patterns).sent]
+        )
+
+    def may_be_input(self, name: str) -> bool:
+        """Whether a derived pattern lets any host have the file *name* on request."""
+        is_covered = any(covers(pattern, name) for pattern in self._known.input_patterns)
+        return is_covered and bool(self.select([name]).sent)
+
+    def size_of(self, names: Iterable[str]) -> int:
+        paths = map(self.program.path_for, names)
+        return sum(map(os.path.getsize, filter(os.path.isfile, paths)))
+
+    def _select(
+        self, names: Iterable[str], patterns: Iterable[str], is_for_trial: bool
+    ) -> Selection:
+        # A name like tokens_3.txt suggests a secret, but not if the known inputs are all like it.
+        series = [pattern for pattern in patterns if may_name_a_secret(os.path.basename(pattern))]
+        rules = TO_PRIVATE_HOSTS if is_for_trial else self.rules
+        selection = Selection({}, {})
+        for path in filter(os.path.isfile, map(self.program.path_for, names)):
+            name = self.program.name_of(path)
+            reasons = self._known.file_reasons.get(path, RequestedBy(0))
+            if path in self._in_arguments or RETURNED_PATHS.is_from_hosts(path):
+                reasons |= RequestedBy.CALL
+            if any(self._is_predicted_by(pattern, name) for pattern in series):
+                reasons |= RequestedBy.RELATED
+            reasons = reasons or RequestedBy.GUESS
+            if withheld := reason_not_to_send(name, Path(path), reasons, rules=rules):
+                selection.withheld[name] = withheld
+            else:
+                selection.sent[name] = Path(path)
+        return selection
+
+    def _is_predicted_by(self, pattern: str, name: str) -> bool:
+        is_match = covers(pattern, name) and has_plain_numbers(pattern, name)
+        return is_match and not self.outputs.covers(name)

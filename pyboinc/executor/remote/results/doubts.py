@@ -1,0 +1,68 @@
+"""Records what is known to have differed between an archive's jobs and the same calls here.
+
+A later run decides by these facts whether a new setting outdates the results, and repeats their
+warnings if it reuses them.  For example, a job has left ``plot.png`` on its host.  That is recorded
+as ``LEFT_FILES``, so the run that adds ``outputs=["*.png"]`` computes its calls again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from enum import Enum
+from pathlib import Path
+
+from pyboinc.filesystem import disk
+from pyboinc.jobdir.paths import PARTS_DIRECTORY
+
+
+class Doubt(Enum):
+    """Each is stored as a file, which is named after the value and holds the warning."""
+
+    DISPUTED_FILES = "disputed"
+    LEFT_FILES = "left"
+    REMOVED_FILES = "removed"
+    EXTENDED_FILES = "extended"
+    MISSING_OUTPUTS = "missing"
+    DIFFERENT_OUTPUTS = "different"
+    HOST_PATHS = "paths"
+    MISSING_INPUTS = "lacked"
+    UNOBSERVED_INPUTS = "unobserved"
+    UNSET_VARIABLES = "unset"
+    ABSENT_PROGRAMS = "programs"
+
+
+class ArchiveDoubts:
+    """The doubts about the jobs of the *archive* with this digest."""
+
+    def __init__(self, state_directory: str, archive: str) -> None:
+        self._directory = Path(state_directory, PARTS_DIRECTORY)
+        self._archive = archive
+
+    def __contains__(self, doubt: Doubt) -> bool:
+        return self._path_of(doubt).exists()
+
+    @property
+    def may_lack_inputs(self) -> bool:
+        return Doubt.MISSING_INPUTS in self or Doubt.UNOBSERVED_INPUTS in self
+
+    @property
+    def has_unreturned_files(self) -> bool:
+        return Doubt.LEFT_FILES in self or Doubt.DISPUTED_FILES in self
+
+    def warnings(self) -> dict[Doubt, str]:
+        warnings = {}
+        for doubt in Doubt:
+            with suppress(FileNotFoundError):
+                warnings[doubt] = self._path_of(doubt).read_text("utf-8")
+        return warnings
+
+    def add(self, warnings: Mapping[Doubt, str]) -> None:
+        """Record these doubts.  One that is known already keeps its first warning."""
+        for doubt, text in warnings.items():
+            if doubt not in self:
+                disk.make_directory(self._directory)
+                disk.publish(self._path_of(doubt), text.encode("utf-8", "replace"))
+
+    def _path_of(self, doubt: Doubt) -> Path:
+        return self._directory / f"{doubt.value}-{self._archive}"
