@@ -1,7 +1,6 @@
 """Decodes Python's audit events about files, so that PyBOINC can see which files a program uses.
 
-Python calls each *audit hook* (``sys.addaudithook``) before operations such as ``open``.  PyBOINC
-installs such hooks, for example to learn which files a cached result depends on.
+Python raises an *audit event* before operations such as ``open`` (see ``process_hooks.py``).
 
 Each audit event has its own arguments.  A path may be text, bytes, a descriptor, a name relative
 to a directory's descriptor, or an SQLite URI.  :func:`decode` turns them all into one form::
@@ -10,8 +9,7 @@ to a directory's descriptor, or an SQLite URI.  :func:`decode` turns them all in
     assert event.operation == DATABASE and event.path == "/data/my rates.db"
     assert not event.writes
 
-Python has no audit event for ``os.stat``; :func:`report_stat_calls` adds one.  Two gaps remain:
-there is no event for SQLite's ``ATTACH``, and the event for ``os.open`` omits the ``dir_fd``.
+There is no event for SQLite's ``ATTACH``, and the event for ``os.open`` omits the ``dir_fd``.
 
 Every job imports this module.  To keep their start fast, it imports only modules that they load
 anyway.  It is sent to hosts too, so it must work on Python 3.8.
@@ -21,8 +19,8 @@ from __future__ import annotations
 
 import os
 import sys
-from functools import wraps
 
+from pyboinc import process_hooks
 from pyboinc.system.descriptors import path_of_descriptor
 
 TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
@@ -43,9 +41,6 @@ MAKE_DIRECTORY = "make directory"
 REMOVE_DIRECTORY = "remove directory"
 REMOVE_TREE = "remove tree"  # the removal of each entry is then reported as a separate event
 
-STAT_CALLED = "pyboinc.stat"
-"""The event that :func:`report_stat_calls` adds, whose arguments are a path and a ``dir_fd``."""
-
 OPERATIONS = {
     "open": OPEN,
     "sqlite3.connect": DATABASE,
@@ -56,7 +51,7 @@ OPERATIONS = {
     "pathlib.Path.glob": MATCH,
     "pathlib.Path.rglob": MATCH,
     "pathlib.Path.walk": MATCH,
-    STAT_CALLED: STAT,
+    process_hooks.STAT_CALLED: STAT,
     "os.rename": RENAME,
     "os.remove": REMOVE,
     "os.mkdir": MAKE_DIRECTORY,
@@ -64,6 +59,9 @@ OPERATIONS = {
     "shutil.rmtree": REMOVE_TREE,
 }
 """The operation of each audit event that :func:`decode` knows."""
+
+AUDIT_EVENTS = OPERATIONS.keys() - {process_hooks.STAT_CALLED}
+"""Those of the events that Python raises itself."""
 
 _WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
 _GLOB_ESCAPES = str.maketrans({"*": "[*]", "?": "[?]", "[": "[[]"})
@@ -106,45 +104,18 @@ def add_hook(
 ) -> None:
     """Call *callback* before each of these *operations*, until the interpreter shuts down.
 
-    The events of other operations are not even decoded: that makes their paths absolute, which is
-    slow in a very deep directory.  Nor are those whose first argument *is_ignored*.
+    An event whose first argument *is_ignored* is not even decoded: that makes its path absolute,
+    which is slow in a very deep directory.
     """
-    names = frozenset(events_of(*operations))
     is_finalizing = sys.is_finalizing  # keep a reference: at shutdown, `sys` may be None
 
     def hook(name: str, arguments: tuple[Any, ...]) -> None:
-        if name not in names or is_finalizing() or is_ignored(arguments[0]):
+        if is_finalizing() or is_ignored(arguments[0]):
             return
         if event := decode(name, arguments):
             callback(event)
 
-    sys.addaudithook(hook)
-    if STAT in operations:
-        report_stat_calls(hook)
-
-
-def report_stat_calls(hook: Callable[[str, tuple[Any, ...]], None]) -> None:
-    """Replace ``os.stat`` with a function that first calls *hook*, as if it were an audit hook.
-
-    Programs use ``os.stat`` to learn a file's existence, size or age, often indirectly through
-    ``os.path.exists``.
-    """
-    real_stat = os.stat
-
-    @wraps(real_stat)
-    def stat(path: Any, *, dir_fd: int | None = None, follow_symlinks: bool = True) -> Any:
-        hook(STAT_CALLED, (path, dir_fd))
-        return real_stat(path, dir_fd=dir_fd, follow_symlinks=follow_symlinks)
-
-    for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
-        if real_stat in functions:
-            functions.add(stat)
-    if sys.version_info < (3, 11):
-        # pathlib keeps os.stat in a class, where a Python function would become a method.
-        import pathlib
-
-        pathlib._NormalAccessor.stat = staticmethod(stat)
-    os.stat = stat
+    process_hooks.subscribe(hook, *events_of(*operations))
 
 
 def decode(event: str, arguments: tuple[Any, ...]) -> FileEvent | None:

@@ -4,19 +4,17 @@ Cached results are valid only while these are unchanged.  The recorders (``recor
 reports for a master program, for its handlers, or for a pool's call.  Events come from three
 sources:
 
-* Python's audit hooks (``sys.addaudithook``) see every file that Python code opens, lists or
-  removes.
-* ``os_hooks.py`` adds the events that Python lacks, such as ``os.stat``.
+* ``process_hooks.py`` reports every file that Python code opens, examines, lists or removes.
+* ``os_hooks.py`` adds environment variables and stdin.
 * On Linux, inotify sees the files that C libraries and other programs open.
 
-An audit hook cannot be removed.  Instead, the listener is paused while PyBOINC's own code runs.
+A subscription cannot be ended.  Instead, the listener is paused while PyBOINC's own code runs.
 """
 
 from __future__ import annotations
 
 import os
 import sys
-from _thread import get_ident
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
@@ -24,12 +22,12 @@ from glob import escape
 from importlib.util import source_from_cache
 from typing import Any
 
-from pyboinc import file_events, system
+from pyboinc import file_events, process_hooks, system
 from pyboinc.file_events import FileEvent, path_of
 from pyboinc.introspection.user_code import is_stdlib_file, is_users_file
 from pyboinc.reuse import os_hooks
 from pyboinc.reuse.record import ReadKind
-from pyboinc.reuse.recorder import Recorder, is_hidden_path, may_be_data
+from pyboinc.reuse.recorder import RECORDER_EVENTS, Recorder, is_hidden_path, may_be_data
 from pyboinc.worker.call_stack import CallStack, Requester
 from pyboinc.worker.directory_watcher import DirectoryWatcher
 
@@ -53,7 +51,7 @@ class Listener:
         """The directories that :meth:`extend_watch` has added."""
         # Keep a reference, because this module's globals may be None while the interpreter exits.
         self._is_finalizing = sys.is_finalizing
-        self._paused_threads: set[int] = set()  # threads that are running PyBOINC's own code
+        self._pause = process_hooks.ThreadPause()  # while a thread runs PyBOINC's own code
         self._file_callbacks: dict[str, Callable[[Recorder, FileEvent], None]] = {
             file_events.OPEN: _on_open,
             file_events.TRUNCATE: _on_open,  # like opening it for an update
@@ -72,34 +70,27 @@ class Listener:
                 name: partial(self._on_file_event, name)
                 for name in file_events.events_of(*self._file_callbacks)
             },
-            os_hooks.LINK_READ: _on_readlink,
+            process_hooks.LINK_READ: _on_readlink,
             os_hooks.VARIABLE_READ: _on_variable,
             os_hooks.INPUT_READ: lambda recorder: recorder.on_stream(os_hooks.STANDARD_INPUT),
         }
 
     def install(self) -> None:
-        sys.addaudithook(self._dispatch)
-        os_hooks.report_to(self._dispatch)
+        process_hooks.subscribe(self._dispatch, *self._callbacks, *RECORDER_EVENTS)
+        os_hooks.install()
 
     def _dispatch(self, event: str, arguments: tuple[Any, ...]) -> None:
         recorder = self.recorder
-        if recorder is None or not (event in self._callbacks or event in recorder.audit_hooks):
+        if recorder is None or self._is_finalizing() or self._pause.depth:
             return
-        if self._is_finalizing():
-            return
-        thread = get_ident()
-        if thread in self._paused_threads:
-            return
-        self._paused_threads.add(thread)  # the recorder itself reads files
         try:
-            if event in self._callbacks:
-                self._callbacks[event](recorder, *arguments)
-            else:
-                recorder.audit_hooks[event](*arguments)
+            with self._pause:  # the recorder itself reads files
+                if event in self._callbacks:
+                    self._callbacks[event](recorder, *arguments)
+                elif event in recorder.audit_hooks:
+                    recorder.audit_hooks[event](*arguments)
         except Exception:  # noqa: BLE001  # raising would abort the program's own operation
             pass
-        finally:
-            self._paused_threads.remove(thread)
 
     @contextmanager
     def reporting_to(self, recorder: Recorder | None) -> Iterator[None]:
@@ -126,10 +117,10 @@ class Listener:
 
     def paused_in_this_thread(self) -> AbstractContextManager[None]:
         """Ignore this thread inside this context, but keep recording all other threads."""
-        return _ThreadPause(self._paused_threads)
+        return self._pause
 
     def is_paused_in_this_thread(self) -> bool:
-        return self.recorder is None or get_ident() in self._paused_threads
+        return self.recorder is None or self._pause.depth > 0
 
     def watch_folder(self, directory: str) -> None:
         """Start inotify on the tree under *directory*; :meth:`extend_watch` adds others."""
@@ -182,23 +173,6 @@ class Listener:
             recorder.on_read(ReadKind.MATCHES, escape(path))
         elif kind is not None:
             recorder.on_read(kind, path)
-
-
-class _ThreadPause:
-    """Each call of a pool needs this, and a class is much quicker than ``@contextmanager``."""
-
-    __slots__ = ("_is_outermost", "_paused_threads")
-
-    def __init__(self, paused_threads: set[int]) -> None:
-        self._paused_threads = paused_threads
-        self._is_outermost = get_ident() not in paused_threads
-
-    def __enter__(self) -> None:
-        self._paused_threads.add(get_ident())
-
-    def __exit__(self, *_: object) -> None:
-        if self._is_outermost:
-            self._paused_threads.discard(get_ident())
 
 
 def _on_open(recorder: Recorder, event: FileEvent) -> None:

@@ -12,6 +12,8 @@ import sys
 from importlib.machinery import EXTENSION_SUFFIXES
 from typing import Any
 
+from pyboinc import process_hooks
+
 _OBSERVED_PACKAGES = (sys.stdlib_module_names - {"_dbm", "_gdbm", "_tkinter"}) | {
     "numpy",
     "pandas",
@@ -42,14 +44,14 @@ class NativeCode:
         if not self._is_watching:
             self._is_watching = True
             self._has_library = _has_loaded_library()
-            sys.addaudithook(self._on_audit_event)
+            process_hooks.subscribe(self._on_audit_event, *_LIBRARY_EVENTS, *PROCESS_EVENTS)
 
     def _on_audit_event(self, event: str, _arguments: tuple[Any, ...]) -> None:
-        if event in _LIBRARY_EVENTS or event in PROCESS_EVENTS:
-            caller = sys._getframe().f_back  # None in an exit handler that is itself built in
-            if caller is None or not str(caller.f_globals.get("__name__")).startswith("pyboinc."):
-                self._has_library |= event in _LIBRARY_EVENTS and not _is_ctypes_starting()
-                self._has_process |= event in PROCESS_EVENTS
+        # There is no caller in an exit handler that is itself built in.
+        caller = next(process_hooks.walk_stack(sys._getframe(1)), None)
+        if caller is None or not str(caller.f_globals.get("__name__")).startswith("pyboinc."):
+            self._has_library |= event in _LIBRARY_EVENTS and not _is_ctypes_starting()
+            self._has_process |= event in PROCESS_EVENTS
 
     def has_loaded_library(self) -> bool:
         """Whether this process has compiled code that may open files by itself."""

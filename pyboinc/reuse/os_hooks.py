@@ -1,11 +1,9 @@
-"""Reports the reads for which Python has no audit events, by patching ``os`` and stdin.
+"""Reports the reads of environment variables and stdin, for which Python has no audit events.
 
 Cached results are stale if something that the program has read changes.  The listener learns of
-most reads from an audit hook (``sys.addaudithook``), and of the others from these patches:
+these reads from two patches:
 
 * ``os.environ``, which also backs ``os.getenv``, gets a dictionary that reports each lookup.
-* ``os.stat`` is wrapped, by ``file_events.py``.
-* ``os.readlink``, which ``Path.resolve`` calls, is wrapped too.
 * The raw file under ``sys.stdin`` gets read methods that report each call.
 """
 
@@ -17,17 +15,16 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from fcntl import ioctl
-from functools import cache, wraps
+from functools import cache
 from hashlib import blake2b
 from termios import FIONREAD
 from typing import Any, cast
 
-from pyboinc.file_events import report_stat_calls
+from pyboinc.process_hooks import publish, wrap
 
 # The names of the events that are reported.
 VARIABLE_READ = "pyboinc.environ"
 INPUT_READ = "pyboinc.stdin"
-LINK_READ = "pyboinc.readlink"
 
 STANDARD_INPUT = "/dev/stdin"
 """The name under which standard input is listed among the files that a program reads."""
@@ -95,51 +92,23 @@ class ReportingEnvironment(dict[bytes, bytes]):
         return iter(names)
 
 
-_listener: Callable[[str, tuple[Any, ...]], None]  # set by report_to() before anything is patched
-
-
-def report_to(listener: Callable[[str, tuple[Any, ...]], None]) -> None:
-    """Send events to *listener* from now on; it is called like an audit hook."""
-    global _listener  # one for the whole process, since the patches are shared too
-    _listener = listener
-    _patch_all()
-
-
 @cache  # so that it runs only once
-def _patch_all() -> None:
+def install() -> None:
+    """Publish ``VARIABLE_READ`` and ``INPUT_READ`` from now on."""
     environ = cast("Any", os.environ)
     environb = cast("Any", os.environb)
     environ._data = environb._data = ReportingEnvironment(
-        environ._data, lambda name: _listener(VARIABLE_READ, (name,))
+        environ._data, lambda name: publish(VARIABLE_READ, (name,))
     )
     with suppress(AttributeError):  # there is no standard input
         raw = cast("Any", sys.__stdin__).buffer.raw
         for method in ("read", "readall", "readinto"):  # stdin's buffer calls these
-            setattr(raw, method, _reporting_input(getattr(raw, method)))
-    # A lambda, because the listener may be replaced later.
-    report_stat_calls(lambda event, arguments: _listener(event, arguments))
-    _patch_readlink()
+            wrap(raw, method, _report_and_read)
 
 
-def _patch_readlink() -> None:
-    real_readlink = os.readlink
-
-    @wraps(real_readlink)
-    def readlink(path: Any, *, dir_fd: int | None = None) -> Any:
-        _listener(LINK_READ, (path, dir_fd))
-        return real_readlink(path, dir_fd=dir_fd)
-
-    if real_readlink in os.supports_dir_fd:
-        os.supports_dir_fd.add(readlink)
-    os.readlink = readlink
-
-
-def _reporting_input(read: Callable[..., Any]) -> Callable[..., Any]:
-    def report_and_read(*arguments: Any) -> Any:
-        _listener(INPUT_READ, ())
-        return read(*arguments)
-
-    return report_and_read
+def _report_and_read(read: Callable[..., Any], *arguments: Any) -> Any:
+    publish(INPUT_READ, ())
+    return read(*arguments)
 
 
 def standard_input_progress() -> int:

@@ -80,7 +80,6 @@ class ProgramReads(Recorder):
 
     def __init__(self) -> None:
         super().__init__()
-        # What to do for each of these audit events (see `sys.addaudithook`).
         self.audit_hooks = {
             **dict.fromkeys(PROCESS_EVENTS, self._on_process),
             "builtins.input/result": lambda answer: self.terminal_input.append(str(answer)),

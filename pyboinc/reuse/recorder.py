@@ -15,8 +15,16 @@ from collections.abc import Callable
 
 from pyboinc.introspection.user_code import is_users_file, users_file
 from pyboinc.jobdir.ownership import is_byproduct_of_run
+from pyboinc.reuse.native_code import PROCESS_EVENTS
 from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.files_left import is_hidden
+
+RECORDER_EVENTS = (
+    *PROCESS_EVENTS,
+    *("socket.connect", "socket.sendto", "socket.sendmsg", "os.link", "os.symlink"),
+    *("fcntl.flock", "fcntl.lockf", "ctypes.dlopen", "mmap.__new__", "builtins.input/result"),
+)
+"""The audit events that a listener passes on as they are, to a recorder's ``audit_hooks``."""
 
 
 class Recorder:
@@ -30,7 +38,7 @@ class Recorder:
         self.written: set[str] = set()
         """The files that the process wrote itself.  Reads of them are not reported."""
         self.audit_hooks: dict[str, Callable[..., None]] = {}
-        """Callbacks for further audit events that only this recorder needs, by event name."""
+        """Callbacks for those of the ``RECORDER_EVENTS`` that this recorder needs, by name."""
 
     def on_read(self, kind: ReadKind, name: str) -> None:
         """A path, glob pattern or environment variable is read."""

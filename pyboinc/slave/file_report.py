@@ -17,7 +17,7 @@ from itertools import filterfalse
 from types import FrameType
 from typing import Collection, Mapping, NamedTuple
 
-from pyboinc import file_events
+from pyboinc import file_events, process_hooks
 
 _PREFIX = "files that the job has used: "
 _MAX_CHARACTERS = 1_500  # of the patterns; only the end of a job's stderr is stored
@@ -138,7 +138,7 @@ class FileSearches:
                     return
 
 
-observer_modules = {__name__, file_events.__name__}
+observer_modules = {__name__, file_events.__name__, process_hooks.__name__}
 """The modules that observe file events.  Another one that uses `FileSearches` adds its name."""
 
 

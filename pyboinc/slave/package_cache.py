@@ -44,12 +44,13 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import partial, wraps
+from functools import partial
 from hashlib import sha256
 from shutil import rmtree
 from zipfile import BadZipFile, ZipFile
 from zlib import crc32
 
+from pyboinc import process_hooks
 from pyboinc.errors import RejectedArchive
 from pyboinc.slave.files import member_path, read_bytes, write_atomically, write_bytes
 from pyboinc.slave.wheel_layout import Layout, is_script
@@ -179,17 +180,13 @@ def keep_copies_writable(cache: str) -> None:
     """
     prefix = os.path.join(os.path.realpath(cache), "")
 
-    def wrap(copy_mode: Callable[..., None]) -> Callable[..., None]:
-        @wraps(copy_mode)
-        def copy_writable_mode(src: Any, dst: Any, **options: Any) -> None:
-            copy_mode(src, dst, **options)
-            if os.path.realpath(os.fsdecode(src)).startswith(prefix) and not os.path.islink(dst):
-                os.chmod(dst, os.stat(dst).st_mode | stat.S_IWUSR)
+    def copy_writable_mode(copy: Callable[..., None], src: Any, dst: Any, **options: Any) -> None:
+        copy(src, dst, **options)
+        if os.path.realpath(os.fsdecode(src)).startswith(prefix) and not os.path.islink(dst):
+            os.chmod(dst, os.stat(dst).st_mode | stat.S_IWUSR)
 
-        return copy_writable_mode
-
-    shutil.copymode = wrap(shutil.copymode)
-    shutil.copystat = wrap(shutil.copystat)
+    process_hooks.wrap(shutil, "copymode", copy_writable_mode)
+    process_hooks.wrap(shutil, "copystat", copy_writable_mode)
 
 
 def discard_python_if_changed(cache: str) -> bool:

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 _OBSERVER_MODULES = (
     "pyboinc.reuse.",
     "pyboinc.file_events",
+    "pyboinc.process_hooks",
     "pyboinc.worker.read_recorder",
     __name__,
 )

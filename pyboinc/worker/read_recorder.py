@@ -10,11 +10,10 @@ import gc
 import os
 import sys
 import time
-from _thread import get_ident
 from hashlib import blake2b
 from itertools import chain
 
-from pyboinc import file_events
+from pyboinc import file_events, process_hooks
 from pyboinc.analysis.content_key import content_key
 from pyboinc.introspection.user_code import is_stdlib_file
 from pyboinc.slave.files import READ_BY_SLAVES, write_bytes
@@ -49,8 +48,7 @@ class ReadRecorder:
         self._ignored_prefixes = (*own_directories, *_SYSTEM_PATHS)
         self._stack = CallStack(is_stdlib_file, lambda file: file.startswith(program_directory))
         self._lookups: set[tuple[ReadKind, str]] = set()
-        # The threads that are currently inside this class.  Their file accesses are not the job's.
-        self._paused_threads: set[int] = set()
+        self._pause = process_hooks.ThreadPause()  # this class's file accesses are not the job's
         self._start_time_ns = file_clock_ns()
         self._seen_paths: set[str] = set()
         self._databases: set[str] = set()
@@ -72,7 +70,7 @@ class ReadRecorder:
         finds, it is repeated.  That happens only now, so that it also finds what C libraries and
         subprocesses have created.
         """
-        self._paused_threads.add(get_ident())
+        self._pause.depth += 1  # for good, since the job has ended
         input_paths = set(filter(self._is_data, map(os.path.abspath, _find_paths(job_input))))
         unobserved = (input_paths | self._examined_by_packages) - self._seen_paths
         for path in unobserved | self._databases:
@@ -89,19 +87,16 @@ class ReadRecorder:
                 pass  # not a valid file name, or the disk is full
 
     def _on_file_event(self, event: file_events.FileEvent) -> None:
-        thread = get_ident()
-        if thread in self._paused_threads:
+        if self._pause.depth:
             return
-        self._paused_threads.add(thread)
         try:
-            if self._is_data(event.path):
-                self._on_data_event(event)
-            if event.target and self._is_data(event.target):
-                self._write_entry(event.target, WRITTEN_SUFFIX)
+            with self._pause:
+                if self._is_data(event.path):
+                    self._on_data_event(event)
+                if event.target and self._is_data(event.target):
+                    self._write_entry(event.target, WRITTEN_SUFFIX)
         except (OSError, ValueError):
             pass  # the job's own operation will report any error
-        finally:
-            self._paused_threads.remove(thread)
 
     def _on_data_event(self, event: file_events.FileEvent) -> None:
         path = event.path

@@ -6,8 +6,7 @@ step too.  A *restart point* is a number: 1 is just after the first step, 2 just
 3 just after it, and so on.  A slave that never reaches its point is killed just before it writes
 its output.
 
-The steps are detected with an audit hook (``sys.addaudithook``).  Python reports every open and
-rename to it, so it does not matter which library the slave uses to write the file.
+The steps are detected by their audit events, so it does not matter which library writes the file.
 """
 
 from __future__ import annotations

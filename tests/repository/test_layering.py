@@ -20,6 +20,8 @@ from layers import LAYERS, MODULES, SLAVE_HALF, package_of
 from masters import Workdir
 from source import ROOT, Import, Module
 
+from pyboinc import process_hooks
+
 THIRD_PARTY = {
     "pyboinc.cli": {"click", "rich"},
     "pyboinc.master": {"rich"},
@@ -247,3 +249,20 @@ def test_only_the_system_package_names_a_system() -> None:
         if pattern.search(line)
     ]
     assert violations == []
+
+
+def test_only_one_module_adds_an_audit_hook() -> None:
+    """The others subscribe to its events."""
+    adding = [each.name for each in MODULES if "addaudithook(" in each.path.read_text("utf-8")]
+    assert adding == ["pyboinc.process_hooks"]
+
+
+def test_modules_that_wrap_a_function_are_in_the_list_of_patches() -> None:
+    listed = re.findall(r"(\w+)``", process_hooks.__doc__ or "")
+    wrapping = {
+        module.path.stem
+        for module in MODULES
+        if module.name.startswith("pyboinc.")
+        and re.search(r"^ +(process_hooks\.)?wrap\(", module.path.read_text("utf-8"), re.MULTILINE)
+    }
+    assert wrapping - {*listed} == {"process_hooks"}

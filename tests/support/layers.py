@@ -28,6 +28,7 @@ SLAVE_HALF = {
     "pyboinc.codec",
     "pyboinc.errors",
     "pyboinc.file_events",
+    "pyboinc.process_hooks",
     "pyboinc.concurrent",
     "pyboinc.multiprocessing",
     "pyboinc.system",

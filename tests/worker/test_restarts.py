@@ -11,13 +11,13 @@ before or after an event, and gives that event's index.
 from __future__ import annotations
 
 import os
-import sys
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
+from pyboinc import process_hooks
 from pyboinc.worker import restarts
 from pyboinc.worker.slots import RESTART_MARKER
 
@@ -60,14 +60,15 @@ def test_slave_is_killed_at_chosen_step(
     (tmp_path / "files/state").touch()
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(restarts, "sys", interpreter := Mock())
-    monkeypatch.setattr(sys, "addaudithook", interpreter.addaudithook)
+    monkeypatch.setattr(process_hooks, "subscribe", subscribe := Mock())
     monkeypatch.setattr(os, "kill", kill := Mock())
     restarts.kill_at(point, str(tmp_path))
-    (hook,) = interpreter.addaudithook.call_args.args
+    hook, *subscribed = subscribe.call_args.args
 
     moments = []
     for index, event in enumerate(events):
-        hook(*event)
+        if event[0] in subscribed:
+            hook(*event)
         # An audit event comes before its operation.  To kill afterwards, the hook installs a
         # profile function, which Python calls later.
         if kill.called or interpreter.setprofile.called:

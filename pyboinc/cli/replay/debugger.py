@@ -14,6 +14,7 @@ from contextlib import redirect_stderr, redirect_stdout
 from types import TracebackType
 from typing import Any
 
+from pyboinc import process_hooks
 from pyboinc.slave import calls
 from pyboinc.slave import runner as slave_runner
 from pyboinc.slave.calls.call_results import without_runner_frames
@@ -36,8 +37,8 @@ class CallDebugger:
     def __init__(self) -> None:
         self._terminal: int | None = os.dup(1)
 
-    def on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
-        if event != calls.CALL_RAISED_EVENT or self._terminal is None:
+    def on_call_raised(self, _event: str, arguments: tuple[Any, ...]) -> None:
+        if self._terminal is None:
             return
         (error,) = arguments
         with open(self._terminal, "w", buffering=1, encoding="utf-8") as terminal:
@@ -48,6 +49,6 @@ class CallDebugger:
 
 
 if __name__ == "__main__":
-    sys.addaudithook(CallDebugger().on_audit_event)
+    process_hooks.subscribe(CallDebugger().on_call_raised, calls.CALL_RAISED_EVENT)
     sys.excepthook = debug
     sys.exit(slave_runner.main(sys.argv[1:]))

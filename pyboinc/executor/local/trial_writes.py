@@ -15,17 +15,14 @@ Changes also stay in files of 64 MiB or more, in those of other users, and in SQ
 from __future__ import annotations
 
 import builtins
-import io
 import os
 import shutil
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, suppress
-from functools import wraps
-from threading import get_ident
 from typing import Any, NamedTuple
 
-from pyboinc import file_events
+from pyboinc import file_events, process_hooks
 from pyboinc.executor.own_files import Basis, Change, hash_start
 from pyboinc.introspection.user_code import is_users_file
 from pyboinc.jobdir.paths import is_in_state_directory
@@ -59,7 +56,7 @@ class TrialWrites:
         self._append_copies: dict[str, tuple[str, int]] = {}  # each with its original size
         self._read: set[str] = set()
         self._inodes: dict[str, int] = {}  # of the user's files that the trial has used
-        self._busy_threads: set[int] = set()
+        self._own_work = process_hooks.ThreadPause()
         self._is_active = True
         self._began_at = time.time_ns()
         self._open = builtins.open
@@ -74,13 +71,12 @@ class TrialWrites:
             file_events.MAKE_DIRECTORY,
         )
         file_events.add_hook(self._on_file_event, *operations)
+        process_hooks.wrap(builtins, "open", self._open_redirected)
 
-        @wraps(self._open)
-        def redirecting_open(file: Any, mode: str = "r", *arguments: Any, **keywords: Any) -> Any:
-            return self._open(self._file_to_open(file, mode), mode, *arguments, **keywords)
-
-        # A class attribute, as in libraries that keep `open`, must not become a method.
-        builtins.open = io.open = staticmethod(redirecting_open)
+    def _open_redirected(
+        self, real_open: Callable[..., Any], file: Any, mode: str = "r", *args: Any, **kwargs: Any
+    ) -> Any:
+        return real_open(self._file_to_open(file, mode), mode, *args, **kwargs)
 
     def has_written(self) -> bool:
         return bool(self._append_copies) or any(map(os.path.isfile, self._originals))
@@ -94,7 +90,7 @@ class TrialWrites:
 
     def _file_to_open(self, file: Any, mode: str) -> Any:
         path = None if isinstance(file, int) else file_events.path_of(file)
-        if path is None or not self._is_active or get_ident() in self._busy_threads:
+        if path is None or not self._is_active or self._own_work.depth:
             return file
         if "a" in mode and path not in self._append_copies and path not in self._originals:
             self._run_unobserved(self._copy_for_appends, path)
@@ -117,7 +113,7 @@ class TrialWrites:
         return os.path.join(self._scratch, str(len(self._originals) + len(self._append_copies)))
 
     def _on_file_event(self, event: file_events.FileEvent) -> None:
-        if not self._is_active or get_ident() in self._busy_threads:
+        if not self._is_active or self._own_work.depth:
             return
         if event.operation == file_events.OPEN and not event.writes:
             self._read.add(event.path)
@@ -131,12 +127,8 @@ class TrialWrites:
                 self._run_unobserved(self._keep_original, path)
 
     def _run_unobserved(self, action: Callable[[str], None], path: str) -> None:
-        self._busy_threads.add(get_ident())
-        try:
-            with self._paused(), suppress(OSError):  # the call's own operation reports it
-                action(path)
-        finally:
-            self._busy_threads.discard(get_ident())
+        with self._own_work, self._paused(), suppress(OSError):  # the call's operation reports it
+            action(path)
 
     def _note_directory(self, path: str) -> None:
         if not os.path.lexists(path) and self._is_exposed(path):

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import sys
 
+from pyboinc import process_hooks
+
 _INTERMEDIARIES = ("os", "collections.abc", "posixpath", "ntpath", "argparse", "subprocess")
 """These modules act on behalf of their caller."""
 
 
 def is_called_by_user(root: str) -> bool:
     """Whether the code that has triggered the calling observer is below *root*."""
-    frame = sys._getframe()
-    while frame.f_back and (
-        frame.f_globals.get("__name__") in _INTERMEDIARIES
-        or frame.f_globals.get("__package__") == __package__
-    ):
-        frame = frame.f_back
+    for frame in process_hooks.walk_stack(sys._getframe()):
+        is_observer = frame.f_globals.get("__package__") == __package__
+        if not (is_observer or frame.f_globals.get("__name__") in _INTERMEDIARIES):
+            break
     file = frame.f_globals.get("__file__")  # a notebook's code has none
     return file is None or str(file).startswith(root)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import re
-import sys
 from typing import Any, Callable, NamedTuple, Sequence
+
+from pyboinc import process_hooks
 
 SHELLS = ("sh", "bash", "dash", "zsh")
 _WINDOWS_SHELL_PATTERN = re.compile(r'\S*cmd\.exe /c "(.*)"', re.IGNORECASE | re.DOTALL)
@@ -60,10 +61,10 @@ def observe_commands(callback: Callable[[ParsedCommand], None]) -> None:
     def hook(event: str, arguments: tuple[Any, ...]) -> None:
         if event == "os.system":
             callback(_parse_event(["sh", "-c", arguments[0]], None, None))
-        elif event == "subprocess.Popen":
+        else:
             callback(_parse_event(*arguments[1:]))
 
-    sys.addaudithook(hook)
+    process_hooks.subscribe(hook, "os.system", "subprocess.Popen")
 
 
 def _parse_event(command: Any, directory: Any, environment: Any) -> ParsedCommand:

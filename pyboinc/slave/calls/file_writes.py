@@ -10,14 +10,13 @@ a header first.  So has an initializer that creates a file for its calls.
 from __future__ import annotations
 
 import builtins
-import io
 import os
 import stat
 import weakref
-from functools import partial, wraps
+from functools import partial
 from typing import Any, Callable, Mapping, NamedTuple
 
-from pyboinc import file_events
+from pyboinc import file_events, process_hooks
 from pyboinc.slave.file_report import observer_modules
 from pyboinc.slave.files import problem_on_windows, read_bytes
 from pyboinc.slave.portable_paths import relative_name
@@ -73,19 +72,18 @@ class FileWrites:
 
     def observe_size_checks(self) -> None:
         """Also count a file as begun if a call finds it empty, as with ``file.tell() == 0``."""
-        real_open = builtins.open
-
-        @wraps(real_open)
-        def observed_open(file: Any, mode: str = "r", *args: Any, **kwargs: Any) -> Any:
-            stream = real_open(file, mode, *args, **kwargs)
-            path = file_events.path_of(file) if "a" in mode else None
-            if path and self.offsets.get(path) == 0:
-                # A strong reference would keep a stream open that the call has merely dropped.
-                vars(stream)["tell"] = partial(self._tell, path, weakref.ref(stream))
-            return stream
-
-        builtins.open = io.open = observed_open
+        process_hooks.wrap(builtins, "open", self._open_observed)
         file_events.add_hook(lambda event: self._on_size_check(event.path), file_events.STAT)
+
+    def _open_observed(
+        self, real_open: Callable[..., Any], file: Any, mode: str = "r", *args: Any, **kwargs: Any
+    ) -> Any:
+        stream = real_open(file, mode, *args, **kwargs)
+        path = file_events.path_of(file) if "a" in mode else None
+        if path and self.offsets.get(path) == 0:
+            # A strong reference would keep a stream open that the call has merely dropped.
+            vars(stream)["tell"] = partial(self._tell, path, weakref.ref(stream))
+        return stream
 
     def _tell(self, path: str, stream: Callable[[], Any]) -> int:
         position: int = type(stream()).tell(stream())

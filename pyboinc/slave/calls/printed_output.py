@@ -13,6 +13,7 @@ import sys
 from contextlib import suppress
 from typing import Any, TextIO
 
+from pyboinc import process_hooks
 from pyboinc.slave.stdout import ToStderr
 
 from .call_report import MAX_REPORT_BYTES, left_out, stdout_left_out
@@ -22,7 +23,7 @@ _KEPT_BYTES = MAX_REPORT_BYTES // 5
 
 _CHUNK_BYTES = 1 << 16
 _BINARY = getattr(os, "O_BINARY", 0)
-_SUBPROCESS_EVENTS = frozenset({"subprocess.Popen", "os.system", "os.posix_spawn", "os.spawn"})
+_SUBPROCESS_EVENTS = "subprocess.Popen", "os.system", "os.posix_spawn", "os.spawn"
 
 
 class _CapturedStream(io.RawIOBase):
@@ -126,7 +127,7 @@ class PrintedOutput:
         self._is_in_call = False
         self._printed_before_restart = self._take() if is_resumed else None
         sys.stdout, sys.stderr = self._streams
-        sys.addaudithook(self._on_audit_event)
+        process_hooks.subscribe(self._on_subprocess, *_SUBPROCESS_EVENTS)
 
     def begin_call(self) -> None:
         # Discard what the import and the initializer printed, or each job would repeat it.
@@ -139,10 +140,10 @@ class PrintedOutput:
         self._stdout.redirect_descriptor()
         self._is_in_call = True
 
-    def _on_audit_event(self, event: str, _arguments: object) -> None:
+    def _on_subprocess(self, *_: object) -> None:
         # Redirect stderr only when a subprocess needs it.  Otherwise the error message of a
         # crashing C library would stay in the file, and never reach the job's stderr.
-        if self._is_in_call and event in _SUBPROCESS_EVENTS:
+        if self._is_in_call:
             self._stderr.redirect_descriptor()
 
     def end_call(self) -> tuple[str, str]:

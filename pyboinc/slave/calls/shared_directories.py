@@ -7,10 +7,10 @@ only if the host mounts the same disk.  Without this check, the command could fa
 from __future__ import annotations
 
 import os
-import sys
 from contextlib import contextmanager
 from typing import Any, Iterator, Sequence
 
+from pyboinc import process_hooks
 from pyboinc.errors import SlaveError
 
 PATH_ADVICE = "put each into a global variable or an argument of its own, or use relative paths"
@@ -35,11 +35,11 @@ class SharedDirectories:
         self._directories = directories
         self._used: set[str] = set()
         if directories:
-            sys.addaudithook(self._on_event)
+            process_hooks.subscribe(self._on_command, *_COMMAND_INDEX)
 
-    def _on_event(self, event: str, arguments: Sequence[Any]) -> None:
-        if command := command_in(event, arguments):
-            self._used.update(path for path in self._directories if path in command)
+    def _on_command(self, event: str, arguments: Sequence[Any]) -> None:
+        command = command_in(event, arguments)
+        self._used.update(path for path in self._directories if path in command)
 
     @contextmanager
     def checking(self) -> Iterator[None]:

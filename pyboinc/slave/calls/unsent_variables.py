@@ -10,9 +10,10 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import contextmanager
-from typing import Any, Callable, Iterator, List
+from typing import Any, Callable, Iterator
 
 from pyboinc.errors import SlaveError
+from pyboinc.process_hooks import WatchedArguments, wrap
 
 from .callers import is_called_by_user
 from .commands import ParsedCommand
@@ -23,37 +24,6 @@ UNSENT_VARIABLES_ATTACHMENT = "unsent variables"
 """The attachment of a job with the hashes of those variables' names."""
 
 COMMAND_LINE = "sys.argv"
-
-
-class _WatchedArguments(List[str]):
-    """A ``sys.argv`` that reports any look beyond the name of the script."""
-
-    def __init__(self, arguments: list[str], on_read: Callable[[], None]) -> None:
-        super().__init__(arguments)
-        self._on_read = on_read
-
-    def __getitem__(self, index: Any) -> Any:
-        if index != 0:
-            self._on_read()
-        return super().__getitem__(index)
-
-    def __len__(self) -> int:
-        self._on_read()
-        return super().__len__()
-
-    def __bool__(self) -> bool:
-        return True
-
-    def __iter__(self) -> Iterator[str]:
-        self._on_read()
-        return super().__iter__()
-
-    def __contains__(self, item: object) -> bool:
-        self._on_read()
-        return super().__contains__(item)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return list, (self.copy(),)  # multiprocessing sends it to its workers
 
 
 class UnsentVariables:
@@ -68,22 +38,19 @@ class UnsentVariables:
         self.read_by_libraries: set[str] = set()
 
     def install(self) -> None:
-        environ_class: Any = type(os.environ)
-        get_item = environ_class.__getitem__
-
-        def observed_get_item(environ: Any, name: Any) -> Any:
-            try:
-                return get_item(environ, name)
-            except KeyError:
-                self._on_unset(os.fsdecode(name))
-                raise
-
         if self._hashes:
-            environ_class.__getitem__ = observed_get_item
+            wrap(type(os.environ), "__getitem__", self._look_up)
+
+    def _look_up(self, get_item: Callable[[Any, Any], Any], environ: Any, name: Any) -> Any:
+        try:
+            return get_item(environ, name)
+        except KeyError:
+            self._on_unset(os.fsdecode(name))
+            raise
 
     def watch_command_line(self) -> None:
         if hash_of_name(COMMAND_LINE) in self._hashes:
-            sys.argv = _WatchedArguments(sys.argv, lambda: self._on_unset(COMMAND_LINE))
+            sys.argv = WatchedArguments(sys.argv, lambda: self._on_unset(COMMAND_LINE))
 
     def on_command(self, command: ParsedCommand) -> None:
         """The command may set a variable itself, so its reads are only reported."""

@@ -17,11 +17,11 @@ import os
 import sys
 import traceback
 from collections.abc import Iterable, Mapping, Sequence
-from types import FrameType, FunctionType, MethodType
+from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
 import pyboinc
-from pyboinc import file_events
+from pyboinc import file_events, process_hooks
 from pyboinc.errors import PyboincError
 from pyboinc.executor.exceptions import SlaveTraceback
 from pyboinc.file_events import FileEvent
@@ -33,15 +33,7 @@ from pyboinc_simulator.probes.observer import describe_error
 
 _PACKAGE = os.path.dirname(pyboinc.__file__) + os.sep
 
-_EVENTS = frozenset(
-    {
-        *file_events.OPERATIONS,
-        "pyboinc.warning",
-        "pyboinc.collision",
-        "pyboinc.handler",
-        "pyboinc.returned",
-    }
-)
+_OWN_EVENTS = "pyboinc.warning", "pyboinc.collision", "pyboinc.handler", "pyboinc.returned"
 
 
 class FileUse(NamedTuple):
@@ -155,9 +147,10 @@ class MasterObserver:
         self._stdin = _EmptyInput()
         sys.stdin = io.TextIOWrapper(io.BufferedReader(self._stdin))
 
-    def on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
-        if event not in _EVENTS:
-            return
+    def install(self) -> None:
+        process_hooks.subscribe(self._on_audit_event, *file_events.AUDIT_EVENTS, *_OWN_EVENTS)
+
+    def _on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         try:
             self._observe(event, arguments)
         except RecursionError:  # describe_error() would overflow the stack again.
@@ -203,18 +196,18 @@ class MasterObserver:
 
     def _is_direct(self) -> bool:
         """Whether the user's code has called ``open``, or a wrapper such as ``Path.open``."""
-        for frame, line in traceback.walk_stack(sys._getframe(1)):
+        for frame in process_hooks.walk_stack(sys._getframe(1)):
             if frame.f_globals is not globals() and frame.f_code.co_name != "open":
-                return bool(self._location(frame.f_code.co_filename, line))
+                return bool(self._location(frame.f_code.co_filename, frame.f_lineno))
         return False
 
     def callers_location(self) -> str:
         """Return the user's line that caused the current operation; "" if PyBOINC caused it."""
-        frame: FrameType | None = sys._getframe(1)
-        while frame is not None and not frame.f_code.co_filename.startswith(_PACKAGE):
+        for frame in process_hooks.walk_stack(sys._getframe(1)):
+            if frame.f_code.co_filename.startswith(_PACKAGE):
+                break
             if location := self._location(frame.f_code.co_filename, frame.f_lineno):
                 return location
-            frame = frame.f_back
         return ""
 
     def users_location(self) -> str:

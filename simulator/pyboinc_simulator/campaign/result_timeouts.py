@@ -27,6 +27,7 @@ from types import FrameType
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from pyboinc import process_hooks
 from pyboinc.backends.simulated import SimulatedBackend
 from pyboinc.introspection.user_code import is_users_file
 
@@ -91,7 +92,8 @@ class ResultTimeouts:
     def install(self) -> None:
         if self._hold_seconds is not None:
             self._hold_results(self._hold_seconds)
-        sys.addaudithook(self._on_audit_event)
+        process_hooks.subscribe(self._on_join, "pyboinc.pool_join")
+        process_hooks.subscribe(self._on_submission, "pyboinc.futures")
         for name in ("result", "exception"):
             self._patch(concurrent.futures.Future, name, self._awaits_future)
         self._patch(multiprocessing.pool.ApplyResult, "wait", _awaits_pool)
@@ -149,18 +151,17 @@ class ResultTimeouts:
 
         setattr(owner, name, poll)
 
-    def _on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
-        # PyBOINC's pools raise these audit events when they are joined or get new calls.
-        if event == "pyboinc.pool_join":
-            pool, is_idle = arguments
-            self._joins.setdefault(pool, threading.Event()).set()
-            self._untimed_waits[object()] = lambda: not is_idle()
-        elif event == "pyboinc.futures":
-            self._has_pool = True
-            self.may_overlap_calls |= threading.get_ident() in self._submitters
-            self._submitters.add(threading.get_ident())
-            for future in arguments[0]:
-                self._results[future] = _PoolResult(self._now + DELAY_SECONDS)
+    def _on_join(self, _event: str, arguments: tuple[Any, ...]) -> None:
+        pool, is_idle = arguments
+        self._joins.setdefault(pool, threading.Event()).set()
+        self._untimed_waits[object()] = lambda: not is_idle()
+
+    def _on_submission(self, _event: str, arguments: tuple[Any, ...]) -> None:
+        self._has_pool = True
+        self.may_overlap_calls |= threading.get_ident() in self._submitters
+        self._submitters.add(threading.get_ident())
+        for future in arguments[0]:
+            self._results[future] = _PoolResult(self._now + DELAY_SECONDS)
 
     def _awaits_future(self, future: Any) -> bool:
         return future in self._results and not future.done()

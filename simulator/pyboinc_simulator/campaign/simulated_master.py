@@ -24,6 +24,7 @@ from pathlib import Path
 from threading import current_thread, main_thread
 from typing import Any, NamedTuple
 
+from pyboinc import file_events, process_hooks
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor import simulation_hooks
 from pyboinc.filesystem import disk
@@ -161,8 +162,8 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     faulthandler.register(STACK_SIGNAL, stack_descriptor)
     fix_entropy(start.entropy)
     guard.patch_sqlite(observer.writes.on_connect if observer.writes else None)
-    sys.addaudithook(guard.on_audit_event)
-    sys.addaudithook(observer.on_audit_event)
+    process_hooks.subscribe(guard.on_audit_event, *file_events.AUDIT_EVENTS)
+    observer.install()
     sys.meta_path.append(OriginalTreeFinder(request.directory, request.original))
     try:
         # When a resumed program imports PyBOINC, that resets `random` and `numpy.random` to their

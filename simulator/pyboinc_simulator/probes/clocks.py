@@ -15,8 +15,8 @@ import sys
 import time
 from collections.abc import Callable
 from fractions import Fraction
-from typing import Any
 
+from pyboinc import process_hooks
 from pyboinc_simulator.probes import early_stop
 from pyboinc_simulator.probes.observer import Observer
 from pyboinc_simulator.probes.probe import SlaveStep, Trait
@@ -73,37 +73,27 @@ class FastClock:
 
 
 class _ClockFunction:
-    """A replacement for a function of ``time``.
+    """Wraps the function *name* of ``time``."""
 
-    This is a callable object because, like the built-in function, it must not become a method when
-    it is stored in a class.
-    """
-
-    def __init__(self, real: Callable[[], float], observer: Observer, clock: FastClock | None):
-        self._real = real
+    def __init__(self, name: str, observer: Observer, clock: FastClock | None):
+        self._name = name
         self._observer = observer
         self._clock = clock
-        self._in_nanoseconds = real.__name__.endswith("_ns")
         self._was_read = False
-        self.__name__ = real.__name__
 
-    def __call__(self) -> float:
+    def __call__(self, real: Callable[[], float]) -> float:
         if self._was_read and self._clock is None:
-            return self._real()
+            return real()
         if not self._observer.is_users(sys._getframe(1)):  # the caller is not the user's code
-            return self._real()
+            return real()
         if not self._was_read:
             self._was_read = True
-            self._observer.shield(self._observer.record, SlaveStep.CLOCK, f"time.{self.__name__}()")
+            self._observer.shield(self._observer.record, SlaveStep.CLOCK, f"time.{self._name}()")
         if self._clock is None:
-            return self._real()
+            return real()
         self._observer.clock_readings += 1
         seconds = self._clock.read()
-        return int(Fraction(seconds) * 10**9) if self._in_nanoseconds else seconds
-
-    def __reduce__(self) -> Any:
-        """Have pickle store this object by name, as it does the function that it replaces."""
-        return self.__name__
+        return int(Fraction(seconds) * 10**9) if self._name.endswith("_ns") else seconds
 
 
 def install(observer: Observer, trait: str | None) -> None:
@@ -113,6 +103,4 @@ def install(observer: Observer, trait: str | None) -> None:
         if clock is not None:
             clock.read()
     for name in (*_CLOCK_FUNCTIONS, *(f"{name}_ns" for name in _CLOCK_FUNCTIONS)):
-        function = _ClockFunction(getattr(time, name), observer, clock)
-        function.__module__ = "time"
-        setattr(time, name, function)
+        process_hooks.wrap(time, name, _ClockFunction(name, observer, clock))

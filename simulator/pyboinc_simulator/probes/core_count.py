@@ -9,6 +9,7 @@ import os
 from collections.abc import Callable
 from typing import Any
 
+from pyboinc import process_hooks
 from pyboinc_simulator.probes.observer import Observer
 from pyboinc_simulator.probes.probe import SlaveStep, Trait
 
@@ -36,19 +37,14 @@ def install(observer: Observer) -> None:
 
 
 def _replace(observer: Observer, name: str, result: Callable[[], object]) -> None:
-    real = getattr(os, name)
-
-    def replacement(*arguments: Any) -> Any:
+    def replacement(real: Callable[..., Any], *arguments: Any) -> Any:
         if _is_asked_by_user(observer):
             observer.record_once(SlaveStep.CORE_COUNT)
             if Trait.CORES in observer.order.traits and observer.meets(Trait.CORES, f"{name}()"):
                 return result()
         return real(*arguments)
 
-    # With these names, pickle refers to the function as it would to the real one.
-    replacement.__module__ = "os"
-    replacement.__qualname__ = name
-    setattr(os, name, replacement)
+    process_hooks.wrap(os, name, replacement)
 
 
 def _is_asked_by_user(observer: Observer) -> bool:

@@ -15,6 +15,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from types import FrameType
 
+from pyboinc import process_hooks
+
 EVENT = "builtins.breakpoint"
 """The audit event of ``breakpoint()``."""
 
@@ -67,7 +69,7 @@ def leave_note(scratch: Path, note: str) -> None:
 
 def note_breakpoints(scratch: Path) -> None:
     """Let a ``breakpoint()`` in this process, a master, leave its note in *scratch*."""
-    sys.addaudithook(lambda event, _: leave_note(scratch, MASTER) if event == EVENT else None)
+    process_hooks.subscribe(lambda *_: leave_note(scratch, MASTER), EVENT)
 
 
 def take_notes(scratch: Path) -> set[str]:

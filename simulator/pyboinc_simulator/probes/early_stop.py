@@ -8,11 +8,11 @@ loop, and so repeat the checkpoint from which it has resumed.
 from __future__ import annotations
 
 import os
-import sys
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
+from pyboinc import process_hooks
 from pyboinc.slave import CHECKPOINT
 from pyboinc.slave_detection import IN_SLOT
 
@@ -31,12 +31,10 @@ def is_enabled() -> bool:
 
 def install() -> None:
     if is_enabled():
-        sys.addaudithook(_on_audit_event)
+        process_hooks.subscribe(_on_rename, "os.rename")
 
 
-def _on_audit_event(event: str, arguments: tuple[Any, ...]) -> None:
-    if event != "os.rename":
-        return
+def _on_rename(_event: str, arguments: tuple[Any, ...]) -> None:
     source, target, *_ = arguments
     slot = os.environ.get(IN_SLOT, "")
     if target == f"{slot}/{CHECKPOINT}" and record(Path(slot), Path(source).read_bytes()):

@@ -28,10 +28,9 @@ import shutil
 import sys
 import time
 from collections.abc import Callable, Iterator
-from functools import partial
 from typing import Any
 
-from pyboinc import file_events
+from pyboinc import file_events, process_hooks
 from pyboinc.credentials import redact
 from pyboinc.file_events import path_of
 from pyboinc.introspection.user_code import is_shared_folder, is_users_file
@@ -46,7 +45,11 @@ from pyboinc_simulator.probes.probe import SlaveStep, Trait
 PROCESS_EVENTS = "subprocess.Popen", "os.system", "os.posix_spawn"
 
 _ACCESS_EVENTS = file_events.events_of(
-    file_events.OPEN, file_events.DATABASE, file_events.LIST, file_events.MAKE_DIRECTORY
+    file_events.OPEN,
+    file_events.DATABASE,
+    file_events.LIST,
+    file_events.MAKE_DIRECTORY,
+    file_events.STAT,
 )
 
 _INEXACT_FUNCTIONS = (
@@ -82,9 +85,9 @@ _INEXACT_FUNCTIONS = (
 
 def _use_other_encoding(observer: Observer) -> None:
     """Make cp1252 the default encoding of the user's text files, as on many Windows hosts."""
-    real_open = io.open
 
     def foreign_open(
+        real_open: Callable[..., Any],
         file: Any,
         mode: str = "r",
         buffering: int = -1,
@@ -102,7 +105,7 @@ def _use_other_encoding(observer: Observer) -> None:
                 encoding = "cp1252"
         return real_open(file, mode, buffering, encoding, *rest, **more)
 
-    builtins.open = io.open = foreign_open
+    process_hooks.wrap(builtins, "open", foreign_open)
     # pathlib asks this function for the default, which would be UTF-8 in Python's UTF-8 mode.
     vars(io)["text_encoding"] = lambda encoding, stacklevel=2: encoding or "locale"
 
@@ -140,9 +143,6 @@ def before_file_access(observer: Observer, on_path: Callable[[str, bool], None])
                 is_nested = False
 
     observer.add_hook(_ACCESS_EVENTS, on_event)
-    # os.stat raises no audit event, so it is patched.  `shield` keeps a bug in the hook from
-    # failing the job.
-    file_events.report_stat_calls(partial(observer.shield, on_event))
 
 
 def _hide_users_files(observer: Observer) -> None:

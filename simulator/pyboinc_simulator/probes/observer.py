@@ -1,9 +1,8 @@
 """Records what the user's code does in a probe, and at which line.
 
-The other modules in a probe's process watch the job through audit hooks (``sys.addaudithook``), and
-report to one :class:`Observer`.  An exception in an audit hook would propagate into the user's
-code, and look like the user's bug.  Hooks are therefore *shielded*: their failures are recorded,
-and the job continues.
+The other modules in a probe's process watch the job through audit events, and report to one
+:class:`Observer`.  An exception in their hooks would propagate into the user's code, and look like
+the user's bug.  Hooks are therefore *shielded*: their failures are recorded, and the job continues.
 
 The Observer writes each *observation* as a line of JSON: its kind (a ``SlaveStep`` or a trait), its
 subject (such as a file name), the user's line, and further details.  A *trait* is one way in which
@@ -18,9 +17,11 @@ import sys
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from types import FrameType
 from typing import Any
 
+from pyboinc import process_hooks
 from pyboinc.archive.job_kind import JobKind
 from pyboinc.slave import FILES_DIRECTORY
 from pyboinc.slave.files import EXECUTOR_DIRECTORY
@@ -47,12 +48,7 @@ class Observer:
 
     def add_hook(self, events: tuple[str, ...], hook: AuditHook) -> None:
         """Call *hook* for the audit *events*.  Only errors from :meth:`refuse` reach the job."""
-
-        def shielded(event: str, arguments: tuple[Any, ...]) -> None:
-            if event in events:
-                self.shield(hook, event, arguments)
-
-        sys.addaudithook(shielded)
+        process_hooks.subscribe(partial(self.shield, hook), *events)
 
     def shield(self, function: Callable[..., object], *arguments: object) -> None:
         """Call an observing *function*, and record its failure instead of raising it."""
@@ -88,16 +84,12 @@ class Observer:
 
     def caller(self, *skipped_modules: str) -> FrameType | None:
         """Return the innermost frame that is in neither this package nor the *skipped_modules*."""
-        frame: FrameType | None = sys._getframe(1)
-        while frame is not None:
+        for frame in process_hooks.walk_stack(sys._getframe(1)):
             module = str(frame.f_globals.get("__name__"))
-            if (
-                not module.startswith(f"{__package__}.")
-                and module.partition(".")[0] not in skipped_modules
-            ):
-                break
-            frame = frame.f_back
-        return frame
+            is_skipped = module.partition(".")[0] in skipped_modules
+            if not (is_skipped or module.startswith(f"{__package__}.")):
+                return frame
+        return None
 
     def is_called_by_user(self, *through: str) -> bool:
         """Whether the user's code is the caller, directly or via the modules named in *through*."""
@@ -124,12 +116,8 @@ class Observer:
         return file.startswith(roots) and not belongs_to_pyboinc
 
     def users_frames(self) -> Iterator[FrameType]:
-        """Yield the frames of the user's code on the stack, innermost first."""
-        frame: FrameType | None = sys._getframe(1)
-        while frame is not None:
-            if self.is_users(frame):
-                yield frame
-            frame = frame.f_back
+        """Return the frames of the user's code on the stack, innermost first."""
+        return filter(self.is_users, process_hooks.walk_stack(sys._getframe(1)))
 
     def location(self) -> str:
         """Return the user's innermost line, as ``app_slave.py:7``; "" if none is running."""

@@ -13,12 +13,13 @@ import linecache
 import os
 import pickle
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any
 
+from pyboinc import process_hooks
 from pyboinc_simulator.probes import job_state
 from pyboinc_simulator.probes.job_files import ProbedFiles
 from pyboinc_simulator.probes.job_state import JobVariables, PickledValue
@@ -97,18 +98,15 @@ class JobRepairer:
         for name in self._repair.removed:
             files.remove(name)
         if self._repair.accepts_directories:
-            self._accept_existing_directories()
+            process_hooks.wrap(os, "mkdir", self._mkdir_unless_existing)
 
-    def _accept_existing_directories(self) -> None:
-        real_mkdir = os.mkdir
-
-        def mkdir(path: Any, *arguments: Any, **keywords: Any) -> None:
-            if os.path.isdir(path):
-                self._observer.record(StateLoss.DIRECTORY, Path(os.fsdecode(path)).name)
-            else:
-                real_mkdir(path, *arguments, **keywords)
-
-        os.mkdir = mkdir
+    def _mkdir_unless_existing(
+        self, mkdir: Callable[..., None], path: Any, *arguments: Any, **keywords: Any
+    ) -> None:
+        if os.path.isdir(path):
+            self._observer.record(StateLoss.DIRECTORY, Path(os.fsdecode(path)).name)
+        else:
+            mkdir(path, *arguments, **keywords)
 
     def _trace(self, frame: FrameType, event: str, _: object) -> Any:
         """Wait for the main loop.  Before Python 3.13, only a trace function can set locals."""

@@ -8,10 +8,9 @@ directory, so that the simulator can run it again with a terminal.
 from __future__ import annotations
 
 import os
-import sys
 from pathlib import Path
-from typing import Any
 
+from pyboinc import file_events, process_hooks
 from pyboinc.slave import INPUT
 from pyboinc.slave_detection import IN_SLOT
 from pyboinc_simulator.probes import debugger
@@ -29,12 +28,10 @@ def install() -> None:
         scratch = os.environ.pop(SCRATCH_VARIABLE)
         guard = WriteGuard(scratch, original)
         guard.patch_sqlite()
+        process_hooks.subscribe(guard.on_audit_event, *file_events.AUDIT_EVENTS)
 
-        def on_audit_event(event: str, arguments: tuple[Any, ...]) -> None:
-            if event == debugger.EVENT:
-                input = Path(os.environ[IN_SLOT], INPUT).read_bytes()
-                debugger.leave_note(Path(scratch), debugger.note_for(input))
-            else:
-                guard.on_audit_event(event, arguments)
+        def on_breakpoint(*_: object) -> None:
+            input = Path(os.environ[IN_SLOT], INPUT).read_bytes()
+            debugger.leave_note(Path(scratch), debugger.note_for(input))
 
-        sys.addaudithook(on_audit_event)
+        process_hooks.subscribe(on_breakpoint, debugger.EVENT)

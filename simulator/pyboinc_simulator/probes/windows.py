@@ -15,7 +15,6 @@ from __future__ import annotations
 import builtins
 import errno
 import gc
-import io
 import os
 import re
 import sys
@@ -28,7 +27,7 @@ from types import ModuleType
 from typing import Any
 from weakref import WeakValueDictionary
 
-from pyboinc import file_events
+from pyboinc import file_events, process_hooks
 from pyboinc.file_events import path_of
 from pyboinc.introspection.user_code import is_users_file
 from pyboinc_simulator.probes.observer import Observer
@@ -121,31 +120,12 @@ class _WithoutUnixNames(ModuleType):
         return import_module, (self.__name__,)
 
 
-class _Replacement:
-    """Calls *function* in place of the one called *name*, and is pickled by that name."""
-
-    def __init__(self, name: str, function: Callable[..., Any]) -> None:
-        self.__module__, _, self.__name__ = name.rpartition(".")
-        self.__qualname__ = self.__name__
-        self._function = function
-
-    def __call__(self, *arguments: Any, **keywords: Any) -> Any:
-        return self._function(*arguments, **keywords)
-
-    def __reduce__(self) -> str:
-        return self.__name__
-
-
 class _WindowsHost:
     """Replaces functions of this process by ones that behave as on Windows."""
 
     def __init__(self, observer: Observer) -> None:
         self._observer = observer
         self._real_import = builtins.__import__
-        self._real_open = io.open
-        self._real_rename = os.rename
-        self._real_strftime = time.strftime
-        self._real_temporary_file = tempfile.NamedTemporaryFile
         self._deleted_on_close: WeakValueDictionary[str, Any] = WeakValueDictionary()
         self._has_narrow_randint = False
         self._spawns_processes = False
@@ -154,12 +134,10 @@ class _WindowsHost:
     def install(self) -> None:
         self._observer.add_hook(("open", "os.mkdir", "os.rename", "os.remove"), self._on_event)
         builtins.__import__ = self._import
-        builtins.open = io.open = self._open
-        os.rename = _Replacement("os.rename", self._rename)
-        time.strftime = _Replacement("time.strftime", self._strftime)
-        tempfile.NamedTemporaryFile = _Replacement(
-            "tempfile.NamedTemporaryFile", self._temporary_file
-        )
+        process_hooks.wrap(builtins, "open", self._open)
+        process_hooks.wrap(os, "rename", self._rename)
+        process_hooks.wrap(time, "strftime", self._strftime)
+        process_hooks.wrap(tempfile, "NamedTemporaryFile", self._temporary_file)
 
     def refuse_missing(self, subject: str, error: Exception) -> None:
         """Record that the job uses *subject*, which Windows lacks, and raise *error*."""
@@ -203,9 +181,9 @@ class _WindowsHost:
                 PermissionError(errno.EACCES, os.strerror(errno.EACCES)),
             )
 
-    def _temporary_file(self, *arguments: Any, **keywords: Any) -> Any:
+    def _temporary_file(self, create: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
         """Like ``NamedTemporaryFile``, but remember a file that Windows would not open again."""
-        file = self._real_temporary_file(*arguments, **keywords)
+        file = create(*arguments, **keywords)
         is_deleted = keywords.get("delete", True) and keywords.get("delete_on_close", True)
         if is_deleted and self._observer.is_called_by_user():
             self._deleted_on_close[os.fsdecode(file.name)] = file
@@ -220,7 +198,7 @@ class _WindowsHost:
                 PermissionError(errno.EACCES, "The file is being used by another process", name),
             )
 
-    def _rename(self, src: Any, dst: Any, **keywords: Any) -> None:
+    def _rename(self, rename: Callable[..., None], src: Any, dst: Any, **keywords: Any) -> None:
         if self._observer.is_called_by_user("pathlib") and not keywords and os.path.lexists(dst):
             name = os.path.basename(os.fsdecode(dst))
             self._refuse(
@@ -228,10 +206,11 @@ class _WindowsHost:
                 "Use os.replace or Path.replace",
                 FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), name),
             )
-        self._real_rename(src, dst, **keywords)
+        rename(src, dst, **keywords)
 
     def _open(
         self,
+        real_open: Callable[..., Any],
         file: Any,
         mode: str = "r",
         buffering: int = -1,
@@ -252,7 +231,7 @@ class _WindowsHost:
                     'Give newline="" to open()',
                 )
                 newline = "\r\n" if is_affected else None
-        return self._real_open(file, mode, buffering, encoding, errors, newline, *rest, **keywords)
+        return real_open(file, mode, buffering, encoding, errors, newline, *rest, **keywords)
 
     def _resolve_case(self, file: Any, writes: bool) -> Any:
         """Return *file*, or the path of a file written earlier whose name differs only in case."""
@@ -271,11 +250,11 @@ class _WindowsHost:
         )
         return earlier if is_affected else file
 
-    def _strftime(self, pattern: str, *arguments: Any) -> str:
+    def _strftime(self, strftime: Callable[..., str], pattern: str, *arguments: Any) -> str:
         code = _UNIX_TIME_FORMAT_PATTERN.search(pattern.replace("%%", ""))
         if code and self._observer.is_called_by_user():
             self.refuse_missing(f"{code[0]} in strftime", ValueError("Invalid format string"))
-        return self._real_strftime(pattern, *arguments)
+        return strftime(pattern, *arguments)
 
     def _import(self, name: str, *arguments: Any, **keywords: Any) -> Any:
         if name in _UNIX_MODULES and self._observer.is_called_by_user():

@@ -22,7 +22,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import sys
 import time
 import warnings
 from collections.abc import Callable, Sequence
@@ -161,7 +160,7 @@ class PrivateView:
         self._watcher.start()
         self._uses.start()
         shared_files.open_through_links()
-        sys.addaudithook(self._hook.on_audit_event)
+        self._hook.install()
 
     def keep_private_if_smaller_than(self, size: int) -> None:
         """Keep the job's changes to smaller files private, even those in place or under a lock."""
@@ -180,7 +179,7 @@ class PrivateView:
             is_missing = has_waited and not os.path.lexists(paths.visible)
             is_hidden = is_missing and not self._hook.is_private(paths)
             if is_hidden and os.path.isfile(paths.lower) and not has_subprocess():
-                with self._hook.paused():
+                with self._hook.pause:
                     shared_files.share(paths)
 
     @property
@@ -198,7 +197,8 @@ class PrivateView:
 
     @property
     def is_handling_event(self) -> bool:
-        return self._hook.is_handling_event
+        """Whether this thread is running the view's own code, and not the user's."""
+        return self._hook.pause.depth > 0
 
     def has_written(self) -> bool:
         return any(os.listdir(overlay.upper) for overlay in self._overlays)
@@ -232,7 +232,7 @@ class PrivateView:
             self._scratch, self._hook.append_offsets, claims=self._uses.claims
         )
         self._uses.read_events()
-        with self._hook.paused():
+        with self._hook.pause:
             self._hook.share_removed_files()
             # with_basis() adds to each change its *basis*: what the job knew about the file before
             # it changed it, such as its content.  conflicts.py needs that to find the jobs to redo.

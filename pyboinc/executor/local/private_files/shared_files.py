@@ -15,10 +15,11 @@ import fcntl
 import os
 import secrets
 import shutil
+from collections.abc import Callable
 from contextlib import suppress
-from functools import update_wrapper
 from typing import Any
 
+from pyboinc import process_hooks
 from pyboinc.executor.inherited_files import list_open_files, replace_descriptor
 from pyboinc.file_events import path_of
 from pyboinc.introspection.user_code import is_users_file
@@ -128,29 +129,22 @@ def open_through_links() -> None:
 
     Libraries open their lock files with these flags, which refuse any symbolic link.
     """
-    os.open = _OpenThroughLinks()
-    os.supports_dir_fd.add(os.open)
+    process_hooks.wrap(os, "open", _open_through_link)
 
 
-class _OpenThroughLinks:
-    """Replaces ``os.open``.  A function would bind as a method, which the builtin does not."""
-
-    def __init__(self) -> None:
-        self._open = os.open
-        update_wrapper(self, os.open)
-        self.__module__ = "os"
-
-    def __reduce__(self) -> str:
-        return "open"  # pickled by name, like the builtin
-
-    def __call__(
-        self, path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | None = None
-    ) -> int:
-        try:
-            return self._open(path, flags, mode, dir_fd=dir_fd)
-        except OSError as error:
-            is_refused = error.errno in (errno.ELOOP, errno.EEXIST)
-            paths = overlays.locate_entry(path_of(path, dir_fd) or "") if is_refused else None
-            if paths is None or not is_shared(paths):
-                raise
-        return self._open(paths.lower, flags, mode)
+def _open_through_link(
+    real_open: Callable[..., int],
+    path: Any,
+    flags: int,
+    mode: int = 0o777,
+    *,
+    dir_fd: int | None = None,
+) -> int:
+    try:
+        return real_open(path, flags, mode, dir_fd=dir_fd)
+    except OSError as error:
+        is_refused = error.errno in (errno.ELOOP, errno.EEXIST)
+        paths = overlays.locate_entry(path_of(path, dir_fd) or "") if is_refused else None
+        if paths is None or not is_shared(paths):
+            raise
+    return real_open(paths.lower, flags, mode)

@@ -26,13 +26,12 @@ import os
 import secrets
 import shutil
 import stat
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from pyboinc import file_events
+from pyboinc import file_events, process_hooks
 from pyboinc.executor.inherited_files import LogCapture
 from pyboinc.executor.local.private_files import shared_files, unfinished_jobs
 from pyboinc.executor.local.private_files.file_use import (
@@ -86,6 +85,8 @@ class SharingHook:
         """Why a lock may not have its usual effect, as the end of a sentence about the calls."""
         self.copy_limit = 0
         """Files of fewer bytes are never shared."""
+        self.pause = process_hooks.ThreadPause()
+        """This thread's events are ignored inside this context."""
         self._logs = logs
         self._uses = uses
         self._lock_files = lock_files
@@ -95,7 +96,6 @@ class SharingHook:
         self._really_removed: set[str] = set()
         # The private files before the job started a subprocess under its lock; None if it has not.
         self._files_before_subprocess: set[tuple[str, int]] | None = None
-        self._thread_state = threading.local()
         self._file_handlers: dict[str, Callable[[FileEvent], None]] = {
             file_events.OPEN: self._on_open,
             file_events.DATABASE: lambda event: self._on_connect(event.name),
@@ -107,8 +107,7 @@ class SharingHook:
         self._handlers: dict[str, Callable[..., None]] = {
             **{
                 name: partial(self._on_file_event, name)
-                for name, operation in file_events.OPERATIONS.items()
-                if operation in self._file_handlers
+                for name in file_events.events_of(*self._file_handlers)
             },
             "socket.connect": lambda _socket, address: self._on_connect(os.fsdecode(address)),
             "fcntl.flock": self._on_lock,
@@ -125,22 +124,19 @@ class SharingHook:
         """Whether the job has ever used ``flock`` or ``lockf``."""
         return bool(self._locked_descriptors)
 
-    @property
-    def is_handling_event(self) -> bool:
-        """Whether this thread is running the hook, and not the user's code."""
-        return getattr(self._thread_state, "is_handling", False)
-
     def _holds_lock(self) -> bool:
         # The kernel is asked, because closing a file releases its lock without an audit event.
         return any(map(is_locked, tuple(self._locked_descriptors)))
 
-    def on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
-        handler = self._handlers.get(event)
-        if handler is None or self.is_handling_event:
+    def install(self) -> None:
+        process_hooks.subscribe(self._on_audit_event, *self._handlers)
+
+    def _on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if self.pause.depth:
             return
         try:
-            with self.paused():
-                handler(*arguments)
+            with self.pause:
+                self._handlers[event](*arguments)
         except LockIsHeld:
             raise
         except (OSError, ValueError, TypeError):
@@ -175,15 +171,6 @@ class SharingHook:
             if not self.is_private(paths):
                 with suppress(OSError):  # the job may have made its directory read-only
                     shared_files.share(paths)
-
-    @contextmanager
-    def paused(self) -> Iterator[None]:
-        """Ignore this thread's events inside this context."""
-        self._thread_state.is_handling = True
-        try:
-            yield
-        finally:
-            self._thread_state.is_handling = False
 
     def _on_file_event(self, name: str, *arguments: Any) -> None:
         if event := file_events.decode(name, arguments):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import AbstractContextManager
 from types import FunctionType
 from typing import Any, NamedTuple
@@ -22,6 +22,7 @@ from pyboinc.executor.local.recording.native_use import FileWatcher, NativeFileU
 from pyboinc.executor.local.recording.unobserved_files import UnobservedFiles
 from pyboinc.executor.local.recording.unwatched_files import UnwatchedFiles
 from pyboinc.executor.local.recording.worker_memory import WorkerMemory
+from pyboinc.process_hooks import WatchedArguments
 from pyboinc.reuse.listener import LISTENER, Listener
 from pyboinc.reuse.record import ReadKind
 
@@ -173,32 +174,6 @@ def _watch_real_files(job_directory: str, journal: FileJournal) -> FileWatcher:
     return watcher
 
 
-class _ReportingArgv(list[str]):
-    """A ``sys.argv`` that calls *report* when more than the program's name is read."""
-
-    def __init__(self, argv: list[str], report: Callable[[], None]) -> None:
-        super().__init__(argv)
-        self._report = report
-
-    def __getitem__(self, index: Any) -> Any:
-        if index != 0:
-            self._report()
-        return super().__getitem__(index)
-
-    def __iter__(self) -> Iterator[str]:
-        self._report()
-        return super().__iter__()
-
-    def __contains__(self, item: object) -> bool:
-        self._report()
-        return super().__contains__(item)
-
-    def __len__(self) -> int:
-        self._report()
-        return super().__len__()
-
-    def __bool__(self) -> bool:
-        return super().__len__() > 0
-
-    def __reduce__(self) -> tuple[Any, ...]:  # multiprocessing pickles sys.argv
-        return list, (list(self),)
+class _ReportingArgv(WatchedArguments):
+    def __reduce__(self) -> tuple[Any, ...]:
+        return list, (list(self),)  # this counts as a read, since a call's child process gets it

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import errno
 import os
-import sys
+from collections.abc import Callable
 from typing import Any
 
+from pyboinc import process_hooks
 from pyboinc.executor.remote.trials.early_exit import exit_early
 
 _OUTWARD_EVENTS = ("subprocess.Popen", "os.system", "os.posix_spawn", "os.exec", "socket.connect")
@@ -20,22 +21,19 @@ class ProgramHider:
 
     def __init__(self, program: str) -> None:
         self._name = os.path.basename(program)
-        self._real_access = os.access
         self._was_missed = False
 
     def install(self) -> None:
-        os.access = self._access  # shutil.which() calls it
-        sys.addaudithook(self._on_event)
+        process_hooks.wrap(os, "access", self._access)  # shutil.which() calls it
+        process_hooks.subscribe(self._on_event, *_OUTWARD_EVENTS)
 
-    def _access(self, path: Any, mode: int, **options: Any) -> bool:
-        return not (mode & os.X_OK and self._hides(path)) and self._real_access(
-            path, mode, **options
-        )
+    def _access(self, access: Callable[..., bool], path: Any, mode: int, **options: Any) -> bool:
+        return not (mode & os.X_OK and self._hides(path)) and access(path, mode, **options)
 
     def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         if event == "subprocess.Popen" and self._hides(arguments[0]):
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), arguments[0])
-        if self._was_missed and event in _OUTWARD_EVENTS:
+        if self._was_missed:
             exit_early()
 
     def _hides(self, path: Any) -> bool:

@@ -1,9 +1,9 @@
 """Hides the user's files from a local trial job, so that it runs as it would on a host.
 
-The fork server of that job imports this module, which installs an audit hook (see
-``sys.addaudithook``).  The job can then open only those of the user's files that were sent with it.
-The hook also records hashes of the variables that the function uses.  If the result differs from
-that of the same call in the user's program, they help to explain why.
+The fork server of that job imports this module, which subscribes to audit events.  The job can then
+open only those of the user's files that were sent with it.  The module also records hashes of the
+variables that the function uses.  If the result differs from that of the same call in the user's
+program, they help to explain why.
 
 A job that runs in parallel with the local trial must not interfere with it.  So it exits rather
 than start a program, listen on a port, or use a file that the local trial may be writing.
@@ -13,11 +13,10 @@ from __future__ import annotations
 
 import errno
 import os
-import sys
 import time
 from typing import Any
 
-from pyboinc import file_events
+from pyboinc import file_events, process_hooks
 from pyboinc.archive.declared_programs import name_on_path
 from pyboinc.executor.local.dependency_hashes import write_dependency_hashes
 from pyboinc.executor.local.trial_options import BESIDE_LOCAL, HIDDEN_PROGRAM, IMPORT_ONLY
@@ -134,4 +133,5 @@ def _is_missing_on_hosts(path: str) -> bool:
     return os.path.isdir(parent) and not is_shared_folder(parent)
 
 
-sys.addaudithook(_audit_hook)
+process_hooks.subscribe(_audit_hook, "pyboinc.function", "pyboinc.variables", "pyboinc.imported")
+process_hooks.subscribe(_audit_hook, *_UNOBSERVABLE_EVENTS, *file_events.AUDIT_EVENTS)
