@@ -104,7 +104,7 @@ def _publish_calls(name: str, event: str) -> None:
         notify(event, (path, options.get("dir_fd")))
         return real(path, **options)
 
-    _replace(os, name, observed)
+    replace(os, name, observed)
     if sys.version_info < (3, 11) and name == "stat":
         # pathlib keeps os.stat in a class, where a Python function would become a method.
         import pathlib
@@ -134,10 +134,10 @@ def wrap(owner: Any, name: str, wrapper: Callable[..., Any]) -> None:
 
     replacement = update_wrapper(Wrapped(), real)
     replacement.__module__ = getattr(owner, "__name__", __name__)
-    _replace(owner, name, replacement)
+    replace(owner, name, replacement)
 
 
-def _replace(owner: Any, name: str, replacement: Callable[..., Any]) -> None:
+def replace(owner: Any, name: str, replacement: Callable[..., Any]) -> None:
     """Replace a function, also where the standard library lists it or has another name for it."""
     for feature in ("dir_fd", "effective_ids", "fd", "follow_symlinks"):
         functions = getattr(os, f"supports_{feature}")

@@ -263,6 +263,6 @@ def test_modules_that_wrap_a_function_are_in_the_list_of_patches() -> None:
         module.path.stem
         for module in MODULES
         if module.name.startswith("pyboinc.")
-        and re.search(r"^ +(process_hooks\.)?wrap\(", module.path.read_text("utf-8"), re.MULTILINE)
+        and re.search(r"process_hooks(\.| import .*)(wrap|replace)", module.path.read_text("utf-8"))
     }
-    assert wrapping - {*listed} == {"process_hooks"}
+    assert wrapping and wrapping <= {*listed}

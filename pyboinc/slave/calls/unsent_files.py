@@ -19,7 +19,7 @@ from pathlib import Path
 from types import FrameType, TracebackType
 from typing import Any, Callable, Iterator, Sequence
 
-from pyboinc import file_events
+from pyboinc import file_events, process_hooks
 from pyboinc.errors import SlaveError
 from pyboinc.slave.file_report import FileReport, FileSearches, calling_frame, observer_modules
 from pyboinc.slave.files_left import is_log_file
@@ -112,7 +112,7 @@ class UnsentFiles:
         file_events.add_hook(self._on_file_event, *others, *_AUDITED_LOOKUPS, *_REMOVALS)
         for owner, names in _OTHER_LOOKUPS:
             for name in names:
-                setattr(owner, name, self._wrap_lookup(getattr(owner, name)))
+                process_hooks.replace(owner, name, self._wrap_lookup(getattr(owner, name)))
 
     @contextmanager
     def checking(self) -> Iterator[None]:
@@ -208,11 +208,6 @@ class UnsentFiles:
                 self._on_lookup(path, creates=False)
             return function(*arguments, **keywords)
 
-        # Sets such as os.supports_dir_fd list functions, so they must list the wrapper too.
-        for name in ("dir_fd", "effective_ids", "fd", "follow_symlinks"):
-            functions = getattr(os, "supports_" + name)
-            if function in functions:
-                functions.add(observed)
         return observed
 
     def _on_file_event(self, event: file_events.FileEvent) -> None:
