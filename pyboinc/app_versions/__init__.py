@@ -57,7 +57,7 @@ _VERSION_PATTERN = re.compile(r"(0|[1-9][0-9]{0,3})\.[0-9]{1,2}")
 _VERSION_DIRECTORY_PATTERN = re.compile(r"[0-9]+\.[0-9]+")
 
 # BOINC's version.xml has no elements for our own data, so we store it in XML comments.  Each
-# comment starts with one of these labels, or is AppVersion.key_statement.  We also parse the files
+# comment starts with one of these labels, or is from key_statement().  We also parse the files
 # that earlier releases have published, so the wording must not change.
 _MODULES_LABEL = "Modules of packages in it: "
 _NO_MODULES = "-"
@@ -107,11 +107,6 @@ class AppVersion:
     def name(self) -> str:
         """The common prefix of the names under which clients download its files."""
         return f"{self.app}_{self.version}_{self.platform}"
-
-    @property
-    def key_statement(self) -> str:
-        """The sentence that names the trusted key in ``version.xml`` and in the main program."""
-        return f"It runs what the key {key_id(self.public_key)} has signed, and nothing else."
 
     def directory(self, output: Path) -> Path:
         """Return its directory below *output*, following the layout of a BOINC project."""
@@ -205,7 +200,7 @@ def version_xml(
     modules = " ".join(public_names) or _NO_MODULES
     lines = [
         "<version>",
-        f"    <!-- {app_version.key_statement} -->",
+        f"    <!-- {key_statement(app_version.public_key)} -->",
         f"    <!-- {_MODULES_LABEL}{modules} -->",
         f"    <!-- {_SLAVE_HALF_LABEL}{slave_half.digest()} -->",
         f"    <!-- {_PYTHON_LABEL}{app_version.python} -->",
@@ -287,6 +282,11 @@ def is_for_python(text: bytes, python: str) -> bool:
     sent along with a job.
     """
     return f"{_PYTHON_LABEL}{python} -->".encode() in text
+
+
+def key_statement(public_key: str) -> str:
+    """Return the sentence that names the trusted key in ``version.xml`` and in the main program."""
+    return f"It runs what the key {key_id(public_key)} has signed, and nothing else."
 
 
 def trusted_key_id(text: bytes) -> str:

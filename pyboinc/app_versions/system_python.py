@@ -1,7 +1,7 @@
 """Builds an app version that is a single file, run by the volunteer's own Python.
 
 This is the *small* form of an app version, for Linux and macOS; the other form includes a Python.
-Building the small form needs no download.
+Building the small form needs no download.  A served project without built versions offers it too.
 
 The file is a short shell script followed by a zip archive; the script starts Python on the archive.
 A plain ``#!/usr/bin/env python3`` line would not be enough, because the script also does this:
@@ -19,7 +19,10 @@ The archive is uncompressed, so that the build is reproducible on any computer.
 
 from __future__ import annotations
 
-from pyboinc.app_versions import AppVersion, slave_half, version_xml
+import shlex
+
+from pyboinc.app_versions import AppVersion, key_statement, slave_half, version_xml
+from pyboinc.app_versions.bytecode import replace_with_pyc
 from pyboinc.archive.zip_writer import uncompressed_zip
 
 RESET_LIBRARY_PATH = """\
@@ -39,7 +42,7 @@ _LAUNCHER_SCRIPT = """\
 #!/bin/sh
 # {name}: the volunteer's side of PyBOINC, a zip file that python3 (3.8 or newer) runs.
 # {key_statement}
-{reset_library_path}
+{reset_library_path}{try_preferred_python}
 PATH="${{PATH:+$PATH:}}/usr/local/bin:/opt/homebrew/bin:/usr/bin:/bin"
 export PATH
 python=$(command -v python3)
@@ -63,8 +66,29 @@ exit 1
 def build(version: AppVersion) -> dict[str, bytes]:
     """Return the files of the app version *version*: name -> content."""
     name = f"{version.name}_python3"
-    script = _LAUNCHER_SCRIPT.format(
-        name=name, key_statement=version.key_statement, reset_library_path=RESET_LIBRARY_PATH
-    )
     zipped = uncompressed_zip(slave_half.runnable_files(version.public_key))
-    return {name: script.encode() + zipped, "version.xml": version_xml(version, name)}
+    program = _launcher(name, version.public_key) + zipped
+    return {name: program, "version.xml": version_xml(version, name)}
+
+
+def make_script(public_key: str, python: str | None) -> bytes:
+    """Return a served project's program, which runs only what *public_key* has signed.
+
+    It uses the interpreter *python* if that is given and the client may run it, and otherwise
+    ``python3``.
+    """
+    # Python can't cache what it compiles from a zip file, and compiling is most of a job's start.
+    # A Python of another version rejects the bytecode, and falls back to the sources.
+    sources = slave_half.runnable_files(public_key)
+    zipped = uncompressed_zip(sources | replace_with_pyc(sources))
+    return _launcher("pyboinc", public_key, python) + zipped
+
+
+def _launcher(name: str, public_key: str, preferred_python: str | None = None) -> bytes:
+    quoted = preferred_python and shlex.quote(preferred_python)
+    return _LAUNCHER_SCRIPT.format(
+        name=name,
+        key_statement=key_statement(public_key),
+        reset_library_path=RESET_LIBRARY_PATH,
+        try_preferred_python=f'test -x {quoted} && exec {quoted} -I "$0"' if quoted else "",
+    ).encode()

@@ -31,7 +31,7 @@ from collections.abc import Collection, Mapping
 from hashlib import sha256
 from zlib import crc32
 
-from pyboinc.app_versions import AppVersion, slave_half, version_xml
+from pyboinc.app_versions import AppVersion, key_statement, slave_half, version_xml
 from pyboinc.app_versions.bytecode import replace_with_pyc
 from pyboinc.app_versions.runtimes import OMITTED_FROM_STDLIB, PYTHON_VERSION
 from pyboinc.app_versions.system_python import RESET_LIBRARY_PATH
@@ -110,7 +110,7 @@ def build(
     main = _LAUNCHER_SCRIPT.format(
         name=version.name,
         runtime=tar_name,
-        key_statement=version.key_statement,
+        key_statement=key_statement(version.public_key),
         reset_library_path=RESET_LIBRARY_PATH,
         cache=CACHE,
         source=SOURCE_FILE,

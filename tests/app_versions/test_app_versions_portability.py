@@ -13,10 +13,10 @@ from pathlib import Path
 import pandas as pd
 import pytest
 
+from pyboinc.app_versions.system_python import make_script
 from pyboinc.archive import signing
 from pyboinc.codec import tables
 from pyboinc.joblib_backend import PyboincBackend
-from pyboinc.server.scheduler.offered_versions import make_script
 from pyboinc.server.serve.attaching import other_users_can_start
 
 
@@ -48,6 +48,17 @@ def test_client_falls_back_to_python3(tmp_path: Path) -> None:
         environ = {"PATH": f"{tmp_path}:/bin"}
         ran = subprocess.run(["sh", program], env=environ, capture_output=True, text=True)
         assert ran.stdout.startswith(expected_start), ran
+
+
+def test_preferred_python_loads_no_library_of_the_project(tmp_path: Path) -> None:
+    python = tmp_path / "my python"
+    python.write_text('#!/bin/sh\necho "$LD_LIBRARY_PATH"\n')
+    python.chmod(0o755)
+    program = tmp_path / "program"
+    program.write_bytes(make_script(signing.public_key(signing.generate()), str(python)))
+    environ = {"LD_LIBRARY_PATH": "../../projects/lab:.:../..:/opt/lib"}
+    ran = subprocess.run(["/bin/sh", program], env=environ, capture_output=True, text=True)
+    assert ran.stdout == "/opt/lib\n"
 
 
 def test_python_in_private_directory_is_unusable_by_client(tmp_path: Path) -> None:

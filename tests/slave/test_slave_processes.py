@@ -11,9 +11,9 @@ import pytest
 from computers import Computer
 
 from pyboinc import codec
+from pyboinc.app_versions.system_python import make_script
 from pyboinc.archive import signing
 from pyboinc.archive.zip_writer import uncompressed_zip
-from pyboinc.server.scheduler import offered_versions
 from pyboinc.slave.memory_use import without_peak_lines
 
 pytestmark = pytest.mark.slow
@@ -115,7 +115,7 @@ def test_each_start_method_works_under_a_client(tmp_path: Path) -> None:
     slave = SLAVE.format(package="", methods=METHODS).encode()
     archive = uncompressed_zip({"app_slave.py": slave, "powers.py": POWERS.encode()})
     (project / "runtime").write_bytes(
-        offered_versions.make_script(signing.public_key(key), sys.executable)
+        make_script(signing.public_key(key), sys.executable)
     )
     (project / "runtime").chmod(0o755)
     (project / "archive").write_bytes(signing.sign_archive(archive, "app_slave.py", key))

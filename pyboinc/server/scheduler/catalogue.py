@@ -16,6 +16,7 @@ from dataclasses import replace
 from hashlib import md5, sha256
 from pathlib import Path
 
+from pyboinc.app_versions.system_python import make_script
 from pyboinc.batch_database.store import Store
 from pyboinc.errors import ConfigurationError
 from pyboinc.filesystem import disk
@@ -23,7 +24,7 @@ from pyboinc.jobdir.paths import JobPaths
 from pyboinc.server.scheduler.accounts_and_hosts import Host
 from pyboinc.server.scheduler.archive_signing import ArchiveSigner
 from pyboinc.server.scheduler.keys import load_or_make_key
-from pyboinc.server.scheduler.offered_versions import FILE_NAME_PATTERN, built_versions, make_script
+from pyboinc.server.scheduler.offered_versions import FILE_NAME_PATTERN, built_versions
 from pyboinc.server.scheduler.scheduler_reply import DownloadFile, OfferedVersion
 from pyboinc.slave.archive import CondaPrefix, key_id
 

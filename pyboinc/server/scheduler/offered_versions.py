@@ -1,6 +1,6 @@
-"""Provides app versions: the per-platform programs that BOINC clients download to run jobs.
+"""Reads built app versions: the per-platform programs that BOINC clients download to run jobs.
 
-A version is either a generated shell script or a directory made by ``pyboinc build``::
+Each is a directory made by ``pyboinc build``::
 
     apps/pyboinc/1.0/x86_64-pc-linux-gnu/version.xml    describes the files beside it
 
@@ -12,21 +12,17 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
 import xml.etree.ElementTree as ElementTree
 from pathlib import Path
 
 from pyboinc.app_versions import (
     Version,
-    slave_half,
     supports_files_and_cores,
     supports_gpus,
     supports_programs,
     trusted_key_id,
     versions_in,
 )
-from pyboinc.app_versions.bytecode import replace_with_pyc
-from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError
 from pyboinc.server.scheduler.scheduler_reply import DownloadFile, OfferedVersion
 
@@ -34,25 +30,6 @@ _PLATFORM_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
 FILE_NAME_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9_.+-]{0,199}", re.ASCII)
 _DEFAULT_API_VERSION = "7.0.0"  # the version of BOINC's API, if version.xml names none
 _MAX_KEY_OFFSET = 4096  # how far into a file the trusted key is looked for
-
-
-def make_script(public_key: str, python: str | None) -> bytes:
-    """Return a program that runs only code archives whose signature matches *public_key*.
-
-    The program is a shell script with a zip file appended, so that Python can run the same file.
-    It uses the interpreter *python* if that is given and the client may run it, and otherwise
-    ``python3``.
-    """
-    lines = ["#!/bin/sh"]
-    if python:
-        quoted = shlex.quote(python)
-        lines.append(f'test -x {quoted} && exec {quoted} -I "$0" "$@"')
-    lines.append('exec python3 -I "$0" "$@"')
-    script = "".join(f"{line}\n" for line in lines)
-    # Python can't cache what it compiles from a zip file, and compiling is most of a job's start.
-    # A Python of another version rejects the bytecode, and falls back to the sources.
-    sources = slave_half.runnable_files(public_key)
-    return script.encode() + uncompressed_zip(sources | replace_with_pyc(sources))
 
 
 def built_versions(job_directory: Path, app: str) -> list[tuple[Path, OfferedVersion]]:

@@ -338,6 +338,6 @@ def test_unrelated_files_in_apps_are_ignored(tmp_path: Path) -> None:
 
 
 def test_script_has_bytecode_and_sources_for_other_pythons() -> None:
-    script = offered_versions.make_script(public_key(), None)
+    script = system_python.make_script(public_key(), None)
     names = zipfile.ZipFile(BytesIO(script)).namelist()
     assert {"pyboinc/slave/runner.py", "pyboinc/slave/runner.pyc"} <= set(names)

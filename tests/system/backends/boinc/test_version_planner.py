@@ -18,7 +18,7 @@ from cli_apps import run_cli
 from click.testing import Result
 from project_directory import cached_key
 
-from pyboinc.app_versions import AppVersion, slave_half, version_xml, write_version
+from pyboinc.app_versions import AppVersion, key_statement, slave_half, version_xml, write_version
 from pyboinc.archive import signing
 from pyboinc.backends.boinc.project import Project
 from pyboinc.server.scheduler import keys
@@ -58,11 +58,8 @@ class FreshProject:
             )
             files = [f"{name}/__init__.pyc" for name in packages]
             text = version_xml(app_version, app_version.name, (), files, packages)
-            write_version(
-                app_version,
-                output,
-                {app_version.name: app_version.key_statement.encode(), "version.xml": text},
-            )
+            program = key_statement(app_version.public_key).encode()
+            write_version(app_version, output, {app_version.name: program, "version.xml": text})
         return output
 
     def run_setup(self, *flags: object) -> Result:
