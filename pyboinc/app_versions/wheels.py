@@ -135,6 +135,37 @@ class _WheelFile(NamedTuple):
         return cls(path, name, version.public, {tag.platform for tag in tags})
 
 
+class PipDownload(NamedTuple):
+    """Asks pip for wheels of *requirements* that suit the hosts' *python* and platform *tags*.
+
+    For example, ``PipDownload(["numpy==2.2.0", "six==1.17.0"], "3.14", ["win_amd64"])``.
+    """
+
+    requirements: Sequence[str]
+    python: str
+    tags: Sequence[str]
+
+    @property
+    def selection(self) -> list[str]:
+        """The arguments that say what is wanted.  A lab stores hashes of them, so keep the text."""
+        platforms = [f"--platform={tag}" for tag in self.tags]
+        return [*self.requirements, f"--python-version={self.python}", *platforms]
+
+    def command(self, directory: str, markers: Mapping[str, str] | None = None) -> list[str]:
+        """Return the command that puts the wheels into *directory*, to which options may be added.
+
+        With *markers* (:func:`marker_environment`), pip adds the dependencies that they call for.
+        """
+        pip = ["-c", _PIP_SCRIPT, json.dumps(markers)] if markers else ["-m", "pip"]
+        command = [sys.executable, "-P", *pip, "download", "--dest", directory, *self.selection]
+        # Hosts get the ordinary build.  Without --abi, pip assumes one like the Python that runs
+        # it, which may be free-threaded.  Wheels for the stable ABI or for none suit either way.
+        major, minor, *_ = self.python.split(".")
+        command += ["--implementation=cp", f"--abi=cp{major}{minor}", "--only-binary=:all:"]
+        command += ["--retries=2", "--quiet", "--disable-pip-version-check"]
+        return command if markers else [*command, "--no-deps"]
+
+
 class _PipFailed(ConfigurationError):
     """pip reached the package index, but found no suitable wheels."""
 
@@ -243,13 +274,9 @@ class Wheels:
         directory.mkdir()
         constraints = directory / "constraints.txt"
         constraints.write_text("".join(f"{name}<={upper_bounds[name]}\n" for name in upper_bounds))
-        markers = json.dumps(marker_environment(platform, python.version))
-        command = [sys.executable, "-P", "-c", _PIP_SCRIPT, markers, "download"]
-        command += [*self.requirements, "--dest", str(directory), "--constraint", str(constraints)]
-        command += ["--only-binary=:all:", "--retries=2", "--quiet", "--disable-pip-version-check"]
-        command += ["--implementation", "cp", "--python-version", python.version]
-        command += [abi_option(python.version)]
-        command += [word for tag in _TARGETS[platform].tags for word in ("--platform", tag)]
+        download = PipDownload(self.requirements, python.version, tags_for(platform))
+        command = download.command(str(directory), marker_environment(platform, python.version))
+        command += ["--constraint", str(constraints)]
         pip = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
         if pip.returncode != 0:
             raise self._pip_error(platform, python.version, pip.stderr)
@@ -331,16 +358,6 @@ def _installed_versions() -> dict[str, str]:
         with suppress(InvalidVersion):
             public_versions[name] = Version(version).public  # without "+cpu"
     return public_versions
-
-
-def abi_option(python: str) -> str:
-    """Return pip's option for wheels that suit the hosts' *python*, such as "3.14" or "3.14.7".
-
-    Hosts get the ordinary build.  Without the option, pip assumes one like the Python that runs it,
-    which may be free-threaded.  Wheels for the stable ABI or for none are accepted either way.
-    """
-    major, minor, *_ = python.split(".")
-    return f"--abi=cp{major}{minor}"
 
 
 def tags_for(platform: str) -> list[str]:

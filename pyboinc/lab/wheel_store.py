@@ -34,7 +34,7 @@ from packaging.requirements import InvalidRequirement, Requirement
 from packaging.utils import canonicalize_name
 
 from pyboinc.app_versions.package_samples import matches_sample
-from pyboinc.app_versions.wheels import UNREACHABLE, abi_option, fingerprint
+from pyboinc.app_versions.wheels import UNREACHABLE, PipDownload, fingerprint
 from pyboinc.filesystem import disk
 from pyboinc.jobdir.archive_store import check_digest
 from pyboinc.messages.log import log
@@ -151,18 +151,16 @@ class WheelStore:
         requirement = _requirement_for_pip(text)
         if requirement is None:
             return _NO_WHEEL
-        pip_arguments = [requirement]
-        pip_arguments += [f"--python-version={python}", *(f"--platform={tag}" for tag in tags)]
+        download = PipDownload([requirement], python, tags)
         # The flags are empty for an ordinary Python.  With any other, earlier releases have
         # recorded wheels for the lab's own ABI under the plain key.
-        cache_file = self._cache_file(f"{pip_arguments!r}{sys.abiflags}")
+        cache_file = self._cache_file(f"{download.selection!r}{sys.abiflags}")
         if wheel := self._cached(cache_file):
             return wheel
         retry_time, reason = self._failures.get(cache_file, (0.0, ""))
         if time.monotonic() < retry_time:
             return reason
-        download = partial(self._download, [*pip_arguments, abi_option(python)], cache_file)
-        return await self._run_once(cache_file, download)
+        return await self._run_once(cache_file, partial(self._download, download, cache_file))
 
     async def obtain(self, key: str, make: Callable[[Path], Awaitable[Path]]) -> Wheel:
         """Return the zip that is stored for *key*, or else the one of ``make(empty_directory)``."""
@@ -198,14 +196,14 @@ class WheelStore:
             task.add_done_callback(lambda _: self._fetches.pop(cache_file))
         return asyncio.shield(self._fetches[cache_file])
 
-    async def _download(self, pip_arguments: list[str], cache_file: Path) -> Wheel | str:
+    async def _download(self, download: PipDownload, cache_file: Path) -> Wheel | str:
         disk.make_directory(self._directory)
         async with self._pip_slots:
             with (
                 disk.wrap_os_errors("write", self._directory),
                 TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=self._directory) as scratch,
             ):
-                errors = await _run_pip(pip_arguments, scratch)
+                errors = await _run_pip(download, scratch)
                 for path in Path(scratch).glob("*.whl"):
                     try:
                         return await asyncio.to_thread(self._store_download, path, cache_file)
@@ -214,7 +212,7 @@ class WheelStore:
                 disk.check_space(self._directory)
         log.info(
             "pip finds no wheel for %s: %s",
-            " ".join(pip_arguments[:3]),
+            " ".join(download.selection[:3]),
             errors.strip().rpartition("\n")[2],
         )
         is_unreachable = UNREACHABLE in errors
@@ -282,11 +280,9 @@ def _read_chunks(path: Path) -> Iterator[bytes]:
     return disk.read_chunks(path, path.stat().st_size)
 
 
-async def _run_pip(pip_arguments: list[str], directory: str) -> str:
-    """Download a wheel into *directory*; return pip's error messages."""
-    command = [sys.executable, "-P", "-m", "pip", "download", "--dest", directory, *pip_arguments]
-    command += ["--no-deps", "--only-binary=:all:", "--implementation=cp", "--retries=2"]
-    command += ["--ignore-requires-python", "--quiet", "--no-input", "--disable-pip-version-check"]
+async def _run_pip(download: PipDownload, directory: str) -> str:
+    """Download wheels into *directory*, without their dependencies; return pip's errors."""
+    command = [*download.command(directory), "--ignore-requires-python", "--no-input"]
     pip = await asyncio.create_subprocess_exec(*command, stdin=DEVNULL, stdout=DEVNULL, stderr=PIPE)
     try:
         return (await pip.communicate())[1].decode(errors="replace")

@@ -50,6 +50,7 @@ def test_client_falls_back_to_python3(tmp_path: Path) -> None:
         assert ran.stdout.startswith(expected_start), ran
 
 
+@pytest.mark.slow
 def test_preferred_python_loads_no_library_of_the_project(tmp_path: Path) -> None:
     python = tmp_path / "my python"
     python.write_text('#!/bin/sh\necho "$LD_LIBRARY_PATH"\n')

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import subprocess
 import sys
 import zipfile
@@ -16,7 +17,7 @@ import pytest
 from pyboinc.app_versions import wheels
 from pyboinc.app_versions.bytecode import add_pycache
 from pyboinc.app_versions.runtimes import TARGETS, RuntimeArchive
-from pyboinc.app_versions.wheels import Wheels, _installed_files, _installed_versions
+from pyboinc.app_versions.wheels import PipDownload, Wheels, _installed_files, _installed_versions
 from pyboinc.lab.wheel_store import WheelStore
 from pyboinc.slave.wheel_layout import Layout
 
@@ -66,6 +67,28 @@ def test_lab_asks_pip_for_the_abi_of_the_hosts_python(
     monkeypatch.setattr(asyncio, "create_subprocess_exec", start := AsyncMock(return_value=pip))
     asyncio.run(WheelStore(tmp_path).fetch("waves", "3.14", ["win_amd64"]))
     assert "--abi=cp314" in start.call_args.args
+
+
+def test_selection_has_the_text_that_labs_have_stored_hashes_of() -> None:
+    selection = PipDownload(["waves==1"], "3.14", ["win_amd64"]).selection
+    assert selection == ["waves==1", "--python-version=3.14", "--platform=win_amd64"]
+
+
+@pytest.mark.slow
+def test_one_pip_call_fetches_several_pins_without_dependencies(tmp_path: Path) -> None:
+    for name, version in ("waves", 1), ("waves", 2), ("tides", 1):
+        info = f"{name}-{version}.dist-info"
+        with zipfile.ZipFile(tmp_path / f"{name}-{version}-py3-none-win_amd64.whl", "w") as wheel:
+            wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\n")
+            headers = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
+            wheel.writestr(f"{info}/METADATA", f"{headers}Requires-Dist: absent\n")
+    download = PipDownload(["waves==1", "tides==1"], "3.14", ["win_amd64"])
+    command = [*download.command(str(tmp_path / "got")), "--no-index", f"--find-links={tmp_path}"]
+
+    subprocess.run(command, check=True)
+
+    releases = {name.partition("-py3")[0] for name in os.listdir(tmp_path / "got")}
+    assert releases == {"waves-1", "tides-1"}
 
 
 @pytest.mark.parametrize(

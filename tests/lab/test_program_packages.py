@@ -33,7 +33,7 @@ from served_masters import square
 from pyboinc.app_versions import WINDOWS
 from pyboinc.app_versions.installed_packages import InstalledPackages
 from pyboinc.app_versions.runtimes import PYTHON_VERSION
-from pyboinc.app_versions.wheels import Wheels, fingerprint
+from pyboinc.app_versions.wheels import PipDownload, Wheels, fingerprint
 from pyboinc.backends.lab import LabBackend, package_sender
 from pyboinc.backends.lab.package_sender import PackageSender
 from pyboinc.cli.lab.versions import update_versions_or_warn
@@ -407,8 +407,8 @@ def test_pip_is_asked_only_for_a_name_and_versions(
     """If a requirement could be a path, pip would build an archive that a member has uploaded."""
     commands = []
 
-    async def record(arguments: list[str], directory: str) -> str:
-        commands.append(arguments)
+    async def record(download: PipDownload, directory: str) -> str:
+        commands.append(download.selection)
         return ""
 
     monkeypatch.setattr(wheel_store, "_run_pip", record)
@@ -425,11 +425,10 @@ def test_pip_is_asked_only_for_a_name_and_versions(
         prepare_generated(site, batch, **{name: mutator.value(value)})
 
     assert "waves==1+x_zip" in [arguments[0] for arguments in commands]
-    for requirement, python, *platforms, abi in commands:
+    for requirement, python, *platforms in commands:
         assert re.fullmatch(r"[a-z0-9][\w.*+!<>=~,-]*", requirement), requirement
         assert not re.search(r"===|\.(zip|gz|whl)\b", requirement), requirement
         assert python == f"--python-version={PYTHON_VERSION}"
-        assert abi == f"--abi=cp{PYTHON_VERSION.replace('.', '')}"
         assert all(re.fullmatch(r"--platform=\w+", argument) for argument in platforms)
 
 

@@ -10,6 +10,7 @@ from package_site import DIGEST, Site, files_of
 from packaging.requirements import Requirement
 
 from pyboinc.app_versions import WINDOWS
+from pyboinc.app_versions.wheels import PipDownload
 from pyboinc.backends.lab.package_sender import PackageSender
 from pyboinc.lab import wheel_store
 
@@ -35,8 +36,8 @@ def install_trainer(site: Site, requirements: str) -> None:
 
 @pytest.fixture(autouse=True)
 def index(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def download(arguments: list[str], directory: str) -> str:
-        wanted = Requirement(arguments[0])
+    async def download(request: PipDownload, directory: str) -> str:
+        wanted = Requirement(*request.requirements)
         wheels = site.path.glob(f"index/{wanted.name}-*")
         if matches := [path for path in wheels if path.name.split("-")[1] in wanted.specifier]:
             shutil.copy(max(matches), directory)

@@ -19,6 +19,7 @@ from lab_bench import ARCHIVE, LabBench
 
 from pyboinc.app_versions import WINDOWS
 from pyboinc.app_versions.runtimes import MIRROR_VARIABLE, PYTHON_VERSION
+from pyboinc.app_versions.wheels import PipDownload
 from pyboinc.backends.lab import package_sender
 from pyboinc.backends.lab.package_sender import PackageSender
 from pyboinc.lab import wheel_store
@@ -77,13 +78,14 @@ class Site:
         pythons.put(path / "mirror", WINDOWS, pythons.WINDOWS)
         run_pip = wheel_store._run_pip
 
-        async def record(arguments: list[str], directory: str) -> str:
-            self.lookups.append(arguments[0])
+        async def record(download: PipDownload, directory: str) -> str:
+            (requirement,) = download.requirements
+            self.lookups.append(requirement)
             if self.runs_pip:
-                return await run_pip(arguments, directory)
+                return await run_pip(download, directory)
             await asyncio.sleep(0.1)  # longer than the master's first poll
-            for tag in ["any", *(argument.partition("=")[2] for argument in arguments[2:])]:
-                for wheel in path.glob(f"index/{arguments[0].replace('==', '-')}-*-{tag}.whl"):
+            for tag in ["any", *download.tags]:
+                for wheel in path.glob(f"index/{requirement.replace('==', '-')}-*-{tag}.whl"):
                     shutil.copy(wheel, directory)
                     return ""
             return ""
