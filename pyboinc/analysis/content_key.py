@@ -10,6 +10,8 @@ from __future__ import annotations
 import os
 from hashlib import file_digest
 
+from pyboinc.slave.stamps import stamp_as_words
+
 TYPE_CHECKING = False  # type checkers treat it as true; this avoids importing typing
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -40,5 +42,5 @@ def content_key(path: str, hash_function: Callable[[str], str] = hash_file) -> s
 def _key_of_one_file(path: str, hash_function: Callable[[str], str]) -> str:
     status = os.stat(path)
     if status.st_size > MAX_HASHED_BYTES:
-        return f"{status.st_size} bytes, changed at {status.st_mtime_ns}"
+        return stamp_as_words(status)
     return hash_function(path)

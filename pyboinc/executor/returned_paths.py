@@ -9,9 +9,9 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 
-_MAX_REPORTED = 2_000  # each one adds eight bytes to a job's input
+from pyboinc.slave.stamps import Stamp
 
-_Stamp = tuple[int, int, int]
+_MAX_REPORTED = 2_000  # each one adds eight bytes to a job's input
 
 
 class ReturnedPaths:
@@ -21,7 +21,7 @@ class ReturnedPaths:
         self._order: list[str] = []
         self._first_positions: dict[str, int] = {}
         self._first_jobs: dict[str, int] = {}
-        self._stamps: dict[str, _Stamp | None] = {}  # of the files that hosts have supplied whole
+        self._stamps: dict[str, object] = {}  # of the files that hosts have supplied whole
 
     def __len__(self) -> int:
         return len(self._order)
@@ -33,7 +33,7 @@ class ReturnedPaths:
         return path in self._first_positions
 
     def add(self, path: str, sequence: int, is_from_hosts: bool = True) -> None:
-        self._stamps[path] = _stamp_of(path) if is_from_hosts else None
+        self._stamps[path] = _inode_and_stamp(path) if is_from_hosts else None
         self._first_jobs.setdefault(path, sequence)
         self._first_positions.setdefault(path, len(self._order))
         self._order.append(path)
@@ -44,7 +44,7 @@ class ReturnedPaths:
         That is not so if they have appended to the user's file, or if it has been changed since.
         """
         stamp = self._stamps.get(path)
-        return stamp is not None and stamp == _stamp_of(path)
+        return stamp is not None and stamp == _inode_and_stamp(path)
 
     def first_job_of(self, path: str) -> int:
         """Return the sequence of the job that was the first in this run to return *path*."""
@@ -69,12 +69,12 @@ class ReturnedPaths:
         self._stamps.clear()
 
 
-def _stamp_of(path: str) -> _Stamp | None:
+def _inode_and_stamp(path: str) -> tuple[int, Stamp] | None:
     try:
         status = os.stat(path)
     except OSError:
         return None
-    return status.st_ino, status.st_size, status.st_mtime_ns
+    return status.st_ino, Stamp.from_status(status)
 
 
 RETURNED_PATHS = ReturnedPaths()

@@ -23,6 +23,7 @@ from pyboinc.filesystem.disk import (
     wrap_os_errors,
 )
 from pyboinc.jobdir.paths import RELATIVE_PATHS, JobPaths
+from pyboinc.slave.stamps import Stamp
 
 _MAX_HOLDER_BYTES = 300  # enough for a process ID and a host name
 _PAUSES_BEFORE_TRIES = (0.0, 0.01, 0.05)
@@ -204,7 +205,7 @@ class MasterLock:
         self._path = JobPaths(job_directory).lock
         self._held_descriptor: int | None = None
         self._idle_descriptor: int | None = None
-        self._versions_when_suspended: dict[str, tuple[int, int, int]] | None = None
+        self._versions_when_suspended: dict[str, tuple[int, Stamp]] | None = None
 
     @property
     def is_held(self) -> bool:
@@ -255,13 +256,13 @@ class MasterLock:
         """Return whether the batch of jobs in the directory has changed since :meth:`suspend`."""
         return self._versions_of_batch_files() != self._versions_when_suspended
 
-    def _versions_of_batch_files(self) -> dict[str, tuple[int, int, int]]:
-        """Return the inode, size and modification time of the files that define the batch."""
+    def _versions_of_batch_files(self) -> dict[str, tuple[int, Stamp]]:
+        """Return the inode and the stamp of the files that define the batch."""
         versions = {}
         for name in ("run.json", "journal"):  # every change to a batch touches one of these
             with suppress(FileNotFoundError):
                 status = os.stat(self._state_directory / name)
-                versions[name] = status.st_ino, status.st_size, status.st_mtime_ns
+                versions[name] = status.st_ino, Stamp.from_status(status)
         return versions
 
     def verify(self) -> None:

@@ -19,7 +19,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from pyboinc.analysis.file_digests import read_keeping_locks
-from pyboinc.reuse.recorder import file_signature
+from pyboinc.slave.stamps import Stamp
 
 _FILE_SUFFIXES = ("", "-wal", "-journal")
 _MAX_BYTES = 16_000_000
@@ -77,7 +77,7 @@ class OpenedDatabases:
 
 def _signature(database: str) -> object:
     # A commit may change only the write-ahead log.
-    return file_signature(database), file_signature(f"{database}-wal")
+    return [Stamp.of(path, follow_symlinks=True) for path in (database, f"{database}-wal")]
 
 
 def committed_rows(database: str) -> RowHashes:

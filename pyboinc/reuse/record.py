@@ -35,8 +35,8 @@ from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES, is_byproduct_of_run
 from pyboinc.reuse.hashing import digest
 from pyboinc.reuse.os_hooks import ALL_VARIABLES, short_digest, variable_digest
 from pyboinc.reuse.package_versions import hash_of_package
+from pyboinc.slave.stamps import stamp_as_words
 from pyboinc.worker.read_kinds import ReadKind as ReadKind  # noqa: PLC0414  # part of this API
-from pyboinc.worker.read_kinds import size_and_date
 
 EXISTS = "there"
 """What :func:`quick_state` returns for a directory.  Its content is ignored, because other calls
@@ -187,7 +187,7 @@ class StateReader:
         try:
             if kind is ReadKind.LINK_TARGET:
                 return f"it leads to {os.readlink(path)}"
-            return size_and_date(os.stat(path))
+            return stamp_as_words(os.stat(path))
         except OSError:
             return None
 
@@ -266,8 +266,8 @@ def quick_state(path: str) -> State:
     with suppress(OSError):  # most files are not SQLite databases with a write-ahead log
         log = os.stat(f"{path}-wal")
         if log.st_size > (0 if is_large else _MAX_QUICK_LOG_BYTES):
-            return f"{size_and_date(status)} {size_and_date(log)}"
-    return size_and_date(status) if is_large else file_fingerprint(path)
+            return f"{stamp_as_words(status)} {stamp_as_words(log)}"
+    return stamp_as_words(status) if is_large else file_fingerprint(path)
 
 
 def hash_of_end(path: str, start: int, end: int) -> State:

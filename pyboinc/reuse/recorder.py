@@ -114,12 +114,3 @@ def is_hidden_path(path: str) -> bool:
         return False
     shared_ancestor = os.path.commonpath([path, program_directory()])
     return is_hidden(path.removeprefix(shared_ancestor))
-
-
-def file_signature(path: str) -> tuple[int, int] | None:
-    """Return the modification time and the size of a file; None if it does not exist."""
-    try:
-        status = os.stat(path)
-    except OSError:
-        return None
-    return status.st_mtime_ns, status.st_size

@@ -14,6 +14,7 @@ import os
 import sys
 
 from pyboinc import file_events
+from pyboinc.slave.stamps import Stamp
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
@@ -99,16 +100,13 @@ def files_in(directory: str, excluded: Container[str] = ()) -> list[str]:
     return names
 
 
-def stamps_of_files(directory: str, excluded: Container[str] = ()) -> dict[str, tuple[int, int]]:
-    """Return the size and modification time of each file that :func:`files_in` lists."""
+def stamps_of_files(directory: str, excluded: Container[str] = ()) -> dict[str, Stamp]:
+    """Return the stamp of each file that :func:`files_in` lists."""
     stamps = {}
     for name in files_in(directory, excluded):
-        try:
-            status = os.lstat(os.path.join(directory, name))
-        except OSError:  # a subprocess or a thread has just removed it
-            continue
-        if not is_idle_database_file(name, status.st_size):
-            stamps[name] = status.st_size, status.st_mtime_ns
+        stamp = Stamp.of(os.path.join(directory, name))  # None if a subprocess has just removed it
+        if stamp and not is_idle_database_file(name, stamp.size):
+            stamps[name] = stamp
     return stamps
 
 
@@ -123,7 +121,7 @@ class WrittenFiles:
         self._working_directory = working_directory
         self._stamps_before = self._stamps()
 
-    def _stamps(self) -> dict[str, tuple[int, int]]:
+    def _stamps(self) -> dict[str, Stamp]:
         stamps = stamps_of_files(self._working_directory)
         directory = self._working_directory
         prefix = ""

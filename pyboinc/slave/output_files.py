@@ -16,6 +16,7 @@ from pyboinc.codec.output_files import MAX_FILES, check_names, header
 from pyboinc.errors import RejectedResult, SlaveError
 from pyboinc.slave.files import chunks_of, has_content_of, is_unchanged, read_bytes
 from pyboinc.slave.files_left import stamps_of_files, walk_files
+from pyboinc.slave.stamps import Stamp
 from pyboinc.system.descriptors import writable_descriptors
 
 TYPE_CHECKING = False
@@ -110,7 +111,7 @@ def _is_as_given(path: str, original: str | bytes) -> bool:
 
 
 def require_none_beside_slave(
-    directory: str, patterns: Collection[str], stamps_before: Mapping[str, tuple[int, int]]
+    directory: str, patterns: Collection[str], stamps_before: Mapping[str, Stamp]
 ) -> None:
     """Raise :class:`SlaveError` if a declared file was written to the program's *directory*.
 

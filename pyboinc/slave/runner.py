@@ -26,6 +26,7 @@ from pyboinc.slave.files import has_content_of, is_unchanged, large_files_beside
 from pyboinc.slave.files_left import FilesAbove, report_files_left, stamps_of_files
 from pyboinc.slave.program import SlaveProgram, place_data
 from pyboinc.slave.remedies import remedy
+from pyboinc.slave.stamps import Stamp
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
@@ -49,7 +50,7 @@ def run(program: SlaveProgram) -> int:
     given: dict[str, str] = {}
     searches = None
     above = FilesAbove(instance.working_directory, program.directory)
-    beside_slave: dict[str, tuple[int, int]] = {}
+    beside_slave: dict[str, Stamp] = {}
     try:
         _require_programs(program, instance.slot)
         os.makedirs(instance.working_directory, exist_ok=True)  # already exists after a restart
@@ -136,7 +137,7 @@ def _return_files(
     program: SlaveProgram,
     instance: slave.Instance,
     given: dict[str, str],
-    beside_slave: dict[str, tuple[int, int]],
+    beside_slave: dict[str, Stamp],
     above: FilesAbove,
 ) -> int:
     """Add the declared files to the output, and warn about other ones; return the exit status.

@@ -20,7 +20,8 @@ from __future__ import annotations
 import os
 
 from pyboinc.slave.files import READ_BY_SLAVES
-from pyboinc.worker.read_kinds import ReadKind, size_and_date
+from pyboinc.slave.stamps import stamp_as_words
+from pyboinc.worker.read_kinds import ReadKind
 
 LOOKUPS_DIRECTORY = f"{READ_BY_SLAVES}/.lookups"
 WRITTEN_SUFFIX = ".written"
@@ -90,7 +91,7 @@ def look_up(kind: ReadKind, name: str, job_directory: str) -> dict[str, str | No
             files = glob(name, root_dir=job_directory, recursive=True)
         else:
             status = os.stat(path)
-            return {name: size_and_date(status) if kind is ReadKind.METADATA else _PRESENT}
+            return {name: stamp_as_words(status) if kind is ReadKind.METADATA else _PRESENT}
     except OSError:
         return {}
     return dict.fromkeys(map(os.path.normpath, files), _PRESENT)

@@ -7,7 +7,6 @@ that they load anyway.
 
 from __future__ import annotations
 
-import os
 from enum import StrEnum
 
 
@@ -46,8 +45,3 @@ class ReadKind(StrEnum):
     PROGRAM = "programs"  # an executable: its path, or a command to search for
     ARGUMENTS = "arguments"
     WORKING_DIRECTORY = "working directory"
-
-
-def size_and_date(status: os.stat_result) -> str:
-    """Return a file's size and modification time, as the text that is stored for METADATA."""
-    return f"{status.st_size} bytes, changed at {status.st_mtime_ns}"

@@ -19,8 +19,9 @@ from pyboinc.slave.files import read_bytes
 from pyboinc.slave.files_left import WrittenFiles, is_log_file
 from pyboinc.slave.output_files import find_written, require_closed
 from pyboinc.slave.portable_paths import absolute_path, relative_name
+from pyboinc.slave.stamps import Stamp
 
-from .file_writes import FileWrites, Stamp
+from .file_writes import FileWrites
 from .output_patterns import JOB_DIRECTORY_ROOT, patterns_by_directory
 
 if TYPE_CHECKING:

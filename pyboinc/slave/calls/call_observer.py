@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING, Iterable, Iterator, Mapping
 
 from pyboinc.slave.needed_programs import NeededPrograms
 from pyboinc.slave.portable_paths import relative_name
+from pyboinc.slave.stamps import Stamp
 
 from .call_report import CallReport
 from .commands import ParsedCommand, observe_commands
-from .file_writes import FileWrites, Stamp
+from .file_writes import FileWrites
 from .job_options import JobOptions
 from .missed_files import MissedFiles
 from .missed_programs import HostLacksPrograms, MissedPrograms

@@ -11,35 +11,21 @@ from __future__ import annotations
 
 import builtins
 import os
-import stat
 import weakref
 from functools import partial
-from typing import Any, Callable, Mapping, NamedTuple
+from typing import Any, Callable, Mapping
 
 from pyboinc import file_events, process_hooks
 from pyboinc.slave.file_report import observer_modules
 from pyboinc.slave.files import problem_on_windows, read_bytes
 from pyboinc.slave.portable_paths import relative_name
+from pyboinc.slave.stamps import Stamp
 
 observer_modules.add(__name__)
 
 
 class UnsuitableHost(Exception):
     """This host cannot run the job, although another may."""
-
-
-class Stamp(NamedTuple):
-    size: int
-    modified_at: int
-    is_regular: bool
-
-    @classmethod
-    def of(cls, path: str) -> Stamp | None:
-        try:
-            status = os.lstat(path)
-        except OSError:
-            return None
-        return cls(status.st_size, status.st_mtime_ns, stat.S_ISREG(status.st_mode))
 
 
 class FileWrites:

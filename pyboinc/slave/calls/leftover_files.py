@@ -11,9 +11,10 @@ from contextlib import contextmanager
 from typing import Iterator
 
 from pyboinc import file_events
+from pyboinc.slave.stamps import Stamp
 
 from .commands import ParsedCommand, observe_commands
-from .file_writes import FileWrites, Stamp, UnsuitableHost
+from .file_writes import FileWrites, UnsuitableHost
 
 _PROBLEM = (
     "the restarted call cannot resume from the files of its interrupted attempt, so the job must "

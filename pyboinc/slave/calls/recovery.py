@@ -23,10 +23,11 @@ from typing import Any, Dict, Iterator, NamedTuple, cast
 
 from pyboinc import file_events, slave
 from pyboinc.slave.files import read_bytes, write_atomically
+from pyboinc.slave.stamps import Stamp
 
 from .call_instance import CallInstance
 from .calls_output import CallsOutput
-from .file_writes import FileWrites, Stamp
+from .file_writes import FileWrites
 from .leftover_files import LeftoverFiles
 from .unsent_files import UnsentFiles
 

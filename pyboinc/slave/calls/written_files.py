@@ -17,9 +17,10 @@ from pyboinc.errors import RejectedResult, SlaveError
 from pyboinc.slave.files_left import describe_loss, is_hidden, is_idle_database_file, may_be_result
 from pyboinc.slave.output_files import find_open
 from pyboinc.slave.portable_paths import relative_name
+from pyboinc.slave.stamps import Stamp
 
 from .call_files import CallFiles
-from .file_writes import FileWrites, Stamp
+from .file_writes import FileWrites
 from .job_options import JobOptions
 from .output_patterns import covers, split_parents
 

@@ -20,6 +20,7 @@ from typing import NamedTuple
 
 from pyboinc.jobdir import ownership
 from pyboinc.jobdir.paths import STATE_DIRECTORY
+from pyboinc.slave.stamps import Stamp
 
 MAX_STORED_BYTES = 8 << 20
 """Files up to this size are kept in memory, so that their contents can be compared and shown."""
@@ -27,8 +28,8 @@ MAX_STORED_BYTES = 8 << 20
 _MAX_LINE_BYTES = 1 << 20
 _SQLITE_START = b"SQLite format 3\0"
 
-Stamps = Mapping[str, tuple[int, int]]
-"""The size and modification time (ns) of each file, by name."""
+Stamps = Mapping[str, Stamp]
+"""The stamp of each file, by name."""
 
 
 @dataclass(frozen=True)
@@ -99,25 +100,22 @@ def contents_of(files: Mapping[str, WrittenFile]) -> dict[str, bytes]:
     return {name: file.content for name, file in files.items() if file.content is not None}
 
 
-def read_stamps(directory: Path) -> dict[str, tuple[int, int]]:
+def read_stamps(directory: Path) -> dict[str, Stamp]:
     """Return the stamps of the program's files, by their names relative to *directory*.
 
     The whole parent of *directory* is searched, because the program may write to ``../results``.
     """
-    sizes_and_times = {}
-    for path in _find_files(directory):
-        sizes_and_times[os.path.relpath(path, directory)] = _stamp_of(path)
-    return sizes_and_times
+    return {os.path.relpath(path, directory): _stamp_of(path) for path in _find_files(directory)}
 
 
-def _stamp_of(path: Path) -> tuple[int, int]:
-    status = path.lstat()
+def _stamp_of(path: Path) -> Stamp:
+    stamp = Stamp.from_status(path.lstat())
     # If a program does not close an SQLite database, its commits may be only in the WAL file.
-    with suppress(OSError):
-        wal = os.lstat(f"{path}-wal")
-        if wal.st_size:
-            return status.st_size + wal.st_size, max(status.st_mtime_ns, wal.st_mtime_ns)
-    return status.st_size, status.st_mtime_ns
+    wal = Stamp.of(f"{path}-wal")
+    if wal and wal.size:
+        modified_at = max(stamp.modified_at, wal.modified_at)
+        return stamp._replace(size=stamp.size + wal.size, modified_at=modified_at)
+    return stamp
 
 
 def _find_files(directory: Path) -> Iterator[Path]:

@@ -17,6 +17,7 @@ from pyboinc.config.readers import MAX_COUNT, Reader, whole_number
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
 from pyboinc.parsing.spelling import suggest_name
+from pyboinc.slave.stamps import Stamp
 from pyboinc_simulator.answers.files_written import contents_of
 from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
@@ -197,8 +198,7 @@ class Simulations:
     def _campaign_for(self, options: Options) -> Campaign:
         """Return the last campaign, or a new one if anything that a run can see has changed."""
         files = sorted(
-            (path, status.st_mtime_ns, status.st_size)
-            for path, status in options.master_program.files()
+            (path, Stamp.from_status(status)) for path, status in options.master_program.files()
         )
         variables = sorted(item for item in os.environ.items() if item[0] != _TEST_NAME_VARIABLE)
         settings = options.settings

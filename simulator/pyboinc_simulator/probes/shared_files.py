@@ -15,6 +15,7 @@ from contextlib import suppress
 # observe the job and to imitate other hosts.
 from os import scandir, stat
 
+from pyboinc.slave.stamps import Stamp
 from pyboinc_simulator.probes.observer import Observer
 from pyboinc_simulator.probes.probe import SlaveStep
 
@@ -31,7 +32,7 @@ class SharedFiles:
         self._written = written
         self._paths: set[str] = set()
         self._unique_directories: set[str] = set()
-        self._saved_state: dict[str, tuple[int, int]] = {}
+        self._saved_state: dict[str, Stamp] = {}
         # `order` holds the instructions for this probe's process.
         order = observer.order
         directories = {order.home: "~", order.temporary_directory: "$TMPDIR"}
@@ -81,12 +82,11 @@ class SharedFiles:
         """Whether a file was added or modified since :meth:`save_state`."""
         return not self._state().items() <= self._saved_state.items()
 
-    def _state(self) -> dict[str, tuple[int, int]]:
+    def _state(self) -> dict[str, Stamp]:
         state = {}
         for path in list(self._paths):
             with suppress(OSError):  # it was renamed or removed
-                status = stat(path)
-                state[path] = status.st_size, status.st_mtime_ns
+                state[path] = Stamp.from_status(stat(path))
         return state
 
 

@@ -28,6 +28,7 @@ from typing import Any
 from pyboinc import file_events
 from pyboinc.errors import ConfigurationError
 from pyboinc.filesystem.spellings import respell_below
+from pyboinc.slave.stamps import stamp_as_numbers
 
 LARGE_FILE_BYTES = 1 << 20
 """Larger files are hard-linked and copied only on write, because most are only read."""
@@ -63,7 +64,7 @@ def shared_identity(status: os.stat_result) -> str:
     """Return a key for the content of a hard link that runs share; "" for any other file."""
     if status.st_nlink == 1 or status.st_size <= LARGE_FILE_BYTES:
         return ""
-    return f"{status.st_dev} {status.st_ino} {status.st_size} {status.st_mtime_ns}"
+    return f"{status.st_dev} {status.st_ino} {stamp_as_numbers(status)}"
 
 
 class WriteGuard:

@@ -34,6 +34,7 @@ from pyboinc.executor.local.private_files.conflicts import Conflict, FileHistory
 from pyboinc.executor.local.private_files.unfinished_jobs import UnfinishedJob
 from pyboinc.executor.own_files import MAX_INLINE_BYTES, WHOLE, Change, content_hash, hash_start
 from pyboinc.filesystem import disk
+from pyboinc.slave.stamps import stamp_as_numbers
 from pyboinc.system import storage
 
 _MISSING_FINGERPRINT = ""
@@ -373,7 +374,7 @@ def fingerprint(path: str, offset: int, length: int) -> str:
     if not stat.S_ISREG(status.st_mode):
         return "folder"
     if length == 0 or (length == WHOLE and status.st_size > MAX_INLINE_BYTES):
-        return f"{status.st_size} {status.st_mtime_ns}"
+        return stamp_as_numbers(status)
     with open(path, "rb") as file:
         file.seek(offset)
         data = file.read(MAX_INLINE_BYTES if length == WHOLE else min(length, MAX_INLINE_BYTES))

@@ -4,7 +4,7 @@ Python does not report those.  There are two clues instead:
 
 * A *watcher* reports the files that were opened in the program's directories.
 * A file that is *named* in the call's arguments or in a command line, or that is an SQLite
-  database, may be anywhere.  Its *signature*, the size and date, shows afterwards whether it was
+  database, may be anywhere.  Its *stamp*, the size and date, shows afterwards whether it was
   written.  Otherwise it counts as read.
 """
 
@@ -29,7 +29,8 @@ from pyboinc.executor.local.recording.write_set import WriteSet
 from pyboinc.introspection.user_code import is_shared_folder, is_users_file
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.record import ReadKind, quick_state
-from pyboinc.reuse.recorder import file_signature, may_be_data
+from pyboinc.reuse.recorder import may_be_data
+from pyboinc.slave.stamps import Stamp
 from pyboinc.system.overlays import visible_path
 
 _MAX_PATH_LENGTH = 300  # a longer argument is not taken for a file name
@@ -52,7 +53,7 @@ class NativeFileUse:
         """Prepare for the next call, which has these *reads* and *writes*."""
         self._reads = reads
         self._writes = writes
-        self.named_files: dict[str, object] = {}  # with their signatures
+        self.named_files: dict[str, object] = {}  # with their stamps
         self._databases: dict[str, tuple[object, ...]] = {}  # likewise
         self._missing_paths: list[str] = []  # named inside an argument, perhaps as an output
         self.quoted_sources: set[str] = set()
@@ -68,14 +69,14 @@ class NativeFileUse:
 
     def has_existed(self, path: str) -> bool:
         """Whether *path* is known to be older than the call."""
-        database_signature, *_ = self._databases.get(path, (None,))
-        return bool(database_signature or self.named_files.get(path))
+        database_stamp, *_ = self._databases.get(path, (None,))
+        return bool(database_stamp or self.named_files.get(path))
 
     def watch_database(self, path: str) -> None:
         if os.path.isfile(path) or not self._has_overlay:
             path = visible_path(path)  # the name that the program uses, rather than the overlay's
             if path not in self._databases:
-                self._databases[path] = _database_signature(path)
+                self._databases[path] = _database_state(path)
             self._ever_opened.add(path)
 
     def watch_argument(self, argument: Any) -> None:
@@ -103,7 +104,7 @@ class NativeFileUse:
         if not is_data_or_script(path) or path in self._writes.by_python:
             return
         if not os.path.isdir(path):
-            self.named_files.setdefault(path, file_signature(path))
+            self.named_files.setdefault(path, Stamp.of(path, follow_symlinks=True))
         elif not isinstance(self.watcher, PrivateView) and not is_shared_folder(path):
             self.watcher.watch(path)
 
@@ -116,15 +117,15 @@ class NativeFileUse:
             if is_outside and may_be_data(path) and path not in self._writes.by_python:
                 self._writes.changed[path] = None
         database_files = self._collect_databases()
-        for path, signature in self.named_files.items():
+        for path, stamp in self.named_files.items():
             if path in database_files:
                 continue
-            if file_signature(path) == signature or self._writes.is_untouched(path):
+            if Stamp.of(path, follow_symlinks=True) == stamp or self._writes.is_untouched(path):
                 # A trial may be interrupted before its command replaces an old output.
                 is_only_named = path not in opened and path not in self._reads
                 if self._is_trial and is_only_named and self.watcher.covers(path):
                     self._reads.add(path, ReadKind.UNOPENED)
-                self._add_named_file(path, exists=signature is not None)
+                self._add_named_file(path, exists=stamp is not None)
             elif path not in self._reads:
                 self._writes.changed[path] = None
         for path, was_written in opened.items():
@@ -153,8 +154,8 @@ class NativeFileUse:
         inotify says nothing useful about these.  SQLite opens a database for writing just to read
         it, and the files beside it come and go with the connections of other calls.
         """
-        for path, signature in self._databases.items():
-            if _database_signature(path) == signature or self._writes.is_untouched(path):
+        for path, state in self._databases.items():
+            if _database_state(path) == state or self._writes.is_untouched(path):
                 self._add_named_file(path, exists=os.path.exists(path))
             elif not self._has_overlay or path not in self._reads:
                 self._writes.changed[path] = None
@@ -215,12 +216,12 @@ def _is_beside_database(path: str, opened: Container[str]) -> bool:
     return dash + suffix in DATABASE_SUFFIXES and (database in opened or os.path.isfile(database))
 
 
-def _database_signature(path: str) -> tuple[object, ...]:
-    """Return the file's signature, and a state that also covers its write-ahead log.
+def _database_state(path: str) -> tuple[object, ...]:
+    """Return the file's stamp, and a state that also covers its write-ahead log.
 
-    The signature alone may stay the same if two commits fall within one clock tick.
+    The stamp alone may stay the same if two commits fall within one clock tick.
     """
-    return file_signature(path), quick_state(path)
+    return Stamp.of(path, follow_symlinks=True), quick_state(path)
 
 
 class _NameFinder(pickle.Pickler):

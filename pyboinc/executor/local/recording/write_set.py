@@ -15,7 +15,8 @@ from pyboinc.executor.local.private_files.private_view import PrivateView
 from pyboinc.executor.local.recording.file_journal import FileJournal, is_in_any
 from pyboinc.executor.local.recording.read_set import ReadSet
 from pyboinc.reuse.record import EXISTS, ReadKind
-from pyboinc.reuse.recorder import file_signature, may_be_data
+from pyboinc.reuse.recorder import may_be_data
+from pyboinc.slave.stamps import Stamp
 
 _PATH_KINDS = (
     ReadKind.PATH,
@@ -66,7 +67,8 @@ class WriteSet:
         if path in self.by_python or not may_be_data(path):
             return
         if appends:
-            self._sizes_before_append[path] = (file_signature(path) or (0, 0))[1]
+            stamp = Stamp.of(path, follow_symlinks=True)
+            self._sizes_before_append[path] = stamp.size if stamp else 0
             return
         if not also_reads and path not in self._reads:
             self.log_replacement(path)

@@ -19,9 +19,10 @@ from typing import Any, NamedTuple
 from pyboinc import file_events
 from pyboinc.executor.local.spawning.program_state import ProgramState
 from pyboinc.reuse.object_keys import is_users_module
-from pyboinc.reuse.recorder import file_signature, is_hidden_path, may_be_data
+from pyboinc.reuse.recorder import is_hidden_path, may_be_data
 from pyboinc.slave.calls.script import import_script
 from pyboinc.slave.files_left import is_log_file
+from pyboinc.slave.stamps import Stamp
 from pyboinc.slave_detection import IN_SLOT
 from pyboinc.worker.processes import flush_streams
 
@@ -93,7 +94,7 @@ class _FileChanges:
         self._created: set[str] = set()
         self.refused: dict[str, None] = {}  # an ordered set
         self._replaced: dict[str, None] = {}
-        self._signatures_before_update: dict[str, object] = {}
+        self._stamps_before_update: dict[str, object] = {}
         operations = file_events.OPEN, file_events.RENAME, file_events.REMOVE
         directory_operations = file_events.MAKE_DIRECTORY, file_events.REMOVE_DIRECTORY
         file_events.add_hook(self._on_event, *operations, *directory_operations)
@@ -114,7 +115,7 @@ class _FileChanges:
             if not keeps_content:
                 self._replaced[path] = None
             elif not is_log_file(path):
-                self._signatures_before_update.setdefault(path, file_signature(path))
+                self._stamps_before_update.setdefault(path, Stamp.of(path, follow_symlinks=True))
 
     def _is_users_existing_file(self, path: str) -> bool:
         if not os.path.lexists(path):
@@ -125,8 +126,8 @@ class _FileChanges:
     def end(self) -> list[str]:
         """Stop watching, and return the files that were changed."""
         self._is_active = False
-        signatures = self._signatures_before_update
-        updated = [path for path in signatures if file_signature(path) != signatures[path]]
+        stamps = self._stamps_before_update
+        updated = [path for path in stamps if Stamp.of(path, follow_symlinks=True) != stamps[path]]
         return [*self._replaced, *updated]
 
 

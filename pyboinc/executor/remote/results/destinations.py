@@ -36,6 +36,7 @@ from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.output_files import parts_of
 from pyboinc.slave.portable_paths import absolute_path
+from pyboinc.slave.stamps import stamp_as_numbers
 
 
 class Destinations:
@@ -132,7 +133,7 @@ class Destinations:
 
     def record_append(self, path: Path) -> None:
         """Hashing the file after each append would take quadratic time."""
-        self._digests.set(str(path), _stamp_of(path))
+        self._digests.set(str(path), stamp_as_numbers(path.stat()))
 
     def is_as_returned(self, path: Path) -> bool:
         """Whether calls have returned the file *path*, and nothing has changed it since."""
@@ -140,13 +141,13 @@ class Destinations:
         with disk.wrap_os_errors("read", path):
             if not (recorded and path.is_file()):
                 return False
-            return recorded == _stamp_of(path) or recorded == file_digest(str(path))
+            return recorded == stamp_as_numbers(path.stat()) or recorded == file_digest(str(path))
 
     def job_had_latest_version(self, file: ReceivedFile) -> bool:
         """Whether the job of *file* got the latest version of it that any call has returned."""
         path = file.path
         latest = self._digests.get(str(path))
-        if path.is_file() and latest == _stamp_of(path):
+        if path.is_file() and latest == stamp_as_numbers(path.stat()):
             latest = file_digest(str(path))
         return file.job.digest_of(path) == latest
 
@@ -196,8 +197,3 @@ def obstacle_to(path: Path, name: str) -> Path | None:
         if os.path.lexists(directory) and not directory.is_dir():
             return directory
     return path if path.is_dir() else None
-
-
-def _stamp_of(path: Path) -> str:
-    status = path.stat()
-    return f"{status.st_size} {status.st_mtime_ns}"

@@ -1,0 +1,42 @@
+"""A file's *stamp* is its size and modification time.  A new stamp shows that it was written.
+
+Every job imports this module, so it avoids ``typing``, which is slow to import.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import namedtuple
+from stat import S_ISREG
+
+
+class Stamp(namedtuple("Stamp", ["size", "modified_at", "is_regular"])):
+    """A job that can resume stores these fields, in this order."""
+
+    size: int
+    modified_at: int  # in nanoseconds
+    is_regular: bool
+
+    @classmethod
+    def from_status(cls, status: os.stat_result) -> Stamp:
+        return cls(status.st_size, status.st_mtime_ns, S_ISREG(status.st_mode))
+
+    @classmethod
+    def of(cls, path: str, follow_symlinks: bool = False) -> Stamp | None:
+        """Return the stamp of *path*; None if it is missing or cannot be reached."""
+        try:
+            # os.stat(follow_symlinks=False) would look like a job's own search for a file.
+            return cls.from_status(os.stat(path) if follow_symlinks else os.lstat(path))
+        except OSError:
+            return None
+
+
+# Job directories store both of these texts, so they must not change.
+
+
+def stamp_as_numbers(status: os.stat_result) -> str:
+    return f"{status.st_size} {status.st_mtime_ns}"
+
+
+def stamp_as_words(status: os.stat_result) -> str:
+    return f"{status.st_size} bytes, changed at {status.st_mtime_ns}"
