@@ -98,6 +98,9 @@ class JobDirectory(OutcomeDirectories):
         #: by absolute path, the pool's function that has last written a file: on a host, in a local
         #: call or in a trial.  It is kept only with the setting ``outputs``.
         self.writers = TextLog(self.paths.writers)
+        #: by absolute path, the sequence of the job whose returned files have created a file or
+        #: directory.  Unlike :attr:`writers`, it is set aside with its batch.
+        self.creators = TextLog(self.paths.creators)
         #: the number of jobs that ``pyboinc_checkpoint`` stated when :meth:`load` read it
         self.jobs_made = 0
         #: whether this process created ``.pyboinc``
@@ -288,6 +291,7 @@ class JobDirectory(OutcomeDirectories):
         target = previous.move_batch(self.path, self.batches)
         if target is not None:
             self.quarantined = Quarantine(self.paths.quarantine)
+            self.creators = TextLog(self.paths.creators)
             self.record = None
             self.jobs_made = 0
         return target

@@ -363,6 +363,12 @@ def test_files_named_like_outcomes_block_new_batch(directory: JobDirectory) -> N
     assert names(directory.old) == {"7_0.out", "8_3.error", "8_5.out"}
 
 
+def test_fresh_forgets_which_jobs_created_files(directory: JobDirectory) -> None:
+    directory.creators.set("/work/a.csv", "0")
+    directory.set_batch_aside()
+    assert directory.creators.get("/work/a.csv") == ""
+
+
 def test_fresh_moves_whole_batch_to_previous(directory: JobDirectory) -> None:
     create_files(directory.new, "1_0.out")
     create_files(directory.old, "1_1.out")

@@ -19,7 +19,6 @@ from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.filesystem import disk
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.spool import SpooledCall
-from pyboinc.jobdir.text_log import TextLog
 from pyboinc.reuse.record import ReadKind, StateReader
 from pyboinc.slave.calls.unsent_files import hash_of_name, split_hashes
 from pyboinc.slave.portable_paths import absolute_path, relative_name
@@ -31,7 +30,6 @@ class CommandDirectories:
     def __init__(self, directory: JobDirectory, last_run: Set[int]) -> None:
         self._directory = directory
         self._last_run = last_run
-        self._creators = TextLog(directory.paths.creators)
         # Each is decided when the run first reaches it, before its own jobs' files are returned.
         self._verdicts: dict[tuple[str, Dependency, str], bool] = {}
 
@@ -61,7 +59,7 @@ class CommandDirectories:
         old_hashes = split_hashes(old_files)
         of_earlier_stages = with_directories(RETURNED_PATHS)
         paths = (absolute_path(read, root) for read in of_kind(reads, ReadKind.PATH))
-        reads_outputs = any(map(self._creators.get, filter(os.path.isfile, paths)))
+        reads_outputs = any(map(self._directory.creators.get, filter(os.path.isfile, paths)))
 
         def is_ignored(path: str) -> bool:
             is_new = hash_of_name(relative_name(path, root)) not in old_hashes
@@ -77,6 +75,6 @@ class CommandDirectories:
         return {listing, MISSING} if is_ignored(directory) else {listing}
 
     def _creator_of(self, path: str) -> SpooledCall | None:
-        sequence = self._creators.get(path)
+        sequence = self._directory.creators.get(path)
         spool = self._directory.spool
         return spool.call(int(sequence)) if sequence and int(sequence) < len(spool) else None

@@ -24,7 +24,6 @@ from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.work_directories import WorkDirectories
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir import JobDirectory
-from pyboinc.jobdir.text_log import TextLog
 from pyboinc.master.caller import program_arguments
 from pyboinc.reuse.os_hooks import all_variable_names
 from pyboinc.slave.calls.call_files import directory_attachments, limit_attachments
@@ -204,11 +203,8 @@ class JobInputs:
         """A call that makes its own directory, as with ``copytree``, fails if that exists."""
         if maker := self.directory.writers.get(f"{path}/"):
             return maker == self.function.name
-        return bool(self._creators.get(path))  # earlier releases did not record the function
-
-    @cached_property
-    def _creators(self) -> TextLog:
-        return TextLog(self.directory.paths.creators)
+        # Earlier releases did not record the function.
+        return bool(self.directory.creators.get(path))
 
     @cached_property
     def _output_directories(self) -> OutputDirectories:

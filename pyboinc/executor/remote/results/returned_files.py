@@ -50,7 +50,6 @@ class ReturnedFiles:
         self._writers = directory.writers
         self._notes = FileNotes(warn)
         self._destinations = Destinations(directory)
-        self._creators = TextLog(directory.paths.creators)
         self._appends = Appends(TextLog(directory.paths.appends))
         self._replaced = directory.paths.replaced_files
         self._jobs_that_extend: set[int] = set()
@@ -119,7 +118,7 @@ class ReturnedFiles:
 
     def _record_new_entries(self, file: ReceivedFile) -> None:
         for entry in takewhile(lambda each: not each.exists(), [file.path, *file.path.parents]):
-            self._creators.set(str(entry), str(file.job.sequence))
+            self._directory.creators.set(str(entry), str(file.job.sequence))
             if entry != file.path:
                 self._writers.set(f"{entry}/", file.function.name)
 
