@@ -16,7 +16,7 @@ from pyboinc import system
 from pyboinc.executor import call_reads
 from pyboinc.executor.cache.command_directories import CommandDirectories
 from pyboinc.executor.cache.host_searches import HostSearches
-from pyboinc.executor.cache.stored_jobs import EarlierCall, StoredJobs, keys_of_job
+from pyboinc.executor.cache.stored_jobs import EarlierCall, StoredJobs, read_call_keys
 from pyboinc.executor.cache.updated_files import FileWrite, UpdatedFiles, paths_written
 from pyboinc.executor.call_reads import Dependency, Reads, first_change
 from pyboinc.executor.job_output import JobOutput
@@ -129,7 +129,7 @@ class ChangeFinder:
         archive = self.stored.archive_of(job)
         old_files = archive.manifest.get("local_files", b"")
         reads = self._command_directories.without_unchanged(job, archive.reads, old_files)
-        reads |= call_reads.with_kind(ReadKind.PATH, self.stored.hash_attached_inputs(job))
+        reads |= call_reads.with_kind(ReadKind.PATH, self.stored.digests_of_inputs(job))
         if (change := self._first_change(reads)) or archive.is_local:
             return change
         sent = call_reads.of_kind(reads, ReadKind.PATH)
@@ -219,7 +219,7 @@ class ChangeFinder:
 
     def record_computed(self, output: JobOutput, position: int) -> str | None:
         """Note the files of a new call; return one that it has updated a second time, if any."""
-        if not self.stored.count:
+        if not self.stored.job_count:
             return None
         return self._updated_files.record_computed(paths_written(output, position, self._roots))
 
@@ -229,7 +229,7 @@ class ChangeFinder:
         jobs = [job for job in self.stored if self.stored.archive_of(job).is_local]
         for job in jobs if len({job.slave for job in jobs}) > 1 else ():
             output = self.stored.read_output(job.sequence) or JobOutput()
-            keys = keys_of_job(self.stored.directory, job)[: len(output.records)]
+            keys = read_call_keys(self.stored.directory, job)[: len(output.records)]
             for position, key in enumerate(keys):
                 call = EarlierCall(job.sequence, position)
                 names = output.records[position].uncertain_writes

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from pyboinc.executor.cache.change_finder import CallWrites, ChangeFinder, FoundChange, WorkersView
 from pyboinc.executor.cache.run_history import RunHistory
-from pyboinc.executor.cache.stored_jobs import EarlierCall, StoredJobs, keys_of_job
+from pyboinc.executor.cache.stored_jobs import EarlierCall, StoredJobs, read_call_keys
 from pyboinc.executor.job_output import JobOutput, Unpack
 from pyboinc.executor.program_calls import is_plain
 from pyboinc.jobdir import JobDirectory
@@ -88,7 +88,7 @@ class EarlierResults:
 
     @property
     def job_count(self) -> int:
-        return self.stored.count
+        return self.stored.job_count
 
     def has_key(self, key: bytes) -> bool:
         return key in self._calls_by_key
@@ -108,7 +108,8 @@ class EarlierResults:
         def rank(entry: CacheEntry) -> tuple[bool, bool, int]:
             sequence = entry.call.sequence
             is_other = entry.job.version_digest not in equivalent_versions
-            return is_other, sequence in self.stored.failed, -sequence if is_other else sequence
+            has_failed = sequence in self.stored.failed_jobs
+            return is_other, has_failed, -sequence if is_other else sequence
 
         entries = [
             self._entry_of(call, workers)
@@ -163,8 +164,8 @@ class EarlierResults:
     def _calls_by_key(self) -> dict[bytes, list[EarlierCall]]:
         calls: dict[bytes, list[EarlierCall]] = defaultdict(list)
         for job in self.stored:
-            keys = keys_of_job(self.stored.directory, job)
-            if len(keys) > 1 and job.sequence in self.stored.failed:
+            keys = read_call_keys(self.stored.directory, job)
+            if len(keys) > 1 and job.sequence in self.stored.failed_jobs:
                 # This job of several calls failed, so its calls were resubmitted in smaller jobs.
                 continue
             for position, key in enumerate(keys):

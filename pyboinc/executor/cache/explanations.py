@@ -52,7 +52,7 @@ class CacheMissExplainer:
                 "(to cache its calls, pass and return plain values)"
             )
         # Several functions may have one name: the most similar one is taken to be this one.
-        last_versions = self._earlier.stored.last_versions(function.local_archive.slave)
+        last_versions = self._earlier.stored.last_function_versions(function.local_archive.slave)
         changes = [changed_dependencies(last, function.version) for last in last_versions]
         changed = min(changes, key=len, default=None) or self._changed_arguments
         is_unedited = (

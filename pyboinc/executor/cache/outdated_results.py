@@ -28,7 +28,7 @@ from typing import NamedTuple
 from pyboinc import codec
 from pyboinc.archive.job_kind import JobKind
 from pyboinc.executor.cache.run_history import RunHistory
-from pyboinc.executor.cache.stored_jobs import keys_of_job, read_archive
+from pyboinc.executor.cache.stored_jobs import read_archive, read_call_keys
 from pyboinc.filesystem import disk
 from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobdir.paths import PARTS_DIRECTORY
@@ -94,7 +94,7 @@ def _outdated_jobs(
     for job in jobs:
         if job.sequence in last_run:
             current_digests[job.slave].add(_function_digest(directory, job))
-            newest_jobs |= dict.fromkeys(keys_of_job(directory, job), job.sequence)
+            newest_jobs |= dict.fromkeys(read_call_keys(directory, job), job.sequence)
 
     def is_outdated(job: SpooledCall) -> bool:
         digests = current_digests[job.slave]
@@ -102,7 +102,7 @@ def _outdated_jobs(
             digests and _function_digest(directory, job) not in digests
         ):
             return True
-        keys = keys_of_job(directory, job)
+        keys = read_call_keys(directory, job)
         # An older job may list a call that it never ran, because this job took it over.
         return bool(keys) and all(newest_jobs.get(key, -1) > job.sequence for key in keys)
 

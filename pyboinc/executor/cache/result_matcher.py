@@ -117,7 +117,7 @@ class ResultMatcher:
     def _is_lost(self, entry: CacheEntry) -> bool:
         stored = self._earlier.stored
         # Earlier releases sent such calls without the keywords that a partial had bound.
-        if self._function.has_bound_keywords and stored.was_sent_as_numbers(*entry.call):
+        if self._function.has_bound_keywords and stored.was_sent_without_keywords(*entry.call):
             return True
         if entry.result:
             return False

@@ -1,8 +1,13 @@
 """Reads the jobs that the pools of earlier runs have left in a job directory.
 
-A job is known by its *sequence*, its position in the spool, where it is a ``SpooledCall``.  It has
-an input with the keys of its calls, an archive, and perhaps an output.  A local job that was killed
-has a *call log* instead of an output, with the results of the calls that it had finished.
+A job is known by its *sequence*, its position in the spool, where it is a ``SpooledCall``.  It has:
+
+* an *input*, with the key and the arguments of each call, and *attachments* such as their files;
+* an *archive* with the function, which other jobs share;
+* an *output* with the results, once it has finished.  A local job that was killed has a *call log*
+  instead, with the results of the calls that it had finished.
+
+A file's *recorded name* is relative to the job directory if it is inside, and otherwise absolute.
 """
 
 from __future__ import annotations
@@ -58,7 +63,7 @@ class StoredArchive(NamedTuple):
 
     path: Path
     version: str
-    """Hashes of the function, and of the whole program that made the job."""
+    """Hashes of the function, and of the whole program that made the job (``VersionHeader``)."""
     manifest: dict[str, Any]
     """What an archive for hosts says about its contents; empty if the job was local."""
     reads: Reads
@@ -73,10 +78,10 @@ class StoredArchive(NamedTuple):
         return VersionHeader.of(self.version).function_digest
 
     def import_classes(self) -> Iterator[type]:
-        """Yield the classes that its jobs were allowed to return, as far as they still exist.
+        """Yield the classes that its jobs were allowed to return, skipping any that are gone.
 
-        The program itself has listed them when it packed the archive; no host can add a name.
-        Earlier releases listed only those of the trial's result.
+        The program listed them when it packed the archive, so no host can add a name.  Earlier
+        releases listed only the classes in the trial's result, as ``result_classes``.
         """
         for name in self.manifest.get("allowed_classes", self.manifest.get("result_classes", ())):
             with suppress(Exception):  # importing a library may raise anything
@@ -87,7 +92,8 @@ class StoredArchive(NamedTuple):
 class StoredJobs:
     """The pools' jobs in *directory* when this run began.  *unpack* decodes a job's output.
 
-    If this run has opened the directory before, *previous* is what it found then.
+    The jobs that this run adds are left out.  So a run that opens the directory a second time
+    passes its first ``StoredJobs`` as *previous*.
     """
 
     def __init__(
@@ -96,24 +102,24 @@ class StoredJobs:
         self.directory = directory
         self._unpack = unpack
         self.load_pickles: Callable[[int, JobOutput], JobOutput] = lambda sequence, output: output
-        """Loads the pickles in a job's output, if its host is trusted.  Only a pool sets this."""
+        """A pool sets this to load the pickles in an output, if the job's host is trusted."""
         self.allow_classes: Callable[[StoredArchive], None] = lambda archive: None
-        """Lets outputs have the classes of an archive.  Likewise."""
-        self.count: int = previous.count if previous else len(directory.spool)
+        """A pool sets this to let outputs contain the classes that an archive lists."""
+        self.job_count: int = previous.job_count if previous else len(directory.spool)
         self.last_run: Set[int] = previous.last_run if previous else {*directory.program.jobs()}
         """The sequences of the jobs that the previous run of the program asked for."""
         self._call_logs = self._find_call_logs()
-        self._sent_as_numbers: dict[int, set[int]] = {}  # positions, by sequence
+        self._positional_calls: dict[int, set[int]] = {}  # positions, by sequence
 
     def __iter__(self) -> Iterator[SpooledCall]:
-        jobs = self.directory.spool.calls(0, self.count)
+        jobs = self.directory.spool.calls(0, self.job_count)
         return (job for job in jobs if JobKind.of(job.slave).is_pool)
 
     def archive_of(self, job: SpooledCall) -> StoredArchive:
         return read_archive(self.directory.bundle_path(job.bundle))
 
     def _find_call_logs(self) -> dict[int, list[Path]]:
-        """Return the call logs of the jobs that have no output, and remove the others."""
+        """Return the call logs that stand in for outputs, by sequence, and delete all others."""
         call_logs = CallLogs(self.directory.state)
         # With a quorum, a result counts only once a second instance has confirmed it.
         is_usable = self.directory.run_record.limits.get("quorum", 1) == 1
@@ -126,16 +132,17 @@ class StoredJobs:
         return found
 
     def has_only_call_log(self, sequence: int) -> bool:
-        """Whether a job of several calls was killed, so that its call log has all its results."""
+        """Whether a job was killed before it wrote an output, and has left a call log."""
         return sequence in self._call_logs
 
     @cached_property
-    def failed(self) -> set[int]:
+    def failed_jobs(self) -> set[int]:
+        """The sequences of the jobs that ended in an error, unless they have left a call log."""
         failed = {file.sequence for file in self.directory.outcomes() if file.kind != OUTPUT}
         return failed - self._call_logs.keys()
 
     def read_output(self, sequence: int) -> JobOutput | None:
-        """Return the output of a job, or what it finished before a kill; None if there is none."""
+        """Return a job's results from its output or call log; None if neither can be read."""
         if sequence in self._call_logs:
             return output_from_records(longest_log(self._call_logs[sequence]))
         with suppress(RejectedResult):
@@ -143,7 +150,7 @@ class StoredJobs:
         return None
 
     def find_unknown_class(self, sequence: int) -> str | None:
-        """Return the name of a class that keeps the output of a job from being read."""
+        """Return the class for lack of which a job's output can't be read, such as "geo.Point"."""
         try:
             self._decode_output(sequence)
         except RejectedResult as refusal:
@@ -178,11 +185,11 @@ class StoredJobs:
         names = {job.bundle: None for job in self}
         return [read_archive(self.directory.bundle_path(name)) for name in names]
 
-    def last_versions(self, script_name: str) -> list[str]:
-        """Return the program's versions with which the last run called one function.
+    def last_function_versions(self, script_name: str) -> list[str]:
+        """Return the versions that one function had in the last run, one for each archive.
 
-        Each function of a pool has a generated slave, whose name is *script_name*.  If the last run
-        did not call the function, return the version of its newest job.
+        *script_name* is the name of the slave that a pool has generated for the function.  If the
+        last run did not call the function, return the version of its newest job.
         """
         jobs = [job for job in self if job.slave == script_name]
         last = [job for job in jobs if job.sequence in self.last_run] or jobs[-1:]
@@ -190,57 +197,67 @@ class StoredJobs:
         return [read_archive(self.directory.bundle_path(name)).version for name in names]
 
     def count_results_without_keys(self) -> int:
-        """Count the results of an old release whose calls had no keys, and cannot be looked up."""
+        """Count the results that cannot be looked up, because an old release stored no keys."""
         done = {file.sequence for file in self.directory.outcomes() if file.kind == OUTPUT}
         inputs = (_read_input(self.directory, job) for job in self if job.sequence in done)
         legacy = (job_input for job_input in inputs if type(job_input[0]) is not bytes)
         return sum(len(calls_and_attachments(job_input)[0]) for job_input in legacy)
 
-    def was_sent_as_numbers(self, sequence: int, position: int) -> bool:
-        """Whether hosts got nothing for a call but a tuple of positional arguments."""
-        if sequence not in self._sent_as_numbers:
+    def was_sent_without_keywords(self, sequence: int, position: int) -> bool:
+        """Whether a call went to hosts as a plain tuple of arguments: ``f(2, 3)`` as ``(2, 3)``."""
+        if sequence not in self._positional_calls:
             job = self.directory.spool.call(sequence)
             contents: Sequence[Any] = ()
-            if self.archive_of(job).manifest:
+            if not self.archive_of(job).is_local:
                 contents, _ = calls_and_attachments(_read_input(self.directory, job)[1])
-            self._sent_as_numbers[sequence] = {
+            self._positional_calls[sequence] = {
                 position for position, content in enumerate(contents) if type(content) is tuple
             }
-        return position in self._sent_as_numbers[sequence]
+        return position in self._positional_calls[sequence]
 
     def was_for_other_calls(self, name: str, job: SpooledCall, version: str) -> bool:
-        """Whether the last run has used *job*, although it sent the file *name* with other jobs.
+        """Whether the file *name*, which *job* did not get, appeared later in the same run.
 
-        That file has then appeared after *job* was made.  A program of another *version* may
-        write it earlier, so this is False for it.
+        A result is normally outdated once ``include`` matches a file that its job did not get.  But
+        a program may make job 0, then write ``b.csv``, and send that with job 1.  The next run
+        finds ``b.csv`` from the start, and job 0 is still valid.
+
+        The evidence is that the last run used *job*, and sent the file with other jobs.  It counts
+        only if *version* is still that of *job*: an edited program may write the file earlier.
         """
         is_same_program = job.sequence in self.last_run and self.archive_of(job).version == version
-        return is_same_program and name in self._included_in_last_run
+        return is_same_program and name in self._files_sent_in_last_run
 
     @cached_property
-    def _included_in_last_run(self) -> set[str]:
+    def _files_sent_in_last_run(self) -> set[str]:
+        """The included and attached files of those jobs of the last run that had included files."""
         names: set[str] = set()
         for job in self:
             included = self.archive_of(job).manifest.get("needs", {}).get("included_files")
             if included and job.sequence in self.last_run:
-                names.update(included, self.hash_attached_files(job))
+                attachments = read_attachments(self.directory, job)
+                names.update(included, digests_of_files(attachments, str(self.directory.path)))
         return names
 
-    def hash_attached_files(self, job: SpooledCall) -> dict[str, str]:
-        """Return the hashes of the user's files that were sent for the calls of *job*."""
-        return digests_of_files(read_attachments(self.directory, job), str(self.directory.path))
+    def digests_of_inputs(self, job: SpooledCall) -> dict[str, str]:
+        """Return the digests of the input files that are attached to *job*, by recorded name.
 
-    def hash_attached_inputs(self, job: SpooledCall) -> dict[str, str]:
-        """Like :meth:`hash_attached_files`, but without the files that turned out to be outputs."""
+        An attached file is an input unless it has proved to be an output.  For example,
+        ``convert("a.tif", "a.png")`` is sent with both files if an earlier run has left ``a.png``.
+        If the call replaces ``a.png`` without reading it, its only input is ``a.tif``.
+        """
         job_directory = str(self.directory.path)
         attachments = read_attachments(self.directory, job)
         digests = digests_of_files(attachments, job_directory)
-        for name in self._outputs_among(JobOptions.of(attachments).possible_outputs, job):
+        for name in self._proven_outputs(JobOptions.of(attachments).possible_outputs, job):
             digests.pop(_recorded_name(name, job_directory), None)
         return digests
 
-    def _outputs_among(self, names: Sequence[str], job: SpooledCall) -> set[str]:
-        """Return those *names* that *job* has not read, and that only the run itself changes."""
+    def _proven_outputs(self, names: Sequence[str], job: SpooledCall) -> set[str]:
+        """Return those *names* that *job* has returned without reading them.
+
+        A log that the program has open for writing counts as returned.
+        """
         if not names:
             return set()
         paths = {name: absolute_path(name, str(self.directory.path)) for name in names}
@@ -259,6 +276,7 @@ class StoredJobs:
         return (logs | returned) - read
 
     def _is_edited(self, path: str) -> bool:
+        """Whether the file *path* differs from the last version that a call has returned."""
         return os.path.isfile(path) and file_digest(path) != self._returned_digests.get(path)
 
     @cached_property
@@ -280,7 +298,7 @@ def attachments_in(job_input: bytes) -> Mapping[str, bytes]:
 
 
 def digests_of_files(attachments: Mapping[str, bytes], job_directory: str) -> dict[str, str]:
-    """Return the hashes of the user's files among a job's *attachments*, by recorded name."""
+    """Return the digests of the user's files among a job's *attachments*, by recorded name."""
     digests = {}
     for key, data in attachments.items():
         if key.startswith(input_files.FILE_PREFIX):
@@ -295,7 +313,7 @@ def _recorded_name(name: str, job_directory: str) -> str:
     return absolute_path(name, job_directory).removeprefix(f"{job_directory}/")
 
 
-def keys_of_job(directory: JobDirectory, job: SpooledCall) -> Sequence[bytes]:
+def read_call_keys(directory: JobDirectory, job: SpooledCall) -> Sequence[bytes]:
     """Return the key of each call in *job*; none if it is from a release that had no keys."""
     keys, *_ = _read_input(directory, job)
     return list(split_keys(keys)) if type(keys) is bytes else []
