@@ -14,6 +14,8 @@ from contextlib import contextmanager
 from hashlib import sha256
 from typing import Any, Generic, TypeVar
 
+from pyboinc.config.table import physical_memory
+
 _CHUNK_BYTES = 1 << 18
 """Small enough for a chunk to stay in the processor's cache."""
 
@@ -34,7 +36,7 @@ def hash_of_array(array: Any) -> bytes:
 
 
 def _compute_hash(array: Any) -> bytes:
-    if not array.flags.forc and array.nbytes > _physical_memory():
+    if not array.flags.forc and array.nbytes > physical_memory():
         # A view such as that of `broadcast_to` has any size, and could take days to read.
         raise MemoryError
     # SHA-256 is hardware-accelerated on most processors.
@@ -43,10 +45,6 @@ def _compute_hash(array: Any) -> bytes:
         for chunk in chunks_of_array(array):
             hasher.update(chunk)
     return hasher.digest()
-
-
-def _physical_memory() -> int:
-    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
 def chunks_of_array(array: Any) -> Iterator[memoryview]:

@@ -23,6 +23,7 @@ import time
 from typing import NoReturn
 
 from pyboinc.slave.boinc_api import EXIT_ABORTED, EXIT_MEMORY_EXCEEDED, EXIT_TIME_EXCEEDED, Task
+from pyboinc.slave.stdout import flush_streams
 
 POLL_SECONDS = 0.1
 REPORT_SECONDS = 1.0  # between status reports, and between checks that the client is alive
@@ -115,11 +116,7 @@ class Watcher:
         return order
 
     def _flush_and_exit(self, status: int) -> NoReturn:
-        for stream in (sys.stdout, sys.stderr):
-            try:
-                stream.flush()
-            except (AttributeError, OSError, ValueError):
-                pass  # the slave closed the stream, replaced it, or set it to None
+        flush_streams()
         self._exit(status)
 
     def _exit(self, status: int) -> NoReturn:

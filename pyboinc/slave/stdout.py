@@ -71,6 +71,14 @@ def send_to_stderr() -> None:
     )
 
 
+def flush_streams() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        try:
+            stream.flush()
+        except (AttributeError, OSError, ValueError):
+            pass  # it is None, broken or closed
+
+
 def flush_with_tail() -> None:
     """Flush stdout and write its buffered tail; called before an error message and at exit."""
     try:

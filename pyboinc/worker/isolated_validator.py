@@ -27,13 +27,13 @@ from pyboinc.analysis.job_files import TYPES_FILE
 from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.errors import BackendError
 from pyboinc.messages.log import log, say
+from pyboinc.slave.stdout import flush_streams
 from pyboinc.system.polling import wait_readable
 from pyboinc.validation.output_rules import OutputValidator, UserRules, load_user_rules
 from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker.channel import Channel, open_channel
 from pyboinc.worker.processes import (
     empty_stdin,
-    flush_streams,
     kill_group,
     start_python,
     take_stdin_as_lifeline,

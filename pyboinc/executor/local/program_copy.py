@@ -42,6 +42,7 @@ from pyboinc.executor.local.workers import WorkerOptions, Workers, show_only_gpu
 from pyboinc.reuse.function_keys import function_dependencies
 from pyboinc.reuse.object_keys import Dependencies
 from pyboinc.slave.gpus import NO_DEVICE
+from pyboinc.slave.stdout import flush_streams
 from pyboinc.system.lifetimes import become_subreaper
 from pyboinc.worker import copy_socket, processes
 from pyboinc.worker.processes import exit_after
@@ -304,7 +305,7 @@ def _fork_holding(locks: Sequence[Any]) -> int:
     """Fork while holding as many of the *locks* as possible; in the child, all are released."""
     with _holding(locks), warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)  # our own threads are harmless
-        processes.flush_streams()  # otherwise every job would print the buffered text again
+        flush_streams()  # otherwise every job would print the buffered text again
         pid = os.fork()
     if pid == 0:
         for lock in locks:

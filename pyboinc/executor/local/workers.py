@@ -39,6 +39,7 @@ from pyboinc.executor.local.spawning.program_state import ProgramState
 from pyboinc.reuse import os_hooks
 from pyboinc.reuse.native_code import NATIVE_CODE
 from pyboinc.slave.gpus import DEVICES_VARIABLE, pin_device
+from pyboinc.slave.stdout import flush_streams
 from pyboinc.system import lifetimes, process_table
 from pyboinc.system.peak_memory import PeakMeter
 from pyboinc.worker import processes, slave_faults
@@ -367,7 +368,7 @@ def _worker_main(
             raise error
         runners |= {archive: load_function(pickled) for archive, pickled in functions.items()}
         job_server.run_request(runners[request.program_directory], request, view=None)
-        processes.flush_streams()
+        flush_streams()
         # Point stdout and stderr away from the slot.  Threads and exit handlers may still print,
         # and another job will reuse the slot.
         os.dup2(stdout, 1)

@@ -23,8 +23,8 @@ from pyboinc.reuse.recorder import is_hidden_path, may_be_data
 from pyboinc.slave.calls.script import import_script
 from pyboinc.slave.files_left import is_log_file
 from pyboinc.slave.stamps import Stamp
+from pyboinc.slave.stdout import flush_streams
 from pyboinc.slave_detection import IN_SLOT
-from pyboinc.worker.processes import flush_streams
 
 
 class ImportOutcome(NamedTuple):
