@@ -553,6 +553,7 @@ def test_app_version_contains_only_slave_side_modules(python3_form: BuiltVersion
             "overlays",
             "peak_memory",
             "polling",
+            "socket_owners",
             "storage",
         )
     }
