@@ -25,7 +25,8 @@ from pyboinc.errors import ConfigurationError, Interrupted, PyboincError
 from pyboinc.executor.ctrl_c import CTRL_C
 from pyboinc.executor.dispatch.call_replay import SLOT_VARIABLE, PoolReplay
 from pyboinc.executor.dispatch.inbox import AbandonedPool, Announcement, CallInbox, Submission
-from pyboinc.executor.dispatch.pool_master import PoolMaster
+from pyboinc.executor.dispatch.pool_batch import PoolBatch
+from pyboinc.executor.dispatch.pool_master import CallProgress, PoolMaster
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.local.program_copy import MASTER_THREAD_NAME
 from pyboinc.executor.remote.refusals import Refusals, copy_error, report_at_exit
@@ -71,18 +72,28 @@ class Session:
         # Unlike `atexit`, this also works if the program is itself a child of `multiprocessing`.
         self.end_run = multiprocessing.util.Finalize(None, self._on_exit, exitpriority=0)
 
+    # The master replaces both from time to time.
+
+    @property
+    def _batch(self) -> PoolBatch:
+        return self.master.batch
+
+    @property
+    def _progress(self) -> CallProgress:
+        return self.master.progress
+
     @property
     def caller(self) -> Caller:
-        return self.master.batch.caller
+        return self._batch.caller
 
     def _on_exit(self) -> None:
         self.finish()
         with self._lock:
             if self._thread is None:
-                self.master.batch.close()
-        self.master.batch.mention_returned_files()
+                self._batch.close()
+        self._batch.mention_returned_files()
         if isinstance(self.error, Interrupted) and self.has_ctrl_c() and not has_shown_error():
-            self.master.batch.show_notes(str(self.error))
+            self._batch.show_notes(str(self.error))
         uncaught = getattr(sys, "last_value", None)
         if not isinstance(uncaught, KeyboardInterrupt):
             self._record_finished_run(is_exiting=True)
@@ -91,13 +102,13 @@ class Session:
             is_main = self.caller.run_token is vars(sys.modules["__main__"])
             is_script = is_main and not hasattr(sys, "ps1")
             has_failed = report_at_exit(self.refusals, is_script and uncaught is None)
-            self.master.batch.record_exit(has_failed or (uncaught is not None and not is_at_prompt))
+            self._batch.record_exit(has_failed or (uncaught is not None and not is_at_prompt))
 
     def _record_finished_run(self, is_exiting: bool = False) -> None:
         if self.error is None and not self.was_interrupted:
-            self.master.batch.record_finished_run()
+            self._batch.record_finished_run()
             if is_exiting:  # until then, the program may yet ask for any result
-                self.master.batch.mention_outdated_results()
+                self._batch.mention_outdated_results()
 
     def count_function(self, name: str) -> int:
         """Count a snapshot of a function called *name*; return how many came before it."""
@@ -108,12 +119,12 @@ class Session:
         """Return a new pool's *settings*.  One with none keeps the current ones, except the GPU."""
         if _without_workers(settings):
             return settings
-        current = _without_workers(self.master.batch.arguments)
+        current = _without_workers(self._batch.arguments)
         return {name: current[name] for name in current if name not in GPU_LIMITS} | {**settings}
 
     def mention_kept_hosts(self) -> None:
         """Say which settings send the calls of a pool without settings to other computers."""
-        batch = self.master.batch
+        batch = self._batch
         given = batch.arguments
         kept = [f"{name}={given[name]!r}" for name in LOCATION_SETTINGS if given.get(name)]
         if kept and batch.sends_jobs():
@@ -126,12 +137,12 @@ class Session:
 
     def has_other_settings(self, settings: Mapping[str, Any]) -> bool:
         wanted = _without_workers(self.settings_for_pool(settings))
-        return wanted != _without_workers(self.master.batch.arguments)
+        return wanted != _without_workers(self._batch.arguments)
 
     def wait_for_ended_pools(self) -> None:
         """Wait for the last calls with the current settings; raise if more of them may come."""
         if self.open_pools or self._thread is threading.current_thread():
-            batch = self.master.batch
+            batch = self._batch
             raise ConfigurationError(
                 f"a pool with other settings ({_without_workers(batch.arguments) or 'none'}) is "
                 f"still open in {batch.directory.path}; end it first, with shutdown() or with "
@@ -145,7 +156,7 @@ class Session:
 
     @property
     def has_cancelled_calls(self) -> bool:
-        return self.master.progress.cancelled > 0
+        return self._progress.cancelled > 0
 
     def watch_for_ctrl_c(self) -> None:
         """In a notebook, an interruption concerns only its cell, so the signal is not watched."""
@@ -153,7 +164,7 @@ class Session:
             CTRL_C.watch()
 
     def has_ctrl_c(self) -> bool:
-        return self.master.batch.has_ctrl_c()
+        return self._batch.has_ctrl_c()
 
     def stop_after_ctrl_c(self) -> bool:
         """After Ctrl-C, leave the jobs on hosts to the next run; return whether that was done."""
@@ -170,7 +181,7 @@ class Session:
         return sys.exc_info()[1] is None or not self._has_interrupted_calls()
 
     def _has_interrupted_calls(self) -> bool:
-        return self.has_ctrl_c() and bool(self.master.progress.unfinished or self._inbox.futures())
+        return self.has_ctrl_c() and bool(self._progress.unfinished or self._inbox.futures())
 
     def submit(self, submissions: Sequence[Submission]) -> None:
         if self.replay:
@@ -192,7 +203,7 @@ class Session:
             yield announcement
         finally:
             self._inbox.announcements.discard(announcement)
-            self.master.progress.add_cancelled(announcement.calls)
+            self._progress.add_cancelled(announcement.calls)
 
     def abandon(
         self, functions: Sequence[FunctionSnapshot], futures: Sequence[Future[Any]]
@@ -215,18 +226,18 @@ class Session:
                     # A notebook has no end, so each busy period counts as a run.
                     if self.caller.program is None:
                         self._record_finished_run()
-                        self.master.batch.mention_returned_files()
+                        self._batch.mention_returned_files()
                     with self._lock:
                         if not self._inbox.futures():
                             self._thread = None
         except BaseException as error:  # noqa: BLE001  # passed on to all futures
             with self._lock:
                 self.error = error
-                _sessions.pop(self.master.batch.directory.path, None)
+                _sessions.pop(self._batch.directory.path, None)
             self.master.report_if_results_are_files(error)
-            self.master.batch.directory.close()
+            self._batch.directory.close()
             not_taken = [call.future for _, call in self._inbox.take()]
-            for future in [*self.master.progress.unfinished, *not_taken]:
+            for future in [*self._progress.unfinished, *not_taken]:
                 with suppress(InvalidStateError):  # it has finished, or has just been cancelled
                     future.set_exception(self._error_for_call(error))
         finally:
@@ -288,7 +299,7 @@ class Session:
         Python can be interrupted between acquiring a lock and entering the ``try`` block that
         releases it.  The master would then wait for that lock forever.
         """
-        for future in [*self.master.progress.unfinished, *self._inbox.futures()]:
+        for future in [*self._progress.unfinished, *self._inbox.futures()]:
             lock: Any = future._condition
             while lock._is_owned():
                 lock.release()

@@ -9,9 +9,13 @@ The host observes what a call does, and this computer decides afterwards.  For e
    ``in/0.csv`` and ``in/99.csv`` give ``in/[0-9]*.csv``.
 3. ``archive_builder`` and ``packing`` make the archive that all jobs share, and each job's input.
 4. A host runs the calls (``slave/calls``), and returns their results, files and reports.
-5. ``call_review`` accepts each call, or has it sent again with a file that it has missed.
+5. ``call_review`` accepts each call, or has it sent again with what it has missed.
 6. ``results`` puts the returned files in place, and shows what the call has printed.
 
-Two tables decide about files: ``analysis/send_policy.py`` says what may leave this computer, and
-``results/placement_policy.py`` what may be put in place on it.
+Steps 2 and 5 produce an ``observation``.  ``needs`` holds the sum of them all, which step 3 reads.
+To send a new kind of thing, give ``Observation`` a field, fill it where the need shows, and add it
+to the ``Requirements`` in ``ArchiveBuilder.pack``.
+
+Two tables know whether hosts are private: ``analysis/send_policy.py`` says what may leave this
+computer, and ``results/placement_policy.py`` what may be put in place on it.
 """

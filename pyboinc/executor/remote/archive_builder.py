@@ -82,7 +82,8 @@ class ArchiveBuilder:
         self.needs = needs = Needs(function, SendRules.of(hosts.are_private))
         self.outputs = declared_outputs(settings, function.program.job_directory)
         self.programs = FunctionPrograms(settings.programs, settings.optional_programs)
-        self.skips_trial = settings.skip_trial or bool(self.programs.missing_here)
+        self.missing_programs = self.programs.missing_here
+        self.skips_trial = settings.skip_trial or bool(self.missing_programs)
         self.writers = directory.writers
         self.reports = HostReports(function, directory.writers)
         self.guard = registrar.guard

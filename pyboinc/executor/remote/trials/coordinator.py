@@ -1,7 +1,7 @@
 """Gets a function a new archive, with as much of a trial as it needs and as hosts can wait for.
 
 If the trial takes long, hosts start with a *provisional* archive, and the trial continues in the
-background.  ``dispatch/provisional_jobs.py`` holds back their results until it has ended.
+background.  ``dispatch/pending_jobs.py`` holds back their results until it has ended.
 """
 
 from __future__ import annotations
@@ -59,8 +59,8 @@ class TrialCoordinator:
         trial = FunctionTrial(
             builder, self.comparer, self.outputs, calls[0], other_calls, inherited
         )
-        if self._background:
-            trial.inherited = self._background.provisional.requirements
+        if background := self._background:
+            trial.inherited = background.provisional.requirements
             return trial.draft(TrialState.RUNNING)
         if builder.skips_trial:
             return self._without_trial(trial)
@@ -86,8 +86,8 @@ class TrialCoordinator:
         return tested
 
     def cancel(self) -> None:
-        if self._background:
-            self._background.task.cancel()
+        if background := self._background:
+            background.task.cancel()
             self._background = None
 
     def time_calls(self, calls: Sequence[RemoteCall]) -> None:
@@ -110,11 +110,11 @@ class TrialCoordinator:
 
     def _without_trial(self, trial: FunctionTrial) -> FunctionArchive:
         function = trial.function
-        if self.builder.hosts.are_managed:  # nothing shows whether calls can do without them
+        if trial.hosts.are_managed:  # nothing shows whether calls can do without them
             function.late_files.add_compiled_files()
         archive = trial.draft()
         archive.add_notes(trial_notes.about_function(self.comparer))
-        archive.add_notes([notes.trial_skipped(function.name, self.builder.programs.missing_here)])
+        archive.add_notes([notes.trial_skipped(function.name, self.builder.missing_programs)])
         return archive
 
     def _from_findings(self, trial: FunctionTrial, findings: TrialFindings) -> FunctionArchive:
