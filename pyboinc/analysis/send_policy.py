@@ -31,6 +31,7 @@ from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 from pyboinc.analysis.private_keys import has_private_key
+from pyboinc.config.settings_file import FILE_NAME as SETTINGS_FILE
 from pyboinc.config.settings_file import is_settings_name
 from pyboinc.filesystem.spellings import is_other_spelling
 from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES, RESERVED_NAMES, is_byproduct_of_run
@@ -41,7 +42,9 @@ MAX_AUTOMATIC_BYTES = 16_000_000
 
 _SECRET_DIRECTORIES = frozenset({".git", ".ssh", ".gnupg", ".aws"})
 #: The names that the rules below compare exactly.  All are in lower case.
-_SPECIAL_NAMES = frozenset({*_SECRET_DIRECTORIES, *RESERVED_NAMES, *OUTCOME_DIRECTORIES, ".venv"})
+_SPECIAL_NAMES = frozenset(
+    {*_SECRET_DIRECTORIES, *RESERVED_NAMES, *OUTCOME_DIRECTORIES, SETTINGS_FILE, ".venv"}
+)
 _SECRET_NAME_PATTERN = re.compile(
     r"\.(env|netrc|pgpass|npmrc|pypirc|htpasswd)([._ -].*)?"
     r"|id_(rsa|dsa|ecdsa|ed25519)|.*\.(p12|pfx|kdbx|ppk)"
@@ -134,7 +137,7 @@ def reason_not_to_send(
 
     may_be_secret = may_name_a_secret(path.name)
     if requested_by == RequestedBy.GUESS:
-        if may_be_secret:
+        if may_be_secret or is_settings_name(path.name):
             return Withheld("it may hold a secret")
     elif RequestedBy.RELATED not in requested_by:
         unnamed = name.removeprefix(prefix)
@@ -156,7 +159,8 @@ def may_name_a_secret(file_name: str) -> bool:
 
 def has_suspicious_name(file_name: str) -> bool:
     """Whether a file is withheld on a guess for its name alone."""
-    return may_name_a_secret(file_name) or _SECRET_NAME_PATTERN.fullmatch(file_name) is not None
+    is_secret_name = _SECRET_NAME_PATTERN.fullmatch(file_name) is not None
+    return is_secret_name or may_name_a_secret(file_name) or is_settings_name(file_name)
 
 
 def _is_log(path: Path) -> bool:
@@ -169,7 +173,7 @@ def is_pyboinc_file(name: str, path: Path) -> bool:
     *name* is its path in the job directory.
     """
     name = _in_standard_case(name, path)
-    return is_byproduct_of_run(name) or is_settings_name(name) or name.startswith(".venv/")
+    return is_byproduct_of_run(name) or name == SETTINGS_FILE or name.startswith(".venv/")
 
 
 def is_secret(path: Path) -> bool:
