@@ -15,35 +15,39 @@ from pyboinc.executor.own_files import content_hash
 
 
 class CheckedFiles(NamedTuple):
-    """The files of one call, with the *digests* that ``JobOutput.file_digests`` gives them.
-
-    *whole_digests* has, by path, the digests in each form that is known of a file's whole content.
-    """
+    """The files that one call has written."""
 
     digests: dict[str, bytes]
+    """As ``JobOutput.file_digests`` gives them.  They are comparable between jobs of one kind."""
     whole_digests: dict[str, set[str]]
-    are_returned: bool
+    """By path, the known digests of a file's whole content.  A file with none never agrees."""
+    are_from_host: bool
 
     @classmethod
-    def of(cls, output: JobOutput, position: int, working: str, job_directory: str) -> CheckedFiles:
-        """Describe a call that has run in the directory *working*."""
+    def of(
+        cls, output: JobOutput, position: int, working_directory: str, job_directory: str
+    ) -> CheckedFiles:
         whole_digests = {}
         returned = output.returned_files.get(position, ())
-        for root, name, content in returned:
-            path = os.path.join(job_directory if root else working, name)
+        for kind, name, content in returned:
+            # Only kind 0, of earlier releases, is relative to the working directory.
+            path = os.path.join(job_directory if kind else working_directory, name)
+            # Local jobs hash real files and private ones in different ways.
             whole_digests[path] = {sha256(content).hexdigest(), content_hash(content).hexdigest()}
         for name, state in output.real_writes(position).items():
             whole_digests[os.path.join(job_directory, name)] = {state}
-        # The roots of private files are numbered the other way round.
         for change in output.private_writes(position):
-            path = os.path.join(working if change.root else job_directory, change.name)
+            path = os.path.join(working_directory if change.root else job_directory, change.name)
             is_whole = change.kind == "file" and change.offset <= 0
             whole_digests[path] = {change.content_digest()} if is_whole else set()
         return cls(output.file_digests(position), whole_digests, bool(returned))
 
-    def agree_with(self, cached: CheckedFiles) -> bool:
-        # Files that only the earlier call wrote are ignored: this time they already existed.
-        if self.whole_digests and self.are_returned != cached.are_returned:
+    def are_all_in(self, cached: CheckedFiles) -> bool:
+        """Whether the *cached* call has written each of these files too, with the same content.
+
+        Files that only the cached call wrote are ignored: this time they already existed.
+        """
+        if self.whole_digests and self.are_from_host != cached.are_from_host:
             return all(
                 digests & cached.whole_digests.get(path, set())
                 for path, digests in self.whole_digests.items()

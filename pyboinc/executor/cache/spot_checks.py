@@ -168,7 +168,7 @@ class SpotChecks:
         # Private files may hold a date, so only an edit justifies comparing them.
         if check.is_of_edit:
             cached = self._files_of(check.cached_output, check.entry.call.position)
-            if not self._files_of(output, position).agree_with(cached):
+            if not self._files_of(output, position).are_all_in(cached):
                 return "its result differs from the cached one, in what it writes"
         elif output.real_writes(position) or effects.REMOVAL in output.effects_of(position):
             return "its spot check has changed a file that the cached call was not seen to change"

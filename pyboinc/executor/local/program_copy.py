@@ -73,15 +73,18 @@ class CopiedFunction(NamedTuple):
 
 
 Spawn = Callable[[str, LocalRunner, WorkerOptions, ProgramState, int, int], int]
-"""Starts the copy in a new interpreter, with two descriptors, and returns its process ID."""
+"""Starts the copy in a new interpreter, and returns its process ID.
+
+The last two arguments are the descriptors of the listening socket and of the control pipe.
+"""
 
 
 class ProgramCopy:
     """Starts the program copy for *function*, and controls it from the program's process.
 
-    The program's own locks that the function refers to are held during the fork, so that no other
-    thread is in the middle of what they guard.  If the program can't be forked, *spawn* is called
-    instead.  Keepers connect to the socket at ``address``.
+    The fork waits a few seconds for the program's own locks that the function refers to, so that no
+    other thread is in the middle of what they guard.  If the program can't be forked, *spawn* is
+    called instead.  Keepers connect to the socket at ``address``.
     """
 
     def __init__(self, function: CopiedFunction, options: WorkerOptions, spawn: Spawn) -> None:
@@ -110,7 +113,7 @@ class ProgramCopy:
                 )
             else:
                 self._pid = _fork_holding(list(dependencies.special.locks.values()))
-            if self._pid == 0:
+            if self._pid == 0:  # in the copy, which never returns from here
                 self._control.close()
                 server = partial(CopyServer, self._program_pid, control, runner, options)
                 exit_after(lambda: server(archive, listener).serve())

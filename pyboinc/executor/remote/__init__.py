@@ -13,8 +13,15 @@ The host observes what a call does, and this computer decides afterwards.  For e
 6. ``results`` puts the returned files in place, and shows what the call has printed.
 
 Steps 2 and 5 produce an ``observation``.  ``needs`` holds the sum of them all, which step 3 reads.
-To send a new kind of thing, give ``Observation`` a field, fill it where the need shows, and add it
-to the ``Requirements`` in ``ArchiveBuilder.pack``.
+A trial also proposes ``Requirements`` of its own, such as the files that its first call has read,
+and keeps those with which the sandbox gives the local result.
+
+For a new kind of need, follow the field ``programs``:
+
+1. Add a field to ``Observation`` and to ``merge``.  Fill it in a trial and in ``call_review``.
+2. Add one to ``Requirements``, and to ``_with_needs`` and ``_meets_needs`` in ``archive_builder``.
+3. Keep it for a later pool in ``TrialFindings.pass_on``, and for a later run in ``reload``.
+4. If it cannot be sent, a host that lacks it must decline the job: see ``slave/needed_programs``.
 
 Two tables know whether hosts are private: ``analysis/send_policy.py`` says what may leave this
 computer, and ``results/placement_policy.py`` what may be put in place on it.

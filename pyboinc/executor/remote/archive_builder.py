@@ -63,7 +63,8 @@ class ArchiveBuilder:
     """Builds the archives and jobs of one *function* in the job *directory*.
 
     *registrar* keeps the archives, refuses credentials, and knows the classes allowed in outputs.
-    *waiting_calls* are those that later jobs will run.
+    *waiting_calls* are those that later jobs will run.  The function's trials and reviews share
+    the builder's ``needs``, ``requests`` and ``reports``.
     """
 
     def __init__(
@@ -104,7 +105,10 @@ class ArchiveBuilder:
     # New archives.
 
     def minimal_requirements(self) -> Requirements:
-        """Return what is known before a call has run."""
+        """Return the requirements with which a trial starts, before a call has run.
+
+        A trial that is skipped, cut short or still running replaces the state ``PASSED``.
+        """
         return Requirements(
             outputs=self.outputs,
             returns_any_file=returns_any_file(self.settings),
@@ -117,7 +121,11 @@ class ArchiveBuilder:
         )
 
     def name_of_home(self, paths_used: Iterable[str] = ()) -> str:
-        """Return where ``~`` leads on hosts; "" to keep the user's name from public ones."""
+        """Return the name of the user's home directory for hosts, or "" if they are not told.
+
+        It contains the user's name.  So a public host gets it only if its files reveal that anyway:
+        the job directory is below it, or one of the *paths_used* is, such as ``~/data/a.csv``.
+        """
         home = home_directory()
         visible = (path for path in paths_used if path != home and not path.startswith(f"{home}/."))
         paths = self.program.job_directory, *visible
@@ -135,7 +143,7 @@ class ArchiveBuilder:
         revision = function.definitions.revision
         pickles = function.pickles()
         moment = next_moment()
-        requirements = self._with_current_states(requirements)
+        requirements = self._with_current_states(_with_needs(requirements, self.needs.known))
         self._classes.add_installed(function.definitions.classes())
         self.guard.check(find_credentials(self.needs, requirements))
         available = self.requests.list_available(requirements)
@@ -152,18 +160,14 @@ class ArchiveBuilder:
         new.add_notes(note for note in archive.packed.notes if isinstance(note, Alert))
         return new
 
-    def updated(self, archive: FunctionArchive) -> FunctionArchive:
+    def repack_if_needs_grew(self, archive: FunctionArchive) -> FunctionArchive:
         """Return *archive*, or its replacement if calls need further programs or variables."""
-        known = self.needs.known
         requirements = archive.requirements
-        is_current = requirements.programs == known.programs and has_variables(
-            requirements, known.variables
-        )
+        is_current = _meets_needs(requirements, self.needs.known)
         return archive if is_current else self.repack(archive, requirements)
 
     def _with_current_states(self, requirements: Requirements) -> Requirements:
-        known = self.needs.known
-        requirements = with_variables(requirements, known.variables)
+        """Add what the settings send, and compute the state of each file and variable."""
         included = self._included_files(requirements)
         variables = variables_matching(self.settings.send_env)
         reads = [
@@ -179,8 +183,6 @@ class ArchiveBuilder:
             named_variables=variables,
             trusts_results=self.settings.trust_results,
             declared_programs=self.programs.declared.entries,
-            programs=dict(sorted(known.programs.items())),
-            derived=known.outputs,
         )
 
     def _included_files(self, requirements: Requirements) -> list[str]:
@@ -310,3 +312,16 @@ class ArchiveBuilder:
         if requested:
             self._announced_suffixes.update(Path(name).suffix for name in requested)
             yield notes.granted_request(function, requested)
+
+
+def _with_needs(requirements: Requirements, known: Observation) -> Requirements:
+    return replace(
+        with_variables(requirements, known.variables),
+        programs=dict(sorted(known.programs.items())),
+        derived=known.outputs,
+    )
+
+
+def _meets_needs(requirements: Requirements, known: Observation) -> bool:
+    """Whether an archive has all that ``_with_needs`` would give it.  Jobs carry the outputs."""
+    return requirements.programs == known.programs and has_variables(requirements, known.variables)

@@ -101,7 +101,7 @@ class ArchiveSelector:
 
     def _with_current_needs(self, archive: FunctionArchive) -> FunctionArchive:
         """Return *archive*, or its replacement if calls have missed programs or variables."""
-        replacement = self._builder.updated(archive)
+        replacement = self._builder.repack_if_needs_grew(archive)
         if replacement is archive:
             return archive
         replacement.inherited = archive.inherited

@@ -263,7 +263,7 @@ class CallReview:
                 continue
             path = self.program.path_for(name)
             self._shared_appends.record(returned.call, path)
-            is_shared = path in self._shared_appends
+            is_shared = self._shared_appends.is_shared(path)
             if not is_shared and os.path.isfile(path) and not self._was_sent(returned, path):
                 yield name
 

@@ -2,6 +2,7 @@
 
 A host does not have the user's ``results.csv``.  So these two calls look the same there::
 
+    # continues the file                   # replaces the file
     is_new = not os.path.exists(path)      if os.path.exists(path):
     append(path, header * is_new + row)        os.remove(path)
                                            append(path, header + row)
@@ -28,15 +29,21 @@ class SharedAppends:
         self._waiting_call: RemoteCall | None = None
         self._may_wait = True
 
-    def __contains__(self, path: str) -> bool:
+    def is_shared(self, path: str) -> bool:
         return path in self._shared
 
     def record(self, call: RemoteCall, path: str) -> None:
+        """Note that *call* has begun the file *path*.  A second call ends the first one's wait.
+
+        The file is shared if another call has written it without *call* having waited for that:
+        no file came back between their submissions, or this one came back after that of *call*.
+        """
         other = self._last_writers.get(path, call)
         self._last_writers[path] = call
-        is_of_same_round = other is not call and other.returned_before == call.returned_before
-        is_older = RETURNED_PATHS.is_among_first(call.returned_before, path)
-        if is_of_same_round or (path in RETURNED_PATHS and not is_older):
+        were_submitted_together = other.returned_before == call.returned_before
+        came_back_earlier = RETURNED_PATHS.is_among_first(call.returned_before, path)
+        came_back_meanwhile = path in RETURNED_PATHS and not came_back_earlier
+        if (other is not call and were_submitted_together) or came_back_meanwhile:
             self._shared.add(path)
         if self._waiting_call not in (None, call):
             self._may_wait = False

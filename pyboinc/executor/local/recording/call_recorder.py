@@ -103,7 +103,7 @@ class CallRecorder:
     def end_call(self) -> RecordedCall:
         """Sum up the call that has just ended, and prepare for the next."""
         events = self.events
-        effect = effects.RUNNING_THREAD if self._leftover_threads.exist() else ""
+        effect = effects.RUNNING_THREAD if self._leftover_threads.outlast_grace_period() else ""
         with self.paused():
             if self._memory is not None and self._has_only_computed():
                 return RecordedCall(self._memory.end_call({}), effect)

@@ -1,6 +1,6 @@
 """Finds the threads that still run in a worker when a call has returned.
 
-What such a thread does later can't be attributed to a call, so no cached result stands for it.
+What such a thread does later can't be attributed to a call, so a cache could not reproduce it.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ class LeftoverThreads:
         self._earlier = set(threading.enumerate())
         self._running: set[threading.Thread] = set()  # at the last check
 
-    def exist(self) -> bool:
+    def outlast_grace_period(self) -> bool:
+        """Give new threads a moment to end, and return whether any thread still runs."""
         pooled = getattr(sys.modules.get("concurrent.futures.thread"), "_threads_queues", ())
         threads = {
             thread

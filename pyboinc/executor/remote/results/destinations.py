@@ -44,7 +44,7 @@ class Destinations:
 
     def __init__(self, directory: JobDirectory) -> None:
         self._writers = directory.writers
-        self._digests = TextLog(directory.paths.returned_files)
+        self._returned_versions = TextLog(directory.paths.returned_files)
         self._inputs_of_archives: set[str] = set()
         self._linked_settings = cache(_linked_settings)
 
@@ -54,9 +54,9 @@ class Destinations:
 
     def problem_with(self, file: ReceivedFile) -> str | None:
         """Return why *file* must not be put in place, or None if it may be."""
-        return self._problem_with_name(file) or missing_permission(file) or self._conflict(file)
+        return self._forbidden_name(file) or reason_to_add_pattern(file) or self._conflict(file)
 
-    def _problem_with_name(self, file: ReceivedFile) -> str | None:
+    def _forbidden_name(self, file: ReceivedFile) -> str | None:
         name = file.match.name
         if problem := problem_with_name(name, allows_hidden=file.job.requirements.returns_any_file):
             return problem
@@ -64,7 +64,10 @@ class Destinations:
         return "has the name of one of PyBOINC's own files" if is_ours else None
 
     def _is_read_as_settings(self, file: ReceivedFile) -> bool:
-        """The user may start a program in any directory, so such a name counts at any depth."""
+        """Whether PyBOINC could read *file* as settings, under its own name or through a link.
+
+        The user may start a program in any directory, so such a name counts at any depth.
+        """
         real_path = Path(os.path.realpath(file.path))
         linked = {os.path.realpath(Path(file.job.job_directory, SETTINGS_FILE))}
         if real_path.suffix.lower() == ".toml":  # a search for every file would be slow
@@ -76,8 +79,9 @@ class Destinations:
         )
 
     def _conflict(self, file: ReceivedFile) -> str | None:
+        """Return why what is at the path of *file* must not be replaced or extended, or None."""
         obstacle = obstacle_to(file.path, file.match.name)
-        if obstacle and not file.path.is_symlink():
+        if obstacle and not file.path.is_symlink():  # a link is refused below, as a special file
             if not file.is_append and self._has_only_returned_files(obstacle):
                 return None
             kind = "directory" if obstacle == file.path else "file"
@@ -103,13 +107,18 @@ class Destinations:
         return Existing.INPUT if is_input or file.is_input_of_calls else Existing.OTHER
 
     def _expects_append(self, file: ReceivedFile) -> bool:
-        """The program may read a file that its calls extend, as to see which of them are done."""
+        """Whether calls are known to append to *file*, so that they may even if it is an input.
+
+        For example, the program reads ``done.csv`` to skip the calls whose rows are there.
+        """
         is_seen_in_trial = any(
             file.name in each.headers or glob.escape(file.name) in each.appended
             for each in file.derived
         )
-        if is_seen_in_trial or not file.job.requirements.trial.is_incomplete:
-            return is_seen_in_trial
+        if is_seen_in_trial:
+            return True
+        if not file.job.requirements.trial.is_incomplete:
+            return False
         has_appended_before = self._writers.get(str(file.path)) == file.function.name
         return has_appended_before or file.display_name in file.outputs
 
@@ -129,15 +138,15 @@ class Destinations:
         return not is_from_calls and self._existing(file) in (Existing.PROGRAM, Existing.INPUT)
 
     def record_write(self, file: ReceivedFile) -> None:
-        self._digests.set(str(file.path), sha256(file.content).hexdigest())
+        self._returned_versions.set(str(file.path), sha256(file.content).hexdigest())
 
     def record_append(self, path: Path) -> None:
-        """Hashing the file after each append would take quadratic time."""
-        self._digests.set(str(path), stamp_as_numbers(path.stat()))
+        """Record the stamp of *path*: hashing it after each append would take quadratic time."""
+        self._returned_versions.set(str(path), stamp_as_numbers(path.stat()))
 
     def is_as_returned(self, path: Path) -> bool:
         """Whether calls have returned the file *path*, and nothing has changed it since."""
-        recorded = self._digests.get(str(path))
+        recorded = self._returned_versions.get(str(path))
         with disk.wrap_os_errors("read", path):
             if not (recorded and path.is_file()):
                 return False
@@ -146,13 +155,13 @@ class Destinations:
     def job_had_latest_version(self, file: ReceivedFile) -> bool:
         """Whether the job of *file* got the latest version of it that any call has returned."""
         path = file.path
-        latest = self._digests.get(str(path))
+        latest = self._returned_versions.get(str(path))
         if path.is_file() and latest == stamp_as_numbers(path.stat()):
             latest = file_digest(str(path))
         return file.job.digest_of(path) == latest
 
 
-def missing_permission(file: ReceivedFile) -> str | None:
+def reason_to_add_pattern(file: ReceivedFile) -> str | None:
     """Return why *file* needs a further pattern in the setting ``outputs``, or None."""
     patterns, name = file.match
     if patterns:

@@ -24,8 +24,8 @@ from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.remote.results.appends import Appends, split_header
 from pyboinc.executor.remote.results.destinations import (
     Destinations,
-    missing_permission,
     obstacle_to,
+    reason_to_add_pattern,
 )
 from pyboinc.executor.remote.results.file_notes import FileNotes, advise_outputs
 from pyboinc.executor.remote.results.received_file import FileWriter, ReceivedFile
@@ -89,7 +89,7 @@ class ReturnedFiles:
                 self._place(file, position, is_new)
             elif file.name not in file.function.derived_outputs.skipped:
                 may_be_allowed = file.is_append and file.job.requirements.trial.is_incomplete
-                if may_be_allowed or problem == missing_permission(file):
+                if may_be_allowed or problem == reason_to_add_pattern(file):
                     problem = f"{problem}; {advise_outputs(files)}"
                 left_out[file.display_name] = problem
                 if not is_hidden(file.display_name):

@@ -189,7 +189,7 @@ class FunctionTrial:
             required, warnings = try_without_programs(self.comparer, archive, tried[0])
             self.needs.add(required)
             hints += warnings
-        archive = self.builder.updated(archive)
+        archive = self.builder.repack_if_needs_grew(archive)
         if not all(self.launcher.is_complete(run) for run in self.local_runs.values()):
             # No result shows whether the settings of packages matter, so they are sent in any case.
             self.definitions.add_package_settings(first.trials.portable_package_settings())
