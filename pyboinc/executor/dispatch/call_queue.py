@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import count
 from operator import attrgetter
@@ -129,8 +129,11 @@ class CallQueue:
     def status_of(self, sequence: int) -> JobStatus:
         return JobStatus.CONFIRMED
 
-    def decide_on(self, provisional: Mapping[int, Sequence[_OwnCall]]) -> None:
-        """Confirm or reject the jobs with these calls, or start the trial that they still need."""
+    def decide_on(self, provisional: Sequence[tuple[int, Sequence[_OwnCall]]]) -> None:
+        """Confirm or reject jobs, or start the trial that they still need.
+
+        *provisional* pairs sequences with calls.  A job that is reused may be in several pairs.
+        """
 
     def review(
         self, sequence: int, output: JobOutput, position: int, call: _OwnCall, is_cached: bool

@@ -329,7 +329,7 @@ class PendingJobs:
         """Continue the trials of *queue*, and release the jobs that need not wait any longer."""
         has_news = queue.advance_trials(lambda: self.count_of(queue) > 0)
         if not queue.has_running_trial and (jobs := self._provisional_jobs_of(queue)):
-            queue.decide_on({job.sequence: [*job.calls.values()] for job in jobs})
+            queue.decide_on([(job.sequence, [*job.calls.values()]) for job in jobs])
             self._replace_rejected(jobs)
             has_news = True
         if has_news:

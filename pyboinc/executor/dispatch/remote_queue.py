@@ -5,7 +5,7 @@ This is all that dispatch knows of the package ``remote``.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 
 from pyboinc.archive.packing import PackedArchive
@@ -152,9 +152,9 @@ class RemoteCallQueue(CallQueue):
     def status_of(self, sequence: int) -> JobStatus:
         return self._log.status_of(sequence)
 
-    def decide_on(self, provisional: Mapping[int, Sequence[RemoteCall]]) -> None:
-        all_calls = [call for calls in provisional.values() for call in calls]
-        for sequence, calls in provisional.items():
+    def decide_on(self, provisional: Sequence[tuple[int, Sequence[RemoteCall]]]) -> None:
+        all_calls = [call for _, calls in provisional for call in calls]
+        for sequence, calls in provisional:
             try:
                 archive = self._archives.archive_for(calls, all_calls)
                 if archive.requirements.trial is TrialState.RUNNING:

@@ -74,7 +74,7 @@ class FileRequests:
             return writer == self.function.name
         return matches_outputs(path, self.program.output_roots, requirements.outputs)
 
-    def is_allowed(self, name: str) -> bool:
+    def is_allowed(self, name: str, new_patterns: Collection[str] = ()) -> bool:
         needs = self.needs
         if needs.may_be_input(name):
             return True
@@ -85,11 +85,11 @@ class FileRequests:
             return False
         # A link's own name says nothing about the file that would be sent.
         paths = {path, file_behind(path)}
-        return len(needs.select(paths).sent) == len(paths)
+        return len(needs.select(paths, new_patterns=new_patterns).sent) == len(paths)
 
-    def _can_be_sent(self, name: str) -> bool:
+    def _can_be_sent(self, name: str, new_patterns: Collection[str] = ()) -> bool:
         """Whether the file *name* is allowed, can be read, and has no credential."""
-        if not self.is_allowed(name):
+        if not self.is_allowed(name, new_patterns):
             return False
         path = Path(self.program.path_for(name))
         try:
@@ -134,8 +134,9 @@ class FileRequests:
         if not patterns:
             return patterns
         matches = self.needs.select_matches(patterns).sent
-        are_too_many = self.are_too_many({*matches, *self.needs.inputs_for_every_host()})
-        return patterns if not are_too_many and all(map(self._can_be_sent, matches)) else set()
+        if self.are_too_many({*matches, *self.needs.inputs_for_every_host()}):
+            return set()
+        return patterns if all(self._can_be_sent(name, patterns) for name in matches) else set()
 
     def _with_imported_modules(self, names: Iterable[str]) -> set[str]:
         """Add the modules beside a requested script, which a subprocess would miss unobserved."""

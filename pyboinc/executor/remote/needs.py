@@ -25,7 +25,7 @@ from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.patterns.file_patterns import find_matches, has_plain_numbers
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.returned_paths import RETURNED_PATHS
-from pyboinc.slave.calls.output_patterns import covers
+from pyboinc.slave.calls.output_patterns import covers, matches_glob
 
 MAX_BYTES_FOR_EACH_HOST = 1_000_000_000
 """The most data sent to every host in advance.  Above this, files are sent on demand."""
@@ -70,49 +70,15 @@ class Needs:
     def save_outputs(self) -> None:
         self.outputs.save(self.function.state_directory, self.function.version)
 
-    def select(self, names: Iterable[str], is_for_trial: bool = False) -> Selection:
+    def select(
+        self, names: Iterable[str], is_for_trial: bool = False, new_patterns: Iterable[str] = ()
+    ) -> Selection:
         """Split the existing files among *names* into sent and withheld ones.
 
-        A trial runs on this computer, so it follows the rules for private hosts.
+        A trial runs on this computer, so it follows the rules for private hosts.  *new_patterns*
+        count as if they were known to predict inputs.
         """
-        return self._select(names, self._known.input_patterns, is_for_trial)
-
-    def select_data(self, names: Iterable[str], is_for_trial: bool = False) -> Selection:
-        """Like :meth:`select`, but without the program's modules, which are sent in any case."""
-        program = self.program
-        relative = map(program.name_of, map(program.path_for, names))
-        return self.select((name for name in relative if name not in program.sources), is_for_trial)
-
-    def select_matches(self, patterns: Iterable[str], is_for_trial: bool = False) -> Selection:
-        """Like :meth:`select`, for the inputs that derived *patterns* predict."""
-        patterns = set(patterns)
-        names = {
-            name
-            for pattern in patterns
-            for name in find_matches(self.program.job_directory, [pattern])
-            if self._is_predicted_by(pattern, name)
-        }
-        return self._select(sorted(names), patterns | self._known.input_patterns, is_for_trial)
-
-    def inputs_for_every_host(self) -> list[str]:
-        """Return the names of the predicted inputs, unless they are sent on request."""
-        known = self._known
-        return (
-            [] if known.has_too_many_inputs else [*self.select_matches(known.input_patterns).sent]
-        )
-
-    def may_be_input(self, name: str) -> bool:
-        """Whether a derived pattern lets any host have the file *name* on request."""
-        is_covered = any(covers(pattern, name) for pattern in self._known.input_patterns)
-        return is_covered and bool(self.select([name]).sent)
-
-    def size_of(self, names: Iterable[str]) -> int:
-        paths = map(self.program.path_for, names)
-        return sum(map(os.path.getsize, filter(os.path.isfile, paths)))
-
-    def _select(
-        self, names: Iterable[str], patterns: Iterable[str], is_for_trial: bool
-    ) -> Selection:
+        patterns = {*self._known.input_patterns, *new_patterns}
         # A name like tokens_3.txt suggests a secret, but not if the known inputs are all like it.
         series = [pattern for pattern in patterns if may_name_a_secret(os.path.basename(pattern))]
         rules = TO_PRIVATE_HOSTS if is_for_trial else self.rules
@@ -131,6 +97,39 @@ class Needs:
                 selection.sent[name] = Path(path)
         return selection
 
+    def select_data(self, names: Iterable[str], is_for_trial: bool = False) -> Selection:
+        """Like :meth:`select`, but without the program's modules, which are sent in any case."""
+        program = self.program
+        relative = map(program.name_of, map(program.path_for, names))
+        return self.select((name for name in relative if name not in program.sources), is_for_trial)
+
+    def select_matches(self, patterns: Iterable[str], is_for_trial: bool = False) -> Selection:
+        """Like :meth:`select`, for the inputs that derived *patterns* predict."""
+        patterns = set(patterns)
+        names = {
+            name
+            for pattern in patterns
+            for name in find_matches(self.program.job_directory, [pattern])
+            if self._is_predicted_by(pattern, name)
+        }
+        return self.select(sorted(names), is_for_trial, patterns)
+
+    def inputs_for_every_host(self) -> list[str]:
+        """Return the names of the predicted inputs, unless they are sent on request."""
+        known = self._known
+        return (
+            [] if known.has_too_many_inputs else [*self.select_matches(known.input_patterns).sent]
+        )
+
+    def may_be_input(self, name: str) -> bool:
+        """Whether a derived pattern lets any host have the file *name* on request."""
+        is_covered = any(covers(pattern, name) for pattern in self._known.input_patterns)
+        return is_covered and bool(self.select([name]).sent)
+
+    def size_of(self, names: Iterable[str]) -> int:
+        paths = map(self.program.path_for, names)
+        return sum(map(os.path.getsize, filter(os.path.isfile, paths)))
+
     def _is_predicted_by(self, pattern: str, name: str) -> bool:
-        is_match = covers(pattern, name) and has_plain_numbers(pattern, name)
+        is_match = matches_glob(pattern, name) and has_plain_numbers(pattern, name)
         return is_match and not self.outputs.covers(name)

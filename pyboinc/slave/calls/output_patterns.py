@@ -62,18 +62,23 @@ def matches_outputs(path: str, roots: Sequence[str], outputs: Collection[str]) -
 def covers(pattern: str, name: str) -> bool:
     """Whether a derived *pattern* matches the file *name*.
 
-    This is stricter than ``fnmatch``: a wildcard does not match "/", a leading dot or "..".  A
-    pattern without a suffix matches only names without one, so ``run*`` does not match ``run.sh``.
+    This is stricter than ``matches_glob``: a pattern without a suffix matches only names without
+    one, so ``run*`` does not match ``run.sh``.
 
     >>> [covers("out/*.txt", name) for name in ("out/a.txt", "out/a.txt/run.sh", "out/.a.txt")]
     [True, False, False]
     """
+    suffix = os.path.splitext(name.rpartition("/")[2])[1]
+    has_suffix = suffix[1:2].isalpha()  # the ".5" of "run_0.5" is not a suffix
+    if has_suffix and "." not in pattern.rpartition("/")[2]:
+        return False
+    return matches_glob(pattern, name)
+
+
+def matches_glob(pattern: str, name: str) -> bool:
+    """Whether ``glob`` would find *name*: a wildcard does not match "/", a leading dot or ".."."""
     parts = name.split("/")
     pattern_parts = pattern.split("/")
-    suffix = os.path.splitext(parts[-1])[1]
-    has_suffix = suffix[1:2].isalpha()  # the ".5" of "run_0.5" is not a suffix
-    if has_suffix and "." not in pattern_parts[-1]:
-        return False
     return len(parts) == len(pattern_parts) and all(map(_matches_component, pattern_parts, parts))
 
 

@@ -14,6 +14,7 @@ import pytest
 from pool_files import Landing, needs_of, script
 from served_pools import run
 
+from pyboinc.analysis.send_policy import RequestedBy
 from pyboinc.archive.credential_guard import CredentialGuard
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.job_output import unpack_output
@@ -307,6 +308,18 @@ def test_link_beside_a_script_in_the_home_directory_gives_no_files(tmp_path, pro
     directories = WorkDirectories(project)
     assert str(home / "data") in directories.for_outputs()
     assert directories.for_inputs() == [str(tmp_path / "disk")]
+
+
+def test_request_shows_a_series_of_inputs_whose_names_suggest_secrets(project):
+    paths = [Path(project.program.job_directory, f"tokens_{number}.txt") for number in (1, 2, 3)]
+    for path in paths:
+        path.touch()
+    requests = requests_of(project)
+    requests.needs.add(Observation.of_reason(map(str, paths[:2]), RequestedBy.CALL))
+    requests.needs.add(Observation.of_inputs({"tokens_1.txt"}))
+    assert not requests.is_allowed("tokens_3.txt")
+    requests.needs.add(requests.grant(Mock(extra_paths=frozenset()), ["tokens_2.txt"], True))
+    assert requests.is_allowed("tokens_3.txt")
 
 
 def test_requested_file_with_a_password_reaches_no_job(project):

@@ -79,6 +79,16 @@ def test_wildcard_never_stands_for_the_word_token(tmp_path, pattern, sent):
     assert needs_of(tmp_path, True, input_patterns={pattern}).inputs_for_every_host() == sent
 
 
+@pytest.mark.parametrize("prefix", ["city_", "tokens_"])
+def test_input_with_a_dot_in_its_name_is_sent_like_those_without(tmp_path, prefix):
+    names = [f"{prefix}boston", f"{prefix}st.louis"]
+    for name in names:
+        (tmp_path / name).touch()
+    needs = needs_of(tmp_path, True, input_patterns={f"{prefix}*"})
+    assert needs.inputs_for_every_host() == names
+    assert list(needs.select(names).sent) == names
+
+
 def test_hosts_pattern_that_is_longer_than_any_name_is_not_searched(tmp_path):
     (tmp_path / "a.csv").touch()
     assert find_missed_files([str(tmp_path)], ["*" * 255], (), bool) == ["a.csv"]

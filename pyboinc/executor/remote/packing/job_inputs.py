@@ -100,7 +100,7 @@ class JobInputs:
             starts_program=requirements.starts_program
             or (requirements.trial.is_incomplete and self.has_quorum),
             is_trial_incomplete=requirements.trial.is_incomplete,
-            optional_programs=sorted(self.settings.optional_programs) or (),
+            optional_programs=sorted(set(self.settings.optional_programs)) or (),
             has_quorum=self.has_quorum,
             only=self._stable_patterns(archive),
         )

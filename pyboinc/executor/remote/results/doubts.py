@@ -59,10 +59,12 @@ class ArchiveDoubts:
 
     def add(self, warnings: Mapping[Doubt, str]) -> None:
         """Record these doubts.  One that is known already keeps its first warning."""
+        self.update({doubt: text for doubt, text in warnings.items() if doubt not in self})
+
+    def update(self, warnings: Mapping[Doubt, str]) -> None:
         for doubt, text in warnings.items():
-            if doubt not in self:
-                disk.make_directory(self._directory)
-                disk.publish(self._path_of(doubt), text.encode("utf-8", "replace"))
+            disk.make_directory(self._directory)
+            disk.publish(self._path_of(doubt), text.encode("utf-8", "replace"))
 
     def _path_of(self, doubt: Doubt) -> Path:
         return self._directory / f"{doubt.value}-{self._archive}"

@@ -90,7 +90,7 @@ class HostReports:
 
     def carry_over(self, archive: str, replacement: str) -> None:
         """Copy the doubts about *archive* to its *replacement*."""
-        self.doubts_about(replacement).add(self.doubts_about(archive).warnings())
+        self.doubts_about(replacement).update(self.doubts_about(archive).warnings())
 
     def of_trial(self, archive: str, stderr: str, removed: Sequence[str]) -> list[str]:
         """Return the new warnings about a trial, whose local call has *removed* these files."""
