@@ -32,12 +32,7 @@ from pyboinc.system.polling import wait_readable
 from pyboinc.validation.output_rules import OutputValidator, UserRules, load_user_rules
 from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker.channel import Channel, open_channel
-from pyboinc.worker.processes import (
-    empty_stdin,
-    kill_group,
-    start_python,
-    take_stdin_as_lifeline,
-)
+from pyboinc.worker.processes import empty_stdin, kill_group, start_python, take_stdin_as_lifeline
 
 MAX_VERDICT_SECONDS = 60.0
 """How long one call of the user's ``validate`` or ``compare`` may take."""

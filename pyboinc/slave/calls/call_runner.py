@@ -17,20 +17,14 @@ from pyboinc import slave
 from pyboinc.errors import SlaveError
 from pyboinc.slave import job_environment
 from pyboinc.slave.call_format import Call, calls_and_attachments, split_keys
-from pyboinc.slave.files import (
-    read_bytes,
-)
+from pyboinc.slave.files import read_bytes
 from pyboinc.slave.files_left import report_files_left
 from pyboinc.slave.needed_programs import exit_for_missing
 from pyboinc.slave.raised_calls import report_raised_calls
 from pyboinc.slave.random_streams import move_into_closure, restore_states
 from pyboinc.slave.users_programs import require_programs
 
-from . import (
-    CALL_RAISED_EVENT,
-    DEFINITIONS_FILE,
-    VARIABLES_FILE,
-)
+from . import CALL_RAISED_EVENT, DEFINITIONS_FILE, VARIABLES_FILE
 from .by_value import VariableReader
 from .call_decoder import CallDecoder, CheckpointDecoder
 from .call_files import DeclaredFiles, attached_directories, attached_limit
