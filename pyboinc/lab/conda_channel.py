@@ -29,6 +29,9 @@ from pyboinc.messages.log import log
 _GLIBC_VERSIONS = (2, 17), (2, 28), (2, 34), (2, 39)
 """The versions that packages are built for, oldest first."""
 
+_BASELINE_PROCESSORS = {"linux-64": "x86_64", "linux-aarch64": "aarch64"}
+"""The level that all hosts of a platform have.  A build for ``x86_64_v3`` would crash on some."""
+
 # Without ":", "/" and "[", a specification can't name a channel or a URL.
 _SPEC_PATTERN = re.compile(r"\w[\w.+-]*[ =<>!~][\w.*+!<>=~,| -]+", re.ASCII)
 _PYTHON_PATTERN = re.compile(r"python[0-9.]*t?")
@@ -107,7 +110,7 @@ class CondaChannel:
                 list(parsed.values()),
                 gateway=self._gateway,
                 platforms=[rattler.Subdir(subdir), "noarch"],
-                virtual_packages=_virtual_packages(glibc),
+                virtual_packages=_virtual_packages(subdir, glibc),
                 constraints=[pins[spec] for spec in specs if spec in pins],
                 timeout=_SOLVE_TIMEOUT,
                 channel_relations="disabled",
@@ -190,13 +193,19 @@ def _parse(spec: str) -> rattler.MatchSpec:
     raise ConfigurationError(f"{spec!r} is not a package's name and version: write it as xtb=6.7")
 
 
-def _virtual_packages(glibc: tuple[int, int]) -> list[rattler.GenericVirtualPackage]:
-    versions = {"__unix": "0", "__linux": "4.18", "__glibc": f"{glibc[0]}.{glibc[1]}"}
+def _virtual_packages(subdir: str, glibc: tuple[int, int]) -> list[rattler.GenericVirtualPackage]:
+    """Describe the hosts of *subdir* to the solver, by a version and a build for each property."""
+    properties = {
+        "__unix": ("0", "0"),
+        "__linux": ("4.18", "0"),
+        "__glibc": (f"{glibc[0]}.{glibc[1]}", "0"),
+        "__archspec": ("1", _BASELINE_PROCESSORS[subdir]),
+    }
     return [
         rattler.GenericVirtualPackage(
-            rattler.PackageName(name), rattler.Version(version), rattler.BuildString("0")
+            rattler.PackageName(name), rattler.Version(version), rattler.BuildString(build)
         )
-        for name, version in versions.items()
+        for name, (version, build) in properties.items()
     ]
 
 

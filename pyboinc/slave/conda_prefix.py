@@ -18,7 +18,7 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -42,6 +42,10 @@ _VARIABLES_FILE = ".variables"
 _MAX_SHEBANG_BYTES = 127  # before Linux 5.1
 
 _SHELL_VARIABLES = ("_", "PWD", "OLDPWD", "SHLVL")
+_PYTHON_VARIABLES = ("PYTHONPATH", "PYTHONHOME")
+"""A prefix's values are for its own Python, and the job's values are for the job's."""
+
+_WIDE_ENCODINGS = ("utf-16-le", "utf-32-le")
 
 
 def install(
@@ -67,6 +71,8 @@ def _install(prefix: CondaPrefix, resolve: Callable[[str], str], cache: str) -> 
     package_cache.ensure_environment(path, prefix.packages, resolve, partial(_fill, path))
     package_cache.finish_environment(path, partial(_finish, Path(path), prefix.commands))
     variables = json.loads(Path(path, _VARIABLES_FILE).read_bytes())
+    for name in _PYTHON_VARIABLES:
+        variables.pop(name, None)
     job_environment.add_programs(os.path.join(path, _COMMANDS_DIRECTORY), variables)
 
 
@@ -109,31 +115,43 @@ def _place(source: str, target: str, name: str, manifest: Mapping[str, Any], pre
     os.chmod(target, os.stat(source).st_mode | 0o200)
     if placeholder:
         patch = _patch_binary if mode == "binary" else _patch_text
-        patch(Path(target), placeholder.encode(), os.fsencode(prefix))
+        patch(Path(target), placeholder, prefix)
 
 
-def _patch_text(path: Path, placeholder: bytes, prefix: bytes) -> None:
-    content = path.read_bytes().replace(placeholder, prefix)
-    shebang = re.match(b"#!" + re.escape(prefix) + rb"/bin/(.*)", content)
-    if shebang and (b" " in prefix or len(shebang[0]) > _MAX_SHEBANG_BYTES):
+def _spellings(placeholder: str, prefix: str) -> Iterator[tuple[bytes, bytes, bytes]]:
+    """Yield *placeholder*, *prefix* and a null character in each encoding that a file may use."""
+    yield placeholder.encode(), os.fsencode(prefix), b"\0"
+    for encoding in _WIDE_ENCODINGS:
+        wide_prefix = prefix.encode(encoding, "surrogatepass")
+        yield placeholder.encode(encoding), wide_prefix, "\0".encode(encoding)
+
+
+def _patch_text(path: Path, placeholder: str, prefix: str) -> None:
+    content = path.read_bytes()
+    for old, new, _ in _spellings(placeholder, prefix):
+        content = content.replace(old, new)
+    shebang = re.match(b"#!" + re.escape(os.fsencode(prefix)) + rb"/bin/(.*)", content)
+    if shebang and (" " in prefix or len(shebang[0]) > _MAX_SHEBANG_BYTES):
         option = b"-S " if b" " in shebang[1].strip() else b""
         content = b"#!/usr/bin/env " + option + content[shebang.start(1) :]
     path.write_bytes(content)
 
 
-def _patch_binary(path: Path, placeholder: bytes, prefix: bytes) -> None:
+def _patch_binary(path: Path, placeholder: str, prefix: str) -> None:
     """Replace the *placeholder* in each C string, which is padded to keep its length."""
-    if len(prefix) > len(placeholder):
-        raise SlaveError(
-            f"its path would have {len(prefix)} bytes, but {path.name} has room for "
-            f"{len(placeholder)}; move BOINC's data directory to a shorter path"
-        )
     # Reading a large library could exceed the job's memory limit.
     with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as content:
-        pattern = re.escape(placeholder) + rb"[^\0]*"
-        for start, end in [match.span() for match in re.finditer(pattern, content)]:
-            patched = content[start:end].replace(placeholder, prefix)
-            content[start:end] = patched.ljust(end - start, b"\0")
+        for old, new, null in _spellings(placeholder, prefix):
+            if len(new) > len(old):
+                raise SlaveError(
+                    f"its path would have {len(new)} bytes, but {path.name} has room for "
+                    f"{len(old)}; move BOINC's data directory to a shorter path"
+                )
+            character = b"(?!" + null + b")" + b"." * len(null)
+            strings = re.finditer(re.escape(old) + b"(?:" + character + b")*", content, re.DOTALL)
+            for start, end in [match.span() for match in strings]:
+                patched = content[start:end].replace(old, new)
+                content[start:end] = patched.ljust(end - start, b"\0")
 
 
 # The steps that need the prefix at its final path.
@@ -212,9 +230,11 @@ def _launcher(
         f'export PATH={quote(":".join(search_path))}:"$PATH"',
     ]
     if (prefix / "bin" / "python").exists():
-        lines.append("unset PYTHONPATH PYTHONHOME")  # the job's wheels are for another Python
-    # As in an activated environment, a job may give the program other values.
+        lines.append(f"unset {' '.join(_PYTHON_VARIABLES)}")
     for name, value in variables.items():
-        lines.append(f'[ "${{{name}+set}}" ] || export {name}={quote(value)}')
+        if name == "PYTHONPATH":  # the job has one too, unless it was unset above
+            lines.append(f'export {name}={quote(value)}"${{{name}:+:${name}}}"')
+        else:  # as in an activated environment, a job may give the program another value
+            lines.append(f'[ "${{{name}+set}}" ] || export {name}={quote(value)}')
     lines.append(f'exec {quote(str(prefix / "bin" / command))} "$@"\n')
     return os.fsencode("\n".join(lines))

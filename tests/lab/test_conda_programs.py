@@ -106,6 +106,31 @@ def test_metapackage_exposes_listed_programs_but_not_its_python(site, channel) -
     assert [path.name for path in site.path.glob("cache/env-*/.commands/*")] == ["greet"]
 
 
+@pytest.mark.parametrize(("depends", "rest"), [([], ":/wheels"), (["python"], "")])
+def test_activated_python_path_is_only_for_programs(site, channel, monkeypatch, depends, rest):
+    files = {
+        "bin/tool": "#!/bin/sh\necho $PYTHONPATH",
+        "etc/conda/activate.d/tool.sh": "export PYTHONPATH=/modules",
+    }
+    publish(channel, "python-3.9.1")
+    publish(channel, "tool-1.1", files, depends=depends)
+    batch = site.submit()
+    monkeypatch.setenv("PYTHONPATH", "/wheels")
+    assert run_job(site, batch, "echo $PYTHONPATH; tool") == f"/wheels\n/modules{rest}"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-32-le"])
+@pytest.mark.parametrize(("mode", "padding"), [("text", ""), ("binary", "\0" * 12)])
+def test_placeholder_is_replaced_in_each_encoding(tmp_path, encoding, mode, padding) -> None:
+    content = "{prefix}/\u0100\n:{prefix}/lib{padding}\0next"
+    source = tmp_path / "source"
+    source.write_bytes(content.format(prefix="/placeholder", padding="").encode(encoding))
+    manifest = {"placeholders": {"file": (mode, "/placeholder")}, "post_link": ""}
+    conda_prefix._place(str(source), str(tmp_path / "file"), "file", manifest, "/cache")
+    expected = content.format(prefix="/cache", padding=padding)
+    assert (tmp_path / "file").read_bytes() == expected.encode(encoding)
+
+
 def test_scripts_run_once_and_only_on_the_host(site, channel) -> None:
     runs = site.path / "runs"
     files = {
@@ -180,6 +205,14 @@ def test_all_platforms_get_one_version(site, channel) -> None:
     platforms = {name: platform_packages.PlatformPackages(supports_programs=True) for name in names}
     site.runner.run(site.packages._conda.add(NAMED, software.PackagePlan(), platforms))
     assert [each.pins for each in platforms.values()] == [{"tool=1": "tool==1.0"}] * 2
+
+
+def test_host_gets_the_newest_build_that_any_processor_can_run(site, channel) -> None:
+    publish(channel, "level-1", {}, depends=["__archspec 1.* x86_64"])
+    publish(channel, "level-3", {}, depends=["__archspec 1.* x86_64_v3"])
+    publish(channel, "tool-1.1", depends=["level >=1"])
+    publish(channel, "tool-1.2", depends=["level >=3"])
+    assert run_job(site, site.submit(), "tool") == "tool-1.1"
 
 
 def test_conflicting_packages_get_separate_prefixes(site, channel) -> None:
