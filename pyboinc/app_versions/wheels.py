@@ -144,6 +144,7 @@ class PipDownload(NamedTuple):
     requirements: Sequence[str]
     python: str
     tags: Sequence[str]
+    ignores_requires_python: bool = False
 
     @property
     def selection(self) -> list[str]:
@@ -163,6 +164,8 @@ class PipDownload(NamedTuple):
         major, minor, *_ = self.python.split(".")
         command += ["--implementation=cp", f"--abi=cp{major}{minor}", "--only-binary=:all:"]
         command += ["--retries=2", "--quiet", "--disable-pip-version-check"]
+        if self.ignores_requires_python:
+            command.append("--ignore-requires-python")
         return command if markers else [*command, "--no-deps"]
 
 

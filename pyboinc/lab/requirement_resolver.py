@@ -66,7 +66,7 @@ async def resolve(
             needs = [cause.requirement for cause in getattr(error, "causes", ())]
             conflict = sorted({need.name + need.specifier for need in needs}) or texts
             return f"{reason} {' and '.join(conflict)}"
-        wheel = await store.fetch(name + specifier, python.rpartition(".")[0], tags_for(platform))
+        wheel = await _fetch_newest(store, name + specifier, python, platform)
         if isinstance(wheel, str):
             reason = wheel
             provider.newest[name, specifier] = ""
@@ -74,6 +74,16 @@ async def resolve(
             version = await asyncio.to_thread(store.version_of, wheel)
             provider.newest[name, specifier] = version
             provider.wheels[name, version] = wheel
+
+
+async def _fetch_newest(store: WheelStore, text: str, python: str, platform: str) -> Wheel | str:
+    """Return the newest wheel whose ``Requires-Python`` admits *python*, or else the newest."""
+    tags = tags_for(platform)
+    newest = await store.fetch(text, python.rpartition(".")[0], tags)
+    if isinstance(newest, str) or await asyncio.to_thread(store.supports, newest, python):
+        return newest
+    older = await store.fetch(text, python, tags, ignores_requires_python=False)
+    return newest if isinstance(older, str) else older
 
 
 class _WheelProvider(AbstractProvider[_PackageNeed, _PackageChoice, _Key]):

@@ -22,6 +22,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from email import message_from_bytes
+from email.message import Message
 from functools import partial
 from hashlib import md5, sha256
 from pathlib import Path
@@ -31,6 +32,7 @@ from typing import Any, TypeVar
 from zipfile import BadZipFile, ZipFile
 
 from packaging.requirements import InvalidRequirement, Requirement
+from packaging.specifiers import InvalidSpecifier, SpecifierSet
 from packaging.utils import canonicalize_name
 
 from pyboinc.app_versions.package_samples import matches_sample
@@ -128,10 +130,19 @@ class WheelStore:
 
     def version_of(self, wheel: Wheel) -> str:
         """Return the version of a *wheel* from the index.  This blocks."""
+        return str(self._metadata_of(wheel)["Version"])
+
+    def supports(self, wheel: Wheel, python: str) -> bool:
+        """Return whether a *wheel* from the index admits this version of *python*.  This blocks."""
+        try:
+            return python in SpecifierSet(str(self._metadata_of(wheel).get("Requires-Python", "")))
+        except InvalidSpecifier:  # pip ignores such a line too
+            return True
+
+    def _metadata_of(self, wheel: Wheel) -> Message:
         path = self.path_of(wheel.digest)
         with disk.wrap_os_errors("read", path), ZipFile(path) as members:
-            metadata = members.read(f"{_metadata_directory(members)}/METADATA")
-        return str(message_from_bytes(metadata)["Version"])
+            return message_from_bytes(members.read(f"{_metadata_directory(members)}/METADATA"))
 
     def path_of(self, digest: str) -> Path:
         return self._directory / wheel_name(check_digest(digest))
@@ -143,7 +154,9 @@ class WheelStore:
             return True
         return False
 
-    async def fetch(self, text: str, python: str, tags: Sequence[str]) -> Wheel | str:
+    async def fetch(
+        self, text: str, python: str, tags: Sequence[str], ignores_requires_python: bool = True
+    ) -> Wheel | str:
         """Return the index's wheel for the requirement *text*, or the reason why there is none.
 
         The download continues if the caller is cancelled, and a later call waits for it.
@@ -151,10 +164,11 @@ class WheelStore:
         requirement = _requirement_for_pip(text)
         if requirement is None:
             return _NO_WHEEL
-        download = PipDownload([requirement], python, tags)
+        download = PipDownload([requirement], python, tags, ignores_requires_python)
         # The flags are empty for an ordinary Python.  With any other, earlier releases have
         # recorded wheels for the lab's own ABI under the plain key.
-        cache_file = self._cache_file(f"{download.selection!r}{sys.abiflags}")
+        key = f"{download.selection!r}{sys.abiflags}"
+        cache_file = self._cache_file(key if ignores_requires_python else f"{key} Requires-Python")
         if wheel := self._cached(cache_file):
             return wheel
         retry_time, reason = self._failures.get(cache_file, (0.0, ""))
@@ -282,7 +296,7 @@ def _read_chunks(path: Path) -> Iterator[bytes]:
 
 async def _run_pip(download: PipDownload, directory: str) -> str:
     """Download wheels into *directory*, without their dependencies; return pip's errors."""
-    command = [*download.command(directory), "--ignore-requires-python", "--no-input"]
+    command = [*download.command(directory), "--no-input"]
     pip = await asyncio.create_subprocess_exec(*command, stdin=DEVNULL, stdout=DEVNULL, stderr=PIPE)
     try:
         return (await pip.communicate())[1].decode(errors="replace")
