@@ -30,6 +30,7 @@ In a slave's or a pool's job:
     ``restarts``          the profile function, to inject that fault
 In a pool's job on a host or in a trial's sandbox, also:
     ``script``            ``__main__``, ``sys.argv``, ``sys.path``, ``sys.meta_path``
+    ``worker_name``       the name of ``multiprocessing.current_process()``; also with private files
     ``missing_packages``  ``__import__``, ``importlib.import_module``
     ``printed_output``    ``sys.stdout``, ``sys.stderr`` and their descriptors
     ``log_records``       the loggers, ``logging.lastResort``

@@ -25,6 +25,7 @@ from pyboinc import slave
 from pyboinc.executor.local.private_files.collisions import watch_for_collisions
 from pyboinc.executor.local.private_files.private_view import PrivateView, create_private_view
 from pyboinc.jobdir.paths import STATE_DIRECTORY
+from pyboinc.slave.calls.worker_name import name_as_worker
 from pyboinc.system import lifetimes
 from pyboinc.system.process_table import memory_used
 from pyboinc.worker import processes, restarts, slave_faults
@@ -85,6 +86,7 @@ def serve_jobs(runner: JobRunner, connection: socket, pipes: PipeEnds, lifeline:
         redirect_output(request.slot)
         if view is None:
             watch_for_collisions(scratch)
+        name_as_worker()
         # Give inherited `multiprocessing` queues and managers their own threads and connections.
         _multiprocessing_util._run_after_forkers()
         status = run_request(runner, request, view)

@@ -42,6 +42,7 @@ from .missed_programs import HostLacksPrograms, remove_shims
 from .overrun_watch import OverrunWatch
 from .recovery import Recovery, SavedCall, prepare_slot
 from .script import ImportedProgram
+from .worker_name import name_as_worker
 from .written_files import AllWrittenFiles
 
 _HOST_ERRORS = (ImportError, MemoryError, UnsuitableHost, UnsignedInput)
@@ -88,6 +89,7 @@ def _run_program(
     messages = CallMessages(job.slot, options, program.paths, has_checkpoint)
     with closing(messages), closing(values):
         program.import_modules()  # first, because the pickles refer to these modules
+        name_as_worker()  # after the import, which the program has run as MainProcess
         runner = _CallRunner(job, program, attachments, values, options, observer, messages)
         runner.run_initializer()
         last_index = runner.run(calls, keys, resumed)

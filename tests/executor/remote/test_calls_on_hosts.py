@@ -435,3 +435,9 @@ def test_scratch_directories_of_an_earlier_run_do_not_fail_the_next(tmp_path):
     (workdir / "case_0/notes.txt").write_text("the user's")
     assert "FileExistsError" in run(workdir, "fit.py", code=1, PYBOINC_FRESH="1").stderr
     assert (workdir / "case_0/notes.txt").exists()
+
+
+def test_call_runs_in_a_process_that_is_named_like_a_worker(tmp_path):
+    body = "import multiprocessing as mp; p = mp.current_process(); return p.name, p._identity"
+    ran = run(script(tmp_path, body, arguments="range(2)"), "fit.py")
+    assert ran.stdout == f"{[('ForkPoolWorker-1', (1,))] * 2}\n"

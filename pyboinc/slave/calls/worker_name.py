@@ -1,0 +1,15 @@
+"""Names a job's process like a pool's worker.
+
+Scripts take a worker's number from that name, as in ``int(current_process().name.split("-")[-1])``.
+"""
+
+from __future__ import annotations
+
+from multiprocessing import current_process
+
+
+def name_as_worker() -> None:
+    """Make this process worker 1.  A job is alone in its process, and must not differ by host."""
+    process = current_process()
+    process.name = "ForkPoolWorker-1"
+    vars(process)["_identity"] = (1,)
