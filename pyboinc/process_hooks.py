@@ -1,4 +1,6 @@
-"""Owns the audit hook of a process, and wraps its functions.  Observers subscribe to events here::
+"""Owns the audit hook of a process, and wraps its functions.
+
+Observers subscribe to events here::
 
     subscribe(lambda event, arguments: print(arguments[0]), "os.chdir", STAT_CALLED)
     wrap(os, "access", lambda real_access, path, mode: path != "solver" and real_access(path, mode))
@@ -32,6 +34,7 @@ In a pool's job on a host or in a trial's sandbox, also:
     ``script``            ``__main__``, ``sys.argv``, ``sys.path``, ``sys.meta_path``
     ``worker_name``       the name of ``multiprocessing.current_process()``; also with private files
     ``missing_packages``  ``__import__``, ``importlib.import_module``
+    ``unsent_packages``   ``sys.meta_path``, on a lab's host
     ``printed_output``    ``sys.stdout``, ``sys.stderr`` and their descriptors
     ``log_records``       the loggers, ``logging.lastResort``
     ``unsent_files``      ``os.stat``, ``os.access``; the tests of ``os.path`` and ``Path``

@@ -16,11 +16,12 @@ from __future__ import annotations
 import csv
 import json
 import mmap
+import os
 import re
 import sys
 import sysconfig
 from base64 import urlsafe_b64encode
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -77,10 +78,15 @@ class InstalledPackage:
     #: the files that it has installed outside site-packages, such as scripts; like *files*
     outside_files: dict[str, Path] = field(default_factory=dict)
 
-    @property
+    @cached_property
     def modules(self) -> list[str]:
         names = {path.partition("/" if "/" in path else ".")[0] for path in self.files}
         return sorted(filter(str.isidentifier, names))
+
+
+PackageNeeds = dict[InstalledPackage, dict[str, list[str]]]
+"""For each package, the platforms that get it.  Each platform has a list of the package's
+requirements that apply there but not here, and so are not installed on this computer."""
 
 
 class InstalledPackages:
@@ -99,6 +105,14 @@ class InstalledPackages:
         A lab may still find wheels for those that are, but only the lab can tell.
         """
         return all(package.tags for package in self.needed_on("x86_64-pc-linux-gnu", [module]))
+
+    def needs(self, platforms: Iterable[str], modules: Collection[str]) -> PackageNeeds:
+        """Like :meth:`needed_on`, for several *platforms*."""
+        needs: PackageNeeds = {}
+        for platform in platforms:
+            for package, absent in self.needed_on(platform, modules).items():
+                needs.setdefault(package, {})[platform] = absent
+        return needs
 
     def needed_on(self, platform: str, modules: Iterable[str]) -> dict[InstalledPackage, list[str]]:
         """Return the packages that jobs need on *platform* in order to import *modules*.
@@ -131,8 +145,8 @@ class InstalledPackages:
                 local_extra = "" if is_foreign_extra else extra
                 is_foreign = bool(marker and not marker.evaluate({"extra": local_extra}))
                 extras = sorted(requirement.extras)
-                if name in self._distributions:
-                    pending += [(self._package(name), each, is_foreign) for each in ("", *extras)]
+                if name in self.distributions:
+                    pending += [(self.package(name), each, is_foreign) for each in ("", *extras)]
                 elif is_foreign:
                     brackets = f"[{','.join(extras)}]" if extras else ""
                     text = f"{name}{brackets}{requirement.specifier}"
@@ -141,7 +155,8 @@ class InstalledPackages:
         return needed
 
     @cached_property
-    def _distributions(self) -> dict[str, Distribution]:
+    def distributions(self) -> dict[str, Distribution]:
+        """All but PyBOINC's own, by normalized name."""
         by_name: dict[str, Distribution] = {}
         for distribution in distributions():  # in the order of sys.path
             metadata = distribution.metadata
@@ -151,16 +166,16 @@ class InstalledPackages:
         return {name: distribution for name, distribution in by_name.items() if name != "pyboinc"}
 
     @cached_property
-    def _records(self) -> dict[str, str]:
+    def records(self) -> dict[str, str]:
         """Each distribution's RECORD, with a newline in front so that every line follows one."""
         return {
             name: f"\n{_read_text(distribution, 'RECORD')}"
-            for name, distribution in self._distributions.items()
+            for name, distribution in self.distributions.items()
         }
 
-    def _package(self, name: str) -> InstalledPackage:
+    def package(self, name: str) -> InstalledPackage:
         if name not in self._packages:
-            self._packages[name] = _read_distribution(name, self._distributions[name])
+            self._packages[name] = _read_distribution(name, self.distributions[name])
         return self._packages[name]
 
     def _providers_of(self, module: str) -> list[InstalledPackage]:
@@ -184,22 +199,22 @@ class InstalledPackages:
         # How a line of RECORD begins if it lists this file, or a file in this directory.
         line = f"\n{path.name}{'/' if path.is_dir() else ','}"
         owners = [
-            self._package(name)
-            for name, record in self._records.items()
-            if line in record and str(self._distributions[name].locate_file(path.name)) == str(path)
+            self.package(name)
+            for name, record in self.records.items()
+            if line in record and str(self.distributions[name].locate_file(path.name)) == str(path)
         ]
         if owners:
             return owners
         names = [
             name
-            for name, distribution in self._distributions.items()
+            for name, distribution in self.distributions.items()
             if _seems_to_own_module(name, distribution, path)
         ]
         # The wheel that replaces a package manager's build has all of its modules.
         owners = [
-            self._package(name)
+            self.package(name)
             for name in names
-            if self._package(name).sample and path in _modules_of(name, self._distributions[name])
+            if self.package(name).sample and path in _modules_of(name, self.distributions[name])
         ]
         if owners:
             return owners
@@ -223,7 +238,8 @@ def _editable_source(distribution: Distribution) -> Path | None:
     return Path(url2pathname(urlsplit(origin["url"]).path)) if is_editable else None
 
 
-def _declared_modules(name: str, distribution: Distribution) -> set[str]:
+def declared_modules(name: str, distribution: Distribution) -> set[str]:
+    """Return the modules of the distribution *name* if its RECORD does not list them."""
     return set(_read_text(distribution, "top_level.txt").split() or [name.replace("-", "_")])
 
 
@@ -232,7 +248,7 @@ def _modules_of(name: str, distribution: Distribution) -> list[Path]:
     directory = Path(str(distribution.locate_file(""))).absolute()
     return [
         path
-        for module in sorted(filter(str.isidentifier, _declared_modules(name, distribution)))
+        for module in sorted(filter(str.isidentifier, declared_modules(name, distribution)))
         for path in _locations_of(module)
         if path.parent == directory and not is_users_file(str(path))
     ]
@@ -243,9 +259,7 @@ def _seems_to_own_module(name: str, distribution: Distribution, path: Path) -> b
     if source := _editable_source(distribution):
         return path.resolve().is_relative_to(source.resolve())
     module = path.name.partition(".")[0]  # an extension module has several suffixes
-    return not _read_text(distribution, "RECORD") and module in _declared_modules(
-        name, distribution
-    )
+    return not _read_text(distribution, "RECORD") and module in declared_modules(name, distribution)
 
 
 def _read_distribution(name: str, distribution: Distribution) -> InstalledPackage:
@@ -264,7 +278,7 @@ def _read_distribution(name: str, distribution: Distribution) -> InstalledPackag
         package.files[f"{directory}/METADATA"] = metadata.encode()
         if entry_points := _read_text(distribution, "entry_points.txt"):
             package.files[f"{directory}/entry_points.txt"] = entry_points.encode()
-        package.imports = _declared_modules(name, distribution)
+        package.imports = declared_modules(name, distribution)
         # Package managers remove RECORD, so that pip can't uninstall their files.
         files: dict[str, Path] = {}
         for module in [] if record else _modules_of(name, distribution):
@@ -281,10 +295,13 @@ def _read_distribution(name: str, distribution: Distribution) -> InstalledPackag
     commands = {
         command for command, *_ in commands_in(_read_text(distribution, "entry_points.txt"))
     }
+    root = Path(str(distribution.locate_file("")))
     for member, digest, size in filter(None, csv.reader(record.splitlines())):
-        path = Path(str(distribution.locate_file(member)))
         # direct_url.json belongs only to this installation.
-        if member.endswith("/direct_url.json") or "__pycache__" in path.parts or not path.is_file():
+        if member.endswith("/direct_url.json") or "/__pycache__/" in f"/{member}":
+            continue
+        path = root / member
+        if not os.path.isfile(path):
             continue
         if not member.startswith(("../", "/")):
             package.files[member] = path

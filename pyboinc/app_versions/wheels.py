@@ -75,6 +75,15 @@ from pip._internal.cli.main import main
 sys.exit(main())
 """
 
+# pip saves nothing if one requirement fails, and takes half a second to start.  So this script runs
+# it for each requirement in one process.
+_PIP_FOR_EACH_SCRIPT = """\
+import json, sys
+from pip._internal.cli.main import main
+for requirement in json.loads(sys.argv[1]):
+    main([*sys.argv[2:], requirement])
+"""
+
 UNREACHABLE = "connection broken by"
 """What pip prints if it can't reach an index.  Its exit status is the same as for other errors."""
 
@@ -145,6 +154,8 @@ class PipDownload(NamedTuple):
     python: str
     tags: Sequence[str]
     ignores_requires_python: bool = False
+    #: whether pip goes on after a requirement for which there is no wheel
+    skips_missing: bool = False
 
     @property
     def selection(self) -> list[str]:
@@ -158,7 +169,11 @@ class PipDownload(NamedTuple):
         With *markers* (:func:`marker_environment`), pip adds the dependencies that they call for.
         """
         pip = ["-c", _PIP_SCRIPT, json.dumps(markers)] if markers else ["-m", "pip"]
-        command = [sys.executable, "-P", *pip, "download", "--dest", directory, *self.selection]
+        selection = self.selection
+        if self.skips_missing:
+            pip = ["-c", _PIP_FOR_EACH_SCRIPT, json.dumps(self.requirements)]
+            selection = self._replace(requirements=[]).selection
+        command = [sys.executable, "-P", *pip, "download", "--dest", directory, *selection]
         # Hosts get the ordinary build.  Without --abi, pip assumes one like the Python that runs
         # it, which may be free-threaded.  Wheels for the stable ABI or for none suit either way.
         major, minor, *_ = self.python.split(".")

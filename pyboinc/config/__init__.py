@@ -157,6 +157,7 @@ class Settings:
     programs: tuple[str, ...]
     optional_programs: tuple[str, ...]
     send_env: tuple[str, ...]
+    minimal_packages: bool
     public_hosts: bool
     trust_results: bool
     skip_trial: bool

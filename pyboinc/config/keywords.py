@@ -58,6 +58,7 @@ class SettingKeywords(LimitKeywords, total=False):
     programs: Iterable[PurePath | str] | None
     optional_programs: Iterable[str] | None
     send_env: Iterable[str] | None
+    minimal_packages: bool | str | None
     public_hosts: bool | str | None
     trust_results: bool | str | None
     skip_trial: bool | str | None

@@ -352,6 +352,11 @@ SETTINGS: tuple[Setting, ...] = (
         default_text="those that the function reads by name",
     ),
     _switch(
+        "minimal_packages",
+        "send a lab's hosts only the packages that your code imports, not the whole environment",
+        yields_to_program=True,
+    ),
+    _switch(
         "public_hosts",
         "treat your own or a lab's computers like volunteers, who get no file on a guess",
         yields_to_program=True,

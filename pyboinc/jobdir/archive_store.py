@@ -20,7 +20,7 @@ from typing import IO, NamedTuple
 from pyboinc.errors import DirectoryDamaged, RejectedArchive, RejectedResult
 from pyboinc.filesystem import disk
 from pyboinc.jobdir.paths import ARCHIVES_DIRECTORY
-from pyboinc.slave.files import OUTPUTS_MEMBER, PROGRAMS_MEMBER
+from pyboinc.slave.files import OUTPUTS_MEMBER, PROGRAMS_MEMBER, REQUESTED_MODULES_MEMBER
 from pyboinc.slave.large_files import LARGE_FILES_MEMBER, LargeFile, from_member
 from pyboinc.slave.needed_programs import NeededPrograms
 
@@ -142,6 +142,11 @@ class ArchiveStore:
         if digest not in self._programs and (path := self.path_of(digest)).exists():
             self._programs[digest] = programs_in(path)
         return self._programs.get(digest, NeededPrograms())
+
+    def requested_modules_of(self, digest: str) -> list[str]:
+        """Return the installed modules that the calls of an archive have missed on hosts."""
+        lists = _read_lists(self.path_of(digest), {REQUESTED_MODULES_MEMBER})
+        return lists.get(REQUESTED_MODULES_MEMBER, b"").decode().split()
 
     def imports_of(self, digest: str) -> list[str]:
         """Return the installed packages that an archive imports."""

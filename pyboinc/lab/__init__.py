@@ -22,6 +22,7 @@ The lab's pages and messages call a batch a *program*, and a host a *computer*. 
     software.py           what computers download in order to run jobs
     program_packages.py   answers a master's request for Python and packages
     wheel_selection.py    chooses each platform's wheels
+    environment_wheels.py adds those that a program does not import, and bundles small ones
     conda_programs.py     chooses each platform's conda packages
     master_api.py         the HTTP interface for masters: calls in, outcomes out
     master_requests.py    the fields of the masters' requests, with types and limits

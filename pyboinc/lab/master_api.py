@@ -255,6 +255,7 @@ class MasterApi:
         reply["takes_packages"] = self._packages.is_offered_to(batch)
         reply["takes_samples"] = True
         reply["takes_extras"] = True
+        reply["takes_environment"] = True
         reply["takes_programs"] = True
         reply["resumes_uploads"] = True
         reply["forwards"] = not batch.is_in_own_project

@@ -201,6 +201,10 @@ class Packages(BatchRequest, frozen=True):
     seconds: Seconds
     packages: Annotated[list[RequestedPackage], Meta(max_length=_MAX_PACKAGES)]
     programs: RequestedPrograms | None = None
+    #: the author's other packages, without which a job is sent all the same
+    environment: Annotated[list[RequestedPackage], Meta(max_length=_MAX_PACKAGES)] = field(
+        default_factory=list
+    )
 
 
 # Calls.

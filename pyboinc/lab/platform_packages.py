@@ -40,7 +40,7 @@ class PlatformPackages:
     substitutes: list[str] = field(default_factory=list)
     #: those for which they use the index's build of the same version
     other_builds: list[str] = field(default_factory=list)
-    #: the author's packages, each with the requirements that its wheel declares
+    #: the chosen packages, each with the requirements that its wheel declares
     requires: dict[str, list[str]] = field(default_factory=dict)
     #: the requirements that apply on this platform, but that the author has not installed
     absent: list[str] = field(default_factory=list)

@@ -7,7 +7,8 @@ repeats it until the reply has ``notes``.  A reply has one of these keys:
 * ``fetching`` names what the lab is still downloading.
 * ``wanted`` lists the packages that the lab can't download.  The master packs them into wheels, and
   repeats the request with their digests.  If they are still wanted then, it uploads them with the
-  request "wheel".
+  request "wheel".  The indexes count the required ``packages`` first, and then those of the
+  ``environment``, which the master may leave out instead.
 * ``notes`` has warnings for the user about what some computers lack.  By then, the lab has stored
   which wheels each platform gets (:class:`PackagePlan`).
 
@@ -16,8 +17,8 @@ The lab keeps no state about an unfinished exchange, so either side may be kille
 The master waits only for the platforms of the lab's computers.  The others are *deferred*: their
 wheels are fetched if such a computer appears while the batch has unfinished jobs.
 
-:mod:`.wheel_selection` chooses the wheels, and :mod:`.conda_programs` the packages of the programs
-that jobs start.
+:mod:`.wheel_selection` chooses the wheels, :mod:`.environment_wheels` those of the author's other
+packages, and :mod:`.conda_programs` the packages of the programs that jobs start.
 
 *Bundled* packages are those that the administrator has built into the app versions, with ``pyboinc
 lab add-packages``.
@@ -29,6 +30,7 @@ import asyncio
 import time
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 from weakref import WeakKeyDictionary
@@ -43,6 +45,7 @@ from pyboinc.app_versions.wheels import NeededPackage
 from pyboinc.backend_api import NOTE
 from pyboinc.errors import BackendError, ConfigurationError, JobDirectoryError, PyboincError
 from pyboinc.lab.conda_programs import CONDA_FORGE, CondaPrograms
+from pyboinc.lab.environment_wheels import EnvironmentWheels
 from pyboinc.lab.hosted_batch import HostedBatch
 from pyboinc.lab.lab_batch import LabBatch
 from pyboinc.lab.lab_project import LabProject
@@ -61,18 +64,21 @@ from pyboinc.lab.software import (
     APP,
     BatchCatalogue,
     DeferredPackages,
+    EnvironmentWheel,
     PackagePlan,
 )
 from pyboinc.lab.system_versions import HostSystem
 from pyboinc.lab.version_builder import VersionBuilder
 from pyboinc.lab.wheel_selection import WheelSelector
 from pyboinc.lab.wheel_store import WheelStore
-from pyboinc.messages.formatting import printable_line, shorten_list
+from pyboinc.messages.formatting import pluralize, printable_line, shorten_list
 from pyboinc.messages.log import log
 from pyboinc.slave.needed_programs import NeededPrograms
 
 _MAX_POLL_SECONDS = 30.0
 _RETRY_SECONDS = 60.0  # after the wheels of a deferred platform could not be stored
+
+_NO_ENVIRONMENT = "the lab's computers get only the packages that your code imports: {}"
 
 
 class ProgramPackages:
@@ -143,10 +149,21 @@ class ProgramPackages:
                 wanted = await self._selector.add(packages, request.python, platforms)
                 if wanted:
                     return {"wanted": wanted}
+                others = [NeededPackage(**structs.asdict(each)) for each in request.environment]
+                environment = EnvironmentWheels(self.wheels, others, platforms, present)
                 fetching = []
                 await self._conda.add(programs, plan, platforms)
-            self._check_usable(request.description, platforms, present)
-            self._check_systems(request.description, platforms, hosts)
+                self._check_usable(request.description, platforms, present)
+                self._check_systems(request.description, platforms, hosts)
+                fetching = [pluralize(len(others), "other package")]
+                try:
+                    if wanted := await environment.select(request.python):
+                        return {"wanted": [len(packages) + index for index in wanted]}
+                    bundled = await environment.bundle()
+                    notes = []
+                except PyboincError as error:
+                    bundled = {}
+                    notes = [printable_line(_NO_ENVIRONMENT.format(error))]
         except TimeoutError:
             return {"fetching": fetching or self._conda.describe_fetch(programs)}
         except ConfigurationError as error:
@@ -159,9 +176,10 @@ class ProgramPackages:
             python=request.python,
             packages=list(map(asdict, packages)),
         )
-        await batch.in_thread(_save, batch, app, request.digest, platforms, programs, deferred)
+        save = partial(_save, batch, app, request.digest, platforms, programs, deferred, bundled)
+        await batch.in_thread(save)
         self._reported.pop(batch, None)  # this may be another master
-        notes = _log_notes(batch, notes_about(request.description, platforms, hosts))
+        notes = _log_notes(batch, notes + notes_about(request.description, platforms, hosts))
         return {"notes": notes + self._report_old_systems(batch, hosts)}
 
     # Computers whose system is too old.
@@ -393,6 +411,7 @@ def _save(
     platforms: Mapping[str, PlatformPackages],
     programs: NeededPrograms,
     deferred: DeferredPackages,
+    environment: dict[str, list[EnvironmentWheel]],
 ) -> None:
     """Store the *platforms* of the archive *digest*, in place of any that it had."""
     catalogue = _open_catalogue(batch)
@@ -402,6 +421,7 @@ def _save(
         python=deferred["python"].rpartition(".")[0],
         archives=catalogue.plan.archives | {digest: {}},
         systems=catalogue.plan.systems | {digest: {}},
+        environments=catalogue.plan.environments | {digest: environment},
     )
     catalogue.save_plan(add_to_plan(plan, digest, platforms, programs, deferred))
 

@@ -22,10 +22,12 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property
+from typing import cast
 from zlib import crc32
 
+from pyboinc.backend_api import NOTE
 from pyboinc.batch_database.processors import Processor
-from pyboinc.batch_database.records import JobResult
+from pyboinc.batch_database.records import JobResult, StoredJob
 from pyboinc.errors import PyboincError
 from pyboinc.jobdir.large_file_store import STORED_NAME_PATTERN
 from pyboinc.lab.batch_manager import BatchManager
@@ -33,10 +35,13 @@ from pyboinc.lab.computers import RESTING_REQUEST_SECONDS, NoWork
 from pyboinc.lab.fair_share import FairShare, LabProgram
 from pyboinc.lab.hosted_batch import HostedBatch
 from pyboinc.lab.lab_project import LabProject
+from pyboinc.lab.software import BatchCatalogue
+from pyboinc.messages.formatting import format_size
 from pyboinc.project import AbortRequest
 from pyboinc.project.policy import MIN_LAB_RESOURCE_SHARE, REQUEST_SECONDS, request_interval
 from pyboinc.server.scheduler.accounts_and_hosts import Host
 from pyboinc.server.scheduler.batch_dispatcher import reserve_cores_for_gpus
+from pyboinc.server.scheduler.catalogue import WheelFiles
 from pyboinc.server.scheduler.scheduler_reply import Assignment, OfferedVersion, SchedulerReply
 from pyboinc.server.scheduler.scheduler_request import SchedulerRequest
 from pyboinc.server.scheduler.scheduler_rpc import DELAY_AFTER_REFUSAL, MAX_RESULTS_PER_REPLY
@@ -311,9 +316,34 @@ class _BatchExchange:
         if self._version is not None and self.batch.failure is None:
             with self._suppressing_failure():
                 for job, result in choose(self._version):
-                    assignment = self.batch.project.make_assignment(job, result, self._version)
-                    self.assignments.append(assignment)
+                    environment = self._environment_for(job, self._version)
+                    self.assignments.append(
+                        self.batch.project.make_assignment(job, result, self._version, environment)
+                    )
         return len(self.assignments) - before
+
+    def _environment_for(self, job: StoredJob, version: OfferedVersion) -> WheelFiles:
+        """Return the wheels of the author's whole environment, if the host has room for them.
+
+        They may take half of the disk space that is left after the job's large files.
+        """
+        project = self.batch.project
+        catalogue = cast(BatchCatalogue, project.catalogue)
+        digest = project.jobs.archive_digest(job)
+        wheels = catalogue.environment_for(digest, version.platform, self.host)
+        if not wheels:
+            return ()
+        needed = catalogue.space_for(wheels, set(self._request.sticky_files))
+        free = self._request.free_disk - project.large_files.listed_for(job).large_bytes
+        if needed <= max(free / 2, 0):
+            return wheels
+        project.jobs.first_errors.note(
+            NOTE,
+            f"{self.host.name} gets only the packages that your code imports, because all of "
+            f"yours would take {format_size(needed)}, more than half of what BOINC may still use "
+            "of its disk; if a job misses one, free some space there",
+        )
+        return ()
 
     def finish(self, glance_seconds: float) -> None:
         """Note the new tasks, or else when the batch will see a host without any again."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from itertools import chain
@@ -26,7 +26,12 @@ from pyboinc.jobdir.paths import JobPaths
 from pyboinc.lab.system_versions import HostSystem, OldestSystem, is_too_old
 from pyboinc.lab.wheel_store import WHEELS
 from pyboinc.server.scheduler.accounts_and_hosts import Host
-from pyboinc.server.scheduler.catalogue import Catalogue, compressed_file, link_built_files
+from pyboinc.server.scheduler.catalogue import (
+    Catalogue,
+    WheelFiles,
+    compressed_file,
+    link_built_files,
+)
 from pyboinc.server.scheduler.scheduler_reply import DownloadFile, OfferedVersion
 from pyboinc.slave.archive import CondaPrefix
 from pyboinc.slave.needed_programs import NeededPrograms
@@ -45,6 +50,9 @@ It may belong to a batch whose other wheels the lab is still fetching.  Such a b
 
 WheelsByPlatform = dict[str, list[tuple[str, int, str]]]
 """The SHA-256, size and MD5 of each wheel, for the platforms that can run an archive."""
+
+EnvironmentWheel = tuple[str, int, str, list[int]]
+"""The same for a wheel or a bundle of them, and the oldest system that can run it."""
 
 
 class DeferredPackages(TypedDict):
@@ -75,7 +83,9 @@ class PackagePlan:
     ``lab add-packages``.
 
     *programs* says which of an archive's wheels are conda packages, and *pins* has the version that
-    was chosen for each of conda's specifications.
+    was chosen for each of conda's specifications.  *environments* has, by archive and platform, the
+    wheels that take the place of its Python packages if a host has room
+    (:mod:`.environment_wheels`).
     """
 
     app: str = APP
@@ -85,6 +95,7 @@ class PackagePlan:
     systems: dict[str, dict[str, OldestSystem]] = field(default_factory=dict)
     programs: dict[str, PlannedPrograms] = field(default_factory=dict)
     pins: dict[str, str] = field(default_factory=dict)
+    environments: dict[str, dict[str, list[EnvironmentWheel]]] = field(default_factory=dict)
 
     def programs_of(self, digest: str) -> NeededPrograms:
         fields = self.programs[digest]["needed"] if digest in self.programs else {}
@@ -94,10 +105,19 @@ class PackagePlan:
         prefixes = self.programs[digest]["prefixes"] if digest in self.programs else {}
         return tuple(map(CondaPrefix.from_fields, prefixes.get(platform, ())))
 
+    def wheel_names(self) -> set[str]:
+        names = set()
+        for wheels_by_archive in self.archives, self.environments:
+            for platforms in wheels_by_archive.values():
+                names |= {wheel_name(wheel[0]) for name in platforms for wheel in platforms[name]}
+        return names
+
     def to_bytes(self) -> bytes:
         fields = asdict(self)
         if not self.programs:  # so that an earlier release can still read the plan
             del fields["programs"], fields["pins"]
+        if not any(self.environments.values()):
+            del fields["environments"]
         return json.dumps(fields).encode()
 
     @classmethod
@@ -200,7 +220,7 @@ class BatchCatalogue(Catalogue):
         # A host may get a job of any archive, so it must be able to run them all.
         needs = [item for systems in plan.systems.values() for item in systems.items()]
         self._oldest_systems = dict(sorted(needs, key=lambda item: item[1]["version"]))
-        self._job_files: dict[tuple[str, str, str], tuple[DownloadFile, ...]] = {}
+        self._job_files: dict[tuple[str, str, str, WheelFiles], tuple[DownloadFile, ...]] = {}
 
     def obstacle_for(self, host: HostSystem) -> str:
         """Return why the system of *host* is too old for the batch's packages, if it is."""
@@ -219,19 +239,42 @@ class BatchCatalogue(Catalogue):
             )
         return self._software.version_for(platforms, self.plan.app)
 
+    def environment_for(self, digest: str, platform: str, host: Host) -> WheelFiles:
+        """Return the wheels of an archive's whole environment that *host* can run, if any."""
+        wheels = self.plan.environments.get(digest, {}).get(platform, [])
+        if not all(self._software.find_file(wheel_name(wheel[0])) for wheel in wheels):
+            return ()
+        version = self._system_version(host) if wheels else []
+        return tuple(
+            (wheel, size, md5)
+            for wheel, size, md5, oldest in wheels
+            if not is_too_old(version, OldestSystem(version=oldest, package=""))
+        )
+
+    def space_for(self, wheels: WheelFiles, present: Container[str]) -> int:
+        """Return the disk space that *wheels* take on a host that has the *present* files.
+
+        A client counts each unpacked file twice: in its wheel's directory, and in the environment.
+        """
+        sizes = {wheel_name(wheel): size for wheel, size, _ in wheels}
+        new = (name for name in sizes if name not in present)
+        return sum(sizes[name] + 2 * self._software.contents_of(name).size for name in new)
+
     def job_files(
-        self, digest: str, program: str, version: OfferedVersion
+        self, digest: str, program: str, version: OfferedVersion, environment: WheelFiles = ()
     ) -> tuple[DownloadFile, ...]:
         if digest not in self.plan.archives:
             return super().job_files(digest, program, version)
-        key = digest, program, version.platform
+        key = digest, program, version.platform, environment
         if key not in self._job_files:
             wheels = self.plan.archives[digest].get(version.platform)
             if wheels is None:
                 raise RejectedArchive(f"{version.platform} lacks a package that {program} needs")
-            files = [self._wheel_file(*wheel) for wheel in wheels]
             prefixes = self.plan.prefixes_of(digest, version.platform)
             from_conda = {package for prefix in prefixes for package in prefix.packages}
+            if environment:
+                wheels = [*environment, *(each for each in wheels if each[0] in from_conda)]
+            files = [self._wheel_file(*wheel) for wheel in wheels]
             digests = tuple(wheel for wheel, _, _ in wheels if wheel not in from_conda)
             archive = self._archive_file(digest, program, version.trusted_key, digests, prefixes)
             self._job_files[key] = (archive, *files)
@@ -285,13 +328,8 @@ def unused_files(lab: Path) -> list[Path]:
                 compressed = compressed_file(lab / "downloads", file.name)
                 unused += filter(Path.exists, [compressed, compressed.with_name(file.name)])
             unused.append(directory)
-    needed = {
-        wheel_name(digest)
-        for batch in lab.glob("people/*/*/")  # people/USER/BATCH/
-        for platforms in PackagePlan.of_batch(batch).archives.values()
-        for wheels in platforms.values()
-        for digest, _, _ in wheels
-    }
+    plans = map(PackagePlan.of_batch, lab.glob("people/*/*/"))  # people/USER/BATCH/
+    needed = {name for plan in plans for name in plan.wheel_names()}
     for path in lab.glob(f"{WHEELS}/*"):
         with suppress(FileNotFoundError):  # it may be a download's temporary file, now gone
             name = path.name

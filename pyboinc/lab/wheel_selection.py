@@ -44,6 +44,24 @@ class WheelSelector:
 
         Return the indexes of the packages that the master has to upload.
         """
+        wanted = await self._add_wheels(packages, python, platforms)
+        for name in [] if wanted else platforms:
+            await self._add_requirements(python, name, platforms[name])
+        return wanted
+
+    async def add_available(
+        self, packages: list[NeededPackage], python: str, platforms: Mapping[str, PlatformPackages]
+    ) -> list[int]:
+        """Like :meth:`add`, but a platform does without a package for which there is no wheel."""
+        wanted = await self._add_wheels(packages, python, platforms)
+        for name in [] if wanted else platforms:
+            platforms[name].obstacles.clear()
+            await self._add_requirements(python, name, platforms[name])
+        return wanted
+
+    async def _add_wheels(
+        self, packages: list[NeededPackage], python: str, platforms: Mapping[str, PlatformPackages]
+    ) -> list[int]:
         usable = [name for name, platform in platforms.items() if not platform.obstacles]
         offers = await asyncio.gather(
             *(self._from_index(package, python, usable) for package in packages)
@@ -63,8 +81,6 @@ class WheelSelector:
             for name, wheel in offer.items():
                 is_other_build = bool(package.sample) and name not in lacking
                 _add_package(package, wheel, name, platforms[name], is_public, is_other_build)
-        for name in [] if wanted else usable:
-            await self._add_requirements(python, name, platforms[name])
         return wanted
 
     async def _from_index(
@@ -141,6 +157,7 @@ class WheelSelector:
             return
         for package, wheel in wheels.items():
             platform.add(wheel, package, name)
+            platform.requires[package] = wheel.requires
 
 
 def _add_package(

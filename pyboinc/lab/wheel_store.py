@@ -3,8 +3,9 @@
     DIR/wheels/pyb_wheel_DIGEST.zip     a wheel, under the name by which computers download it
     DIR/wheels/KEY.json                 which wheel the index had for a requirement and platform
 
-DIR is the lab's directory, and KEY is a hash of pip's arguments.  pip is only ever asked for one
-prebuilt wheel, by name, so it never runs a package's ``setup.py`` on the lab's server.
+DIR is the lab's directory, and KEY is a hash of pip's arguments.  pip is only ever asked for
+prebuilt wheels, by name, so it never runs a package's ``setup.py`` on the lab's server.
+Requirements for one platform that are fetched at the same time share one run of pip.
 
 A repacked conda package (:mod:`.conda_channel`) is stored, served and cleaned as one more wheel.
 """
@@ -28,7 +29,7 @@ from hashlib import md5, sha256
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from tempfile import TemporaryDirectory
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 from zipfile import BadZipFile, ZipFile
 
 from packaging.requirements import InvalidRequirement, Requirement
@@ -72,6 +73,13 @@ class Wheel:
     requires: list[str] = field(default_factory=list)
 
 
+class _PipRun(NamedTuple):
+    """A *task* that fetches the requirements in *members*, each with its cache file, by name."""
+
+    members: dict[str, tuple[str, Path]]
+    task: asyncio.Task[dict[str, Wheel | str]]
+
+
 class WheelStore:
     """The wheels of the lab in the directory *lab*; for use in the web server's event loop."""
 
@@ -80,6 +88,8 @@ class WheelStore:
         self._write_lock = threading.Lock()
         self._pip_slots = asyncio.Semaphore(_MAX_PIP_PROCESSES)
         self._fetches: dict[Path, asyncio.Task[Any]] = {}
+        self._waiting_runs: dict[PipDownload, _PipRun] = {}  # those that take further requirements
+        self._matches: dict[tuple[str, str], bool] = {}  # by digest and sample
         self._checks: dict[str, asyncio.Task[Wheel | None]] = {}  # by digest
         self._failures: dict[Path, tuple[float, str]] = {}
         self._unreachable_until = 0.0
@@ -124,9 +134,12 @@ class WheelStore:
 
     def matches(self, wheel: Wheel, sample: Mapping[str, str]) -> bool:
         """Return whether *wheel* is a build of the package with this *sample*.  This blocks."""
-        path = self.path_of(wheel.digest)
-        with disk.wrap_os_errors("read", path):
-            return matches_sample(path, sample)
+        key = wheel.digest, sha256(json.dumps(sample).encode()).hexdigest()
+        if key not in self._matches:
+            path = self.path_of(wheel.digest)
+            with disk.wrap_os_errors("read", path):
+                self._matches[key] = matches_sample(path, sample)
+        return self._matches[key]
 
     def version_of(self, wheel: Wheel) -> str:
         """Return the version of a *wheel* from the index.  This blocks."""
@@ -211,28 +224,60 @@ class WheelStore:
         return asyncio.shield(self._fetches[cache_file])
 
     async def _download(self, download: PipDownload, cache_file: Path) -> Wheel | str:
-        disk.make_directory(self._directory)
+        """Add the one requirement of *download* to a run of pip that has not begun yet."""
+        (requirement,) = download.requirements
+        name = Requirement(requirement).name
+        options = download._replace(requirements=(), tags=tuple(download.tags))
+        run = self._waiting_runs.get(options)
+        if run is None or name in run.members:  # pip can't get two versions at once
+            members: dict[str, tuple[str, Path]] = {}
+            run = _PipRun(members, asyncio.create_task(self._download_all(options, members)))
+            self._waiting_runs[options] = run
+        run.members[name] = requirement, cache_file
+        return (await run.task)[name]
+
+    async def _download_all(
+        self, options: PipDownload, members: Mapping[str, tuple[str, Path]]
+    ) -> dict[str, Wheel | str]:
         async with self._pip_slots:
+            self._waiting_runs.pop(options, None)
+            download = options._replace(requirements=[text for text, _ in members.values()])
+            disk.make_directory(self._directory)
+            wheels: dict[str, Wheel | str] = {}
             with (
                 disk.wrap_os_errors("write", self._directory),
                 TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=self._directory) as scratch,
             ):
                 errors = await _run_pip(download, scratch)
+                if len(members) > 1 and not os.listdir(scratch) and UNREACHABLE not in errors:
+                    errors = await _run_pip(download._replace(skips_missing=True), scratch)
                 for path in Path(scratch).glob("*.whl"):
+                    name = canonicalize_name(path.name.partition("-")[0])
                     try:
-                        return await asyncio.to_thread(self._store_download, path, cache_file)
+                        _, cache_file = members[name]
+                        store = partial(self._store_download, path, cache_file)
+                        wheels[name] = await asyncio.to_thread(store)
                     except (BadZipFile, KeyError, ValueError) as error:
-                        errors = repr(error)
-                disk.check_space(self._directory)
+                        errors += f"\n{error!r}"
+                if lacking := [members[name] for name in members if name not in wheels]:
+                    disk.check_space(self._directory)
+                    reason = self._record_failure(options, lacking, errors)
+                    return dict.fromkeys(members, reason) | wheels
+        return wheels
+
+    def _record_failure(
+        self, options: PipDownload, lacking: Sequence[tuple[str, Path]], errors: str
+    ) -> str:
+        """Remember that pip has given no wheels for the *lacking* requirements; return why."""
         log.info(
             "pip finds no wheel for %s: %s",
-            " ".join(download.selection[:3]),
+            " ".join([*(text for text, _ in lacking), *options.selection[:2]]),
             errors.strip().rpartition("\n")[2],
         )
         is_unreachable = UNREACHABLE in errors
         reason = "the lab can't reach its index for" if is_unreachable else _NO_WHEEL
         retry_time = time.monotonic() + _RETRY_SECONDS
-        self._failures[cache_file] = retry_time, reason
+        self._failures |= {cache_file: (retry_time, reason) for _, cache_file in lacking}
         if is_unreachable:
             self._unreachable_until = retry_time
         return reason

@@ -41,6 +41,9 @@ OUTPUTS_MEMBER = ".pyboinc-outputs"
 PROGRAMS_MEMBER = ".pyboinc-programs"
 """The archive member that lists the programs that its jobs start (``needed_programs.py``)."""
 
+REQUESTED_MODULES_MEMBER = ".pyboinc-modules"
+"""The archive member with the installed modules that calls have missed on hosts, one per line."""
+
 READ_BY_SLAVES = "read_by_slaves"
 """The directory in ``.pyboinc`` in which local slaves record the files that they read."""
 

@@ -37,10 +37,10 @@ def install_trainer(site: Site, requirements: str) -> None:
 @pytest.fixture(autouse=True)
 def index(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     async def download(request: PipDownload, directory: str) -> str:
-        wanted = Requirement(*request.requirements)
-        wheels = site.path.glob(f"index/{wanted.name}-*")
-        if matches := [path for path in wheels if path.name.split("-")[1] in wanted.specifier]:
-            shutil.copy(max(matches), directory)
+        for wanted in map(Requirement, request.requirements):
+            wheels = site.path.glob(f"index/{wanted.name}-*")
+            if matches := [path for path in wheels if path.name.split("-")[1] in wanted.specifier]:
+                shutil.copy(max(matches), directory)
         return ""
 
     monkeypatch.setattr(wheel_store, "_run_pip", download)

@@ -7,7 +7,7 @@ import json
 import os
 import shutil
 import zipfile
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from hashlib import sha256
 from io import BytesIO
 from pathlib import Path
@@ -66,6 +66,8 @@ class Site:
         self._monkeypatch = monkeypatch
         self.runner = asyncio.Runner()
         self.lookups: list[str] = []  # the requirements for which the lab has called pip
+        self.pip_runs: list[PipDownload] = []
+        self.sends_environment = False
         self.runs_pip = True  # set to False to copy wheels directly, since pip takes a second
         self.takes_samples = True  # set to False to imitate the master of an earlier release
         self.programs: NeededPrograms | None = None
@@ -79,15 +81,17 @@ class Site:
         run_pip = wheel_store._run_pip
 
         async def record(download: PipDownload, directory: str) -> str:
-            (requirement,) = download.requirements
-            self.lookups.append(requirement)
+            self.pip_runs.append(download)
+            self.lookups += [] if download.skips_missing else download.requirements
             if self.runs_pip:
                 return await run_pip(download, directory)
             await asyncio.sleep(0.1)  # longer than the master's first poll
-            for tag in ["any", *download.tags]:
-                for wheel in path.glob(f"index/{requirement.replace('==', '-')}-*-{tag}.whl"):
-                    shutil.copy(wheel, directory)
-                    return ""
+            for requirement in download.requirements:
+                release = requirement.replace("==", "-")
+                patterns = (f"{release}-*-{tag}.whl" for tag in ["any", *download.tags])
+                wheels = [wheel for pattern in patterns for wheel in path.glob(f"index/{pattern}")]
+                if wheels:
+                    shutil.copy(wheels[0], directory)
             return ""
 
         monkeypatch.setattr(wheel_store, "_run_pip", record)
@@ -129,7 +133,7 @@ class Site:
         archive.write_bytes(ARCHIVE)
         return batch
 
-    def prepare(self, batch: LabBatch, *imports: str) -> None:
+    def prepare(self, batch: LabBatch, *imports: str, requested: Sequence[str] = ()) -> None:
         """Run the exchange about packages between a master and the lab."""
 
         def post(action: str, fields: Mapping[str, Any], data: Any, name: str = "") -> Any:
@@ -140,8 +144,10 @@ class Site:
             request = validate(json.loads(json.dumps(fields)), Packages)
             return self.runner.run(self.packages.prepare(batch, request))
 
-        sender = PackageSender(post, [LINUX, WINDOWS], (), self.takes_samples)
-        sender.prepare(DIGEST, imports, "app_slave.py", self.programs)
+        sender = PackageSender(
+            post, [LINUX, WINDOWS], (), self.takes_samples, sends_environment=self.sends_environment
+        )
+        sender.prepare(DIGEST, imports, "app_slave.py", self.programs, requested)
 
     def serve_new_platforms(self) -> None:
         """Do what the lab does every second, and wait for the fetch that this may begin."""

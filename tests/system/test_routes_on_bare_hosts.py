@@ -18,6 +18,7 @@ from doc_sessions import blocks, run_cells, section
 from lab_site import LabSite
 from masters import Workdir
 from measuring import unmeasured
+from package_site import write
 from served_masters import serve, stop
 from source import ROOT
 
@@ -66,6 +67,26 @@ if __name__ == "__main__":
         print(pool.submit(read).result())
 """
 
+# Only the last call loads plug-ins, so no trial sees that.
+PLUGIN_SCRIPT = """
+from importlib.metadata import entry_points
+from pyboinc import Pool
+
+def describe(number):
+    plugins = entry_points(group="study.plugins") if number == 2 else []
+    return [plugin.load()() for plugin in plugins]
+
+if __name__ == "__main__":
+    with Pool(skip_trial=True) as pool:
+        print(pool.map(describe, range(3)))
+"""
+OWN_PLUGIN = {
+    "rocks.py": "def name():\n    return __import__('tq' + 'dm').__name__\n",
+    "rocks-1.dist-info/METADATA": "Name: rocks\nVersion: 1\n",
+    "rocks-1.dist-info/entry_points.txt": "[study.plugins]\nrocks = rocks:name\n",
+    "rocks-1.dist-info/direct_url.json": '{"url": "file:///rocks-1-py3-none-any.whl"}',
+}
+
 
 def check_isolation(host: BareHost, workdir: Workdir) -> None:
     writing = host.run("mktemp")
@@ -86,6 +107,18 @@ def check_script(workdir: Workdir, *flags: str, **environ: str) -> str:
     assert outputs == {"a.txt": "3\n3\n", "b.txt": "4\n4\n"}
     assert list(workdir.path.rglob("tmp.*")) == []
     return run.stderr
+
+
+def check_late_imports(path: Path, **environ: str) -> None:
+    """A call loads a plug-in of the user's own, which imports a package that nothing declares."""
+    record = "".join(f"{name},,\n" for name in OWN_PLUGIN)
+    write(path / "site-packages", OWN_PLUGIN | {"rocks-1.dist-info/RECORD": record})
+    workdir = Workdir(path / "plugins", {"load.py": PLUGIN_SCRIPT})
+    workdir.timeout = 240
+    environ["PYTHONPATH"] = str(path / "site-packages")
+    run = workdir.run("--lab", environ=environ, command=(sys.executable, "load.py"))
+    assert (run.code, run.stdout) == (0, "[[], [], ['tqdm']]\n"), run
+    assert run.stderr.count("also imports") == run.stderr.count("also imports rocks,") == 1, run
 
 
 def check_notebook_guide(directory: Path, **environ: str) -> None:
@@ -133,6 +166,7 @@ def test_script_runs_in_a_lab_whose_host_has_no_python(tmp_path: Path) -> None:
             # Attaching takes most of the time, so the same client serves a later pool, from a Mac.
             later = mac.MacWorkdir(tmp_path, {"fit.py": LATER_SCRIPT, "bias.txt": "1"})
             assert later.run_script("--lab", **ann).stdout == "1\n"
+            check_late_imports(tmp_path, **ann)
             check_notebook_guide(tmp_path / "pendulum", **ann)
     finally:
         lab.kill(signal.SIGTERM)

@@ -118,6 +118,7 @@ class LabBackend(Backend):
         self._session: _BeginReply | None = None
         self._hosts: Hosts | None = None
         self._allowed_credentials = settings.allow_credentials
+        self._sends_environment = not (settings.minimal_packages or settings.public_hosts)
         # None unless the lab can provide the packages that a program needs.
         self._packages: PackageSender | None = None
         self._programs = ProgramRequests()
@@ -215,6 +216,7 @@ class LabBackend(Backend):
             self._allowed_credentials,
             takes_samples,
             takes_extras,
+            self._sends_environment and bool(reply.get("takes_environment")),
         )
         self._packages = sender if reply.get("takes_packages") else None
         if reply.get("note") and self._session_id is None:
@@ -332,7 +334,8 @@ class LabBackend(Backend):
             # The inputs of a slave may be arrays or data frames.
             if not JobKind.of(slave).is_pool:
                 imports |= {"numpy", "pandas"}.intersection(self._directory.run_record.preload)
-            self._packages.prepare(digest, imports, description, programs)
+            requested = archives.requested_modules_of(digest)
+            self._packages.prepare(digest, imports, description, programs, requested)
         if digest in session["archives"]:
             return
         if self._packages is None and session["modules"] is not None:

@@ -1,7 +1,9 @@
 """Makes sure that a lab has the Python packages that the jobs of an archive import.
 
 The lab backend uses this module before it uploads an archive.  The lab fetches what it can from its
-package index.  Any other package is packed into a wheel here, and uploaded.
+package index.  Any other package is packed into a wheel here, and uploaded.  The lab is also told
+about the rest of the environment (:mod:`pyboinc.app_versions.environment`),
+which never stops a run.
 
 The request "packages" is repeated until the lab's reply has ``notes``, its final warnings for the
 user.  Earlier replies say which packages are ``wanted`` from this computer, or which ones the lab
@@ -23,9 +25,11 @@ from tempfile import TemporaryFile, gettempdir
 from typing import IO, Any
 from zipfile import ZipFile
 
+from pyboinc.app_versions.environment import Environment
 from pyboinc.app_versions.installed_packages import (
     InstalledPackage,
     InstalledPackages,
+    PackageNeeds,
     portable_script,
 )
 from pyboinc.app_versions.wheels import NeededPackage, add_compressed
@@ -35,7 +39,8 @@ from pyboinc.archive.credential_guard import (
     CredentialSearch,
     FoundCredential,
 )
-from pyboinc.errors import ConfigurationError
+from pyboinc.backends.lab.large_file_sender import MAX_WHEEL_BYTES
+from pyboinc.errors import ConfigurationError, PyboincError
 from pyboinc.filesystem import disk
 from pyboinc.messages.formatting import format_size, printable_line, shorten_list
 from pyboinc.messages.log import say
@@ -56,7 +61,8 @@ class PackageSender:
     computers.  *allowed_credentials* is the setting ``allow_credentials``, which lets files be sent
     although they seem to contain secrets.  *takes_samples* says whether the lab is new enough to
     find wheels for the packages that conda or the system has compiled, and *takes_extras* whether
-    it accepts a requirement with extras.
+    it accepts a requirement with extras.  *sends_environment* says whether hosts also get the
+    packages that an archive does not import.
     """
 
     def __init__(
@@ -66,6 +72,7 @@ class PackageSender:
         allowed_credentials: Sequence[str],
         takes_samples: bool,
         takes_extras: bool = True,
+        sends_environment: bool = False,
     ) -> None:
         self._post = post
         self._platforms = platforms
@@ -74,6 +81,9 @@ class PackageSender:
         # The function tells the guard that files leave this computer, so it must check them.
         self._guard = CredentialGuard(allowed_credentials, lambda: True)
         self._installed = InstalledPackages()
+        self._environment = Environment(self._installed, platforms) if sends_environment else None
+        self._unsendable: set[InstalledPackage] = set()  # they could not be packed
+        self._unfetched: set[InstalledPackage] = set()  # the lab's index lacks them
         self._prepared: set[tuple[str, frozenset[str]]] = set()
         # The digest and the temporary file of each wheel that has been packed.
         self._packed: dict[InstalledPackage, tuple[str, IO[bytes]]] = {}
@@ -85,23 +95,18 @@ class PackageSender:
         imports: Collection[str],
         description: str,
         programs: NeededPrograms | None = None,
+        requested: Collection[str] = (),
     ) -> None:
         """Wait until the lab has the packages for the modules *imports* of the archive *digest*.
 
         *description* names the archive in messages.  Raises if no computer of the lab can run it.
-        *programs* are those whose conda packages the lab is to bring.
+        *programs* are those whose conda packages the lab is to bring.  Calls have missed the
+        *requested* modules on hosts.
         """
         if (digest, frozenset(imports)) in self._prepared:
             return
-        # For each package, the platforms that need it.  Each platform has a list of the package's
-        # requirements that apply there but not here, and so are not installed on this computer.
-        needs: dict[InstalledPackage, dict[str, list[str]]] = {}
-        for platform in self._platforms:
-            for package, absent in self._installed.needed_on(platform, imports).items():
-                needs.setdefault(package, {})[platform] = [
-                    self._for_lab(text, platform) for text in absent
-                ]
-        packages = sorted(needs, key=lambda package: package.name)
+        required = self._installed.needs(self._platforms, imports)
+        optional, uploadable = self._optional_packages(required, requested)
         fields = {
             "digest": digest,
             "description": description,
@@ -112,12 +117,22 @@ class PackageSender:
         if programs is not None:
             fields["programs"] = programs._asdict()
         while True:
-            fields["packages"] = [self._describe(package, needs[package]) for package in packages]
+            packages = sorted(required, key=lambda package: package.name)
+            fields["packages"] = [self._describe(each, required[each]) for each in packages]
+            left_out = self._unsendable | self._unfetched.difference(uploadable)
+            others = [package for package in optional if package not in left_out]
+            if self._environment:
+                fields["environment"] = [self._describe(each, optional[each]) for each in others]
             reply = self._post("packages", fields, b"")
             if "notes" in reply:
                 break
             for index in reply.get("wanted", ()):
-                self._pack_or_upload(packages[index])
+                if index < len(packages):
+                    self._pack_or_upload(packages[index])
+                elif (package := others[index - len(packages)]) in uploadable:
+                    self._offer(package)
+                else:
+                    self._unfetched.add(package)
             if waiting_for := reply.get("fetching"):
                 fields["seconds"] = _POLL_SECONDS
                 names = shorten_list(waiting_for, _MAX_NAMES_SHOWN)
@@ -125,6 +140,38 @@ class PackageSender:
         for note in reply["notes"]:
             self._say_once(note)
         self._prepared.add((digest, frozenset(imports)))
+
+    def _optional_packages(
+        self, required: PackageNeeds, requested: Collection[str]
+    ) -> tuple[PackageNeeds, set[InstalledPackage]]:
+        """Return what hosts get besides the *required* packages, and what of it may be uploaded."""
+        if self._environment is None:
+            return {}, set()
+        try:
+            in_use = self._environment.in_use(requested)
+            uploadable = self._environment.worth_uploading(requested)
+        except (OSError, ValueError) as error:
+            self._say_once(printable_line(f"one of your installed packages is damaged: {error}"))
+            return {}, set()
+        optional: PackageNeeds = {}
+        for package, platforms in (self._environment.others() | in_use).items():
+            if names := [name for name in platforms if name not in required.get(package, ())]:
+                optional[package] = {name: platforms[name] for name in names}
+        return optional, uploadable
+
+    def _offer(self, package: InstalledPackage) -> None:
+        """Like :meth:`_pack_or_upload`, for a *package* that jobs may be able to do without."""
+        if package in self._packed:
+            self._say_once("sending other packages in use from this computer to the lab")
+            self._post("wheel", {}, self._packed[package][1], package.name)
+            return
+        try:
+            self._pack_or_upload(package)
+            if self._packed[package][1].seek(0, os.SEEK_END) > MAX_WHEEL_BYTES:
+                raise ConfigurationError(f"it has more than {format_size(MAX_WHEEL_BYTES)}")
+        except (PyboincError, OSError) as error:
+            self._unsendable.add(package)
+            self._say_once(printable_line(f"the lab's computers get no {package.name}: {error}"))
 
     def _for_lab(self, requirement: str, platform: str) -> str:
         if self._takes_extras or "[" not in requirement:
@@ -145,7 +192,9 @@ class PackageSender:
             tags=package.tags,
             fingerprint=package.fingerprint,
             digest=self._packed[package][0] if package in self._packed else "",
-            platforms=platforms,
+            platforms={
+                name: [self._for_lab(text, name) for text in platforms[name]] for name in platforms
+            },
             sample=package.sample,
         )
         fields = asdict(needed)

@@ -23,6 +23,7 @@ from pyboinc.executor.job_output import JobOutput, UnloadedPickle
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.executor.remote.call_review import CallVerdict
 from pyboinc.executor.remote.function_programs import programs_for_archive
+from pyboinc.executor.remote.package_requests import changed_modules
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
 from pyboinc.executor.remote.refusals import note_withheld
 from pyboinc.executor.remote.results.doubts import ArchiveDoubts
@@ -50,6 +51,7 @@ class HostResults:
         self.log = ReviewLog(batch.directory)
         self._reasons: dict[int, str | None] = {}  # by sequence
         self._current_programs: dict[str, NeededPrograms] = {}  # by archive
+        self._changed_modules: dict[str, list[str]] = {}  # by archive
 
     @property
     def _settings(self) -> Settings:
@@ -145,6 +147,10 @@ class HostResults:
         job = self._directory.spool.call(sequence)
         if self._has_other_programs(sent, is_finished):
             return f"the programs of {queue.name}() have changed: its calls are recomputed"
+        if sent.archive not in self._changed_modules:
+            self._changed_modules[sent.archive] = changed_modules(sent.requirements)
+        if names := self._changed_modules[sent.archive]:
+            return f"the package {names[0]} has changed: calls of {queue.name}() are recomputed"
         if self._may_have_left_wanted_files(sent):
             return (
                 f"the setting outputs has changed: calls of {queue.name}() that have left such "

@@ -26,6 +26,7 @@ from pyboinc.executor.remote.function_programs import FunctionPrograms
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.observation import Observation
+from pyboinc.executor.remote.package_requests import changed_modules
 from pyboinc.executor.remote.packing.archive_contents import (
     find_credentials,
     load_archive,
@@ -99,6 +100,8 @@ class ArchiveBuilder:
         )
         self._included = IncludeMatches(needs, settings)
         self.updates = ArchiveUpdates(needs, settings, self._included, self.reports)
+        may_send_more = hosts.are_managed and needs.rules.grants_requests
+        self._lists_packages = may_send_more and not settings.minimal_packages
         self._has_told_of_initializer = False
         self._announced_suffixes: set[str] = set()  # of the files that were sent on request
 
@@ -161,7 +164,7 @@ class ArchiveBuilder:
         return new
 
     def repack_if_needs_grew(self, archive: FunctionArchive) -> FunctionArchive:
-        """Return *archive*, or its replacement if calls need further programs or variables."""
+        """Return *archive*, or its replacement if calls need more than it has."""
         requirements = archive.requirements
         is_current = _meets_needs(requirements, self.needs.known)
         return archive if is_current else self.repack(archive, requirements)
@@ -182,6 +185,7 @@ class ArchiveBuilder:
             included_files=included,
             named_variables=variables,
             trusts_results=self.settings.trust_results,
+            lists_packages=self._lists_packages,
             declared_programs=self.programs.declared.entries,
         )
 
@@ -217,6 +221,8 @@ class ArchiveBuilder:
             return None
         if programs_in(stored.path) != requirements.needed_programs():
             return None
+        if changed_modules(requirements):
+            return None
         digests = stored.manifest["generator_states"]
         if {name: chosen_seed(digests[name]) for name in digests} != function.seeds:
             return None
@@ -244,7 +250,7 @@ class ArchiveBuilder:
         except FileNotFoundError:
             return None
         self._classes.add_installed(function.definitions.classes())
-        self.needs.add(Observation(programs=requirements.programs))
+        self.needs.add(Observation(programs=requirements.programs, modules=requirements.modules))
         self._packer.adopt(stored.path, self._large_files)
         with suppress(FileNotFoundError):
             replaced = self._path_of_replaced_names(packed).read_text("utf-8").splitlines()
@@ -260,6 +266,7 @@ class ArchiveBuilder:
             and requirements.are_hosts_private == self.hosts.are_private
             and requirements.trusts_results == self.settings.trust_results
             and requirements.declared_programs == self.programs.declared.entries
+            and requirements.lists_packages == self._lists_packages
             and is_for_gpu == bool(self.settings.gpus)
         )
 
@@ -318,10 +325,15 @@ def _with_needs(requirements: Requirements, known: Observation) -> Requirements:
     return replace(
         with_variables(requirements, known.variables),
         programs=dict(sorted(known.programs.items())),
+        modules=dict(sorted(known.modules.items())),
         derived=known.outputs,
     )
 
 
 def _meets_needs(requirements: Requirements, known: Observation) -> bool:
     """Whether an archive has all that ``_with_needs`` would give it.  Jobs carry the outputs."""
-    return requirements.programs == known.programs and has_variables(requirements, known.variables)
+    return (
+        requirements.programs == known.programs
+        and requirements.modules == known.modules
+        and has_variables(requirements, known.variables)
+    )

@@ -33,6 +33,7 @@ from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.function_programs import programs_of, require
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.observation import Observation, merge
+from pyboinc.executor.remote.package_requests import grant_modules
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.results.doubts import Doubt
@@ -120,6 +121,10 @@ class CallReview:
 
     def decide(self, returned: ReturnedCall, awaits_trial: bool) -> CallVerdict:
         """Return the verdict; raise ``SlaveError`` if the call's host lacks a program."""
+        if (missed := self._observe_modules(returned)).modules:
+            self._announce(missed)
+            self._add(missed)
+            return CallVerdict.RESEND
         unclear_files = list(self._begun_without_users_copy(returned))
         if unclear_files and (awaits_trial or self._shared_appends.start_waiting(returned.call)):
             return CallVerdict.HOLD
@@ -146,6 +151,11 @@ class CallReview:
     def prepare_to_resend(self, returned: ReturnedCall) -> None:
         """Add what a call has missed, if an earlier run has decided to send it again."""
         self._add(merge(self._observe_inputs(returned), self.observe_programs(returned)))
+        self._add(self._observe_modules(returned))
+
+    def _observe_modules(self, returned: ReturnedCall) -> Observation:
+        names = returned.report.missing_modules[:_MAX_NAMES]
+        return grant_modules(names, returned.requirements, self.needs.known)
 
     def _add(self, missed: Observation) -> None:
         self.needs.add(missed)
@@ -155,6 +165,8 @@ class CallReview:
     def _announce(self, missed: Observation) -> None:
         for name in missed.variables - self.needs.known.variables:
             self.warn(notes.granted_variable(self.function.name, name))
+        if modules := sorted(missed.modules.keys() - self.needs.known.modules.keys()):
+            self.warn(notes.granted_modules(self.function.name, modules))
         if programs := sorted(missed.programs.keys() - self._announced_programs):
             self._announced_programs.update(programs)
             self.warn(notes.missed_programs(self.function.name, programs))

@@ -109,6 +109,10 @@ def granted_variable(function: str, name: str) -> Remark:
     return Remark(f"{text}; to spare that wait, give the pool send_env={[name]!r}")
 
 
+def granted_modules(function: str, names: Sequence[str]) -> Remark:
+    return Remark(f"{function}() also imports {shorten_list(names)}, and is sent again")
+
+
 def refused_request(function: RemoteFunction, names: Sequence[str]) -> str:
     shown = [function.program.name_for_include(name) for name in names[:_MAX_PATTERNS_SHOWN]]
     return (

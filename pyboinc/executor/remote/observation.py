@@ -49,6 +49,8 @@ class Observation:
     """The environment variables that hosts have got on request, and perhaps ``sys.argv``."""
     programs: Mapping[str, int] = field(default_factory=dict)
     """The installed programs in the calls' commands, each with its ``ProgramNeed``."""
+    modules: Mapping[str, str] = field(default_factory=dict)
+    """The installed modules that calls have missed on hosts, each with the state of its files."""
     harmless_queries: Set[str] = frozenset()
     """The commands that have failed on a host without changing their call's result."""
 
@@ -86,6 +88,7 @@ def merge(old: Observation, new: Observation) -> Observation:
         outputs=old.outputs.merged(new.outputs),
         variables=_union(old.variables, new.variables),
         programs=_combine(old.programs, new.programs, max),
+        modules=_combine(old.modules, new.modules, lambda _, state: state),
         harmless_queries=_union(old.harmless_queries, new.harmless_queries),
     )
 

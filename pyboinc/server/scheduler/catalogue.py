@@ -44,6 +44,9 @@ _GENERATED_NAME_PATTERN = re.compile(
 )
 """Matches the names of code archives and of generated programs, including older ones."""
 
+WheelFiles = tuple[tuple[str, int, str], ...]
+"""The SHA-256, size and MD5 of each of some wheels."""
+
 
 class Catalogue:
     """The names, URLs (relative to the project's), sizes and signatures of the downloads.
@@ -116,12 +119,13 @@ class Catalogue:
         return replace(file, signature=self.code_sign_key.sign(data), gzipped_size=gzipped_size)
 
     def job_files(
-        self, digest: str, program: str, version: OfferedVersion
+        self, digest: str, program: str, version: OfferedVersion, environment: WheelFiles = ()
     ) -> tuple[DownloadFile, ...]:
         """Return the files that a job needs besides its input and the app *version*.
 
         *digest* identifies the job's archive, and *program* is its slave.  Raises
         :class:`~pyboinc.errors.RejectedArchive` if that version could not run the archive.
+        Only a lab has an *environment*, which replaces the archive's own packages.
         """
         return (self._archive_file(digest, program, version.trusted_key),)
 

@@ -31,7 +31,7 @@ from pyboinc.server.addresses import Address
 from pyboinc.server.batch.jobs import BatchJobs
 from pyboinc.server.scheduler import keys
 from pyboinc.server.scheduler.accounts_and_hosts import Host, HostRegistry
-from pyboinc.server.scheduler.catalogue import Catalogue
+from pyboinc.server.scheduler.catalogue import Catalogue, WheelFiles
 from pyboinc.server.scheduler.declined_jobs import DeclinedJobs
 from pyboinc.server.scheduler.held_results import HeldResults
 from pyboinc.server.scheduler.host_limits import HostLimits
@@ -202,7 +202,7 @@ class ServedProject:
     # Describing a job to a client.
 
     def make_assignment(
-        self, job: StoredJob, result: Result, version: OfferedVersion
+        self, job: StoredJob, result: Result, version: OfferedVersion, environment: WheelFiles = ()
     ) -> Assignment:
         """Describe *result* for a client that runs the app *version*."""
         digest = self.jobs.archive_digest(job)
@@ -214,7 +214,7 @@ class ServedProject:
             outputs.append(self._output_file(name, SEALED_OUTPUT, MAX_SEALED_BYTES))
         seconds = job.executions[result.instance].estimate or estimated_seconds(job)
         allowed = self.host_limits.for_task(result.host or "", job)
-        inputs = *self.job_files(job, version), self._input_file(job)
+        inputs = *self.job_files(job, version, environment), self._input_file(job)
         self._expect_downloads(result, inputs, version)
         return Assignment(
             result_name=result.name,
@@ -254,7 +254,9 @@ class ServedProject:
         certificate = self.transfer_secret.upload_certificate(name, max_size)
         return OutputFile(name, open_name, max_size, certificate)
 
-    def job_files(self, job: StoredJob, version: OfferedVersion) -> tuple[DownloadFile, ...]:
+    def job_files(
+        self, job: StoredJob, version: OfferedVersion, environment: WheelFiles = ()
+    ) -> tuple[DownloadFile, ...]:
         """Return a job's code and large files; raise ``RejectedArchive`` if it can't be sent."""
         listed = self.large_files.listed_for(job)
         if feature := self._unsupported_feature(job, version):
@@ -262,7 +264,8 @@ class ServedProject:
                 f"the app version for {version.platform} is too old for {feature}; build it again "
                 "with the next --version"
             )
-        code = self.catalogue.job_files(self.jobs.archive_digest(job), job.details.slave, version)
+        digest = self.jobs.archive_digest(job)
+        code = self.catalogue.job_files(digest, job.details.slave, version, environment)
         if any(file.is_of_call for file in listed.large):  # few other jobs have the same archive
             code = (replace(code[0], sticky=False), *code[1:])
         return (*code, *self.large_files.downloads_for(job))

@@ -26,6 +26,9 @@ DEFINITIONS_FILE = f"{EXECUTOR_DIRECTORY}/things"
 FILES_DIRECTORY = f"{EXECUTOR_DIRECTORY}/files"
 """The script, its modules, and the files that it reads."""
 
+DISTRIBUTIONS_FILE = f"{EXECUTOR_DIRECTORY}/distributions"
+"""For a lab's hosts, the list of the user's installed packages (``unsent_packages.py``)."""
+
 SUMMARY_FILE = f"{EXECUTOR_DIRECTORY}/told"
 """The summary of the archive's content that was shown to the user."""
 
@@ -52,3 +55,7 @@ SIGNED_BUDGET = Budget(opcodes=1 << 31, unfolded=1 << 31)
 ``opcodes`` limits the pickle's instructions.  ``unfolded`` limits the items in its containers,
 where an item counts again for each reference that leads to it.
 """
+
+
+class CallStopped(BaseException):
+    """Ends a call that lacks an input.  It is no ``Exception``, which the call might catch."""

@@ -49,6 +49,7 @@ class CallObserver:
         self._shared = SharedDirectories(options.shared_directories)
         listed = NeededPrograms.listed_in(program.archive).names
         self._missed_programs = MissedPrograms(slot, program.root, listed, options)
+        self._packages = program.packages
         self._programs: set[str] = set()
         self._named_in_commands: set[str] = set()
 
@@ -57,6 +58,9 @@ class CallObserver:
         self.writes.install()
         self._variables.install()
         self._missed.install()
+        # The hosts of a quorum must agree, whichever packages they have got.
+        if self._options.stops_at_miss and not self._options.has_quorum:
+            self._packages.install()
         observe_commands(self._on_command)
         if self._options.is_trial_incomplete:
             self.writes.observe_size_checks()
@@ -84,8 +88,9 @@ class CallObserver:
         self._programs.clear()
         self._named_in_commands.clear()
         programs = self._watching_programs()
+        packages = self._packages.watching()
         with self.unsent.checking(), self._shared.checking():  # noqa: SIM117  # for Python 3.8
-            with self._variables.watching(), self._missed.watching(), programs:
+            with self._variables.watching(), self._missed.watching(), programs, packages:
                 yield
 
     @contextmanager
@@ -124,6 +129,7 @@ class CallObserver:
             outputs_read=self._names(self.writes.read),
             missing_programs=sorted(self._missed_programs.not_found),
             missing_variables=self._variables.missing(),
+            missing_modules=sorted(self._packages.missed),
         )
         if not options.reports:  # the rest may differ between the hosts of a quorum
             return report._replace(looked_for=self.unsent.missed_by_call())

@@ -55,6 +55,8 @@ class CallReport(NamedTuple):
     failed_queries: Sequence[str] = ()
     #: the environment variable for which it was stopped, or ``sys.argv``
     missing_variables: Sequence[str] = ()
+    #: the user's installed modules that it has imported, but that were not sent
+    missing_modules: Sequence[str] = ()
 
     def encode(self, max_bytes: float = MAX_REPORT_BYTES) -> bytes:
         """Return the report, shortened to *max_bytes*; empty if nothing is left of it."""

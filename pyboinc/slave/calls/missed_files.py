@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Iterator, Sequence
 from pyboinc.errors import SlaveError
 from pyboinc.slave.portable_paths import relative_name
 
+from . import CallStopped
 from .commands import ParsedCommand
 from .job_options import JobOptions
 from .output_patterns import covers
@@ -37,10 +38,6 @@ _GRACE_SECONDS = 1.0
 """Libraries often test whether a file exists just before they write it."""
 
 _MAX_NAMES = 200
-
-
-class CallStopped(BaseException):
-    """Ends a call that lacks an input.  It is no ``Exception``, which the call might catch."""
 
 
 class MissedFiles:

@@ -2,7 +2,8 @@
 
 The script gets a *stand-in* for such a package, for example matplotlib.  While the script is being
 imported, a stand-in tolerates what scripts do at their top level.  Using it later raises
-``ModuleNotFoundError``.
+``ModuleNotFoundError``.  A package that a lab has sent although no call is known to need it gets a
+stand-in too if its import fails, as that of ``cv2`` does on a host without libGL.
 
 Only the user's own code gets stand-ins, and none is ever in ``sys.modules``.  A library that found
 one would conclude that its optional dependency is available, and fail when it uses it.  An import
@@ -19,6 +20,8 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from types import MethodType, ModuleType
 from typing import Any
+
+from .unsent_packages import UnsentPackages
 
 
 class _MissingModule(ModuleType):
@@ -66,7 +69,10 @@ class _MissingModule(ModuleType):
 class _Importer:
     """Wraps Python's import functions; :func:`stand_ins_for` explains the arguments."""
 
-    def __init__(self, packages: Collection[str], modules: Collection[str], root: str) -> None:
+    def __init__(
+        self, packages: Collection[str], modules: Collection[str], root: str, unsent: UnsentPackages
+    ) -> None:
+        self._unsent = unsent
         self._packages = packages
         self._modules = {*modules, "__mp_main__", __name__}  # see `import_or_stand_in`
         self._root = os.path.join(root, "")
@@ -97,31 +103,37 @@ class _Importer:
     def _import(
         self, name: str, globals: Any = None, locals: Any = None, fromlist: Any = (), level: int = 0
     ) -> ModuleType:
+        missed_before = {*self._unsent.missed}
         try:
             return self._real_import(name, globals, locals, fromlist, level)
-        except ModuleNotFoundError as error:
+        except (ImportError, OSError) as error:
             # C code such as pickle passes an empty list, and then looks into `sys.modules`.
             needs_real_module = fromlist == []
             caller = globals or sys._getframe(1).f_globals
             if level or needs_real_module or not self._may_replace(name, error, caller):
                 raise
+        self._unsent.missed &= missed_before  # no call needs it so far
         module = self._stand_in(name)
         return module if fromlist else self._stand_in(name.partition(".")[0])
 
     def _import_module(self, name: str, package: str | None = None) -> ModuleType:
+        missed_before = {*self._unsent.missed}
         try:
             return self._real_import_module(name, package)
-        except ModuleNotFoundError as error:
+        except (ImportError, OSError) as error:
             if not self._may_replace(name, error, sys._getframe(1).f_globals):
                 raise
+        self._unsent.missed &= missed_before
         return self._stand_in(name)
 
-    def _may_replace(self, name: str, error: ImportError, caller: Mapping[str, Any]) -> bool:
+    def _may_replace(self, name: str, error: Exception, caller: Mapping[str, Any]) -> bool:
         """Whether the module with the globals *caller* gets a stand-in instead of the *error*."""
         package = name.partition(".")[0]
         is_in_root = str(caller.get("__file__")).startswith(self._root)
         is_user_code = is_in_root or caller.get("__name__") in self._modules
-        if error.name != package or not is_user_code:
+        is_missing = isinstance(error, ModuleNotFoundError) and error.name == package
+        is_broken = self._unsent.is_optional(package) and package not in sys.modules
+        if not (is_user_code and (is_missing or is_broken)):
             return False
         if self.is_script_imported:
             # A new import inside a call may be in a `try` block, so it must fail as usual.
@@ -141,13 +153,15 @@ _importer: _Importer | None = None
 
 
 @contextmanager
-def stand_ins_for(packages: Collection[str], modules: Collection[str], root: str) -> Iterator[None]:
+def stand_ins_for(
+    packages: Collection[str], modules: Collection[str], root: str, unsent: UnsentPackages
+) -> Iterator[None]:
     """Give the script, which is imported in this context, stand-ins for missing *packages*.
 
     The user's code consists of the named *modules*, and the files in the directory *root*.
     """
     global _importer
-    _importer = _Importer(packages, modules, root)
+    _importer = _Importer(packages, modules, root, unsent)
     _importer.install()
     try:
         yield

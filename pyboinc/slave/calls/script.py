@@ -32,6 +32,7 @@ from . import FILES_DIRECTORY, MANIFEST_FILE
 from .home import Home
 from .missing_packages import import_or_stand_in, stand_ins_for
 from .output_patterns import matches_outputs
+from .unsent_packages import Listing, UnsentPackages
 
 _MAX_TEXT_WITH_PATHS = 10_000
 
@@ -59,6 +60,7 @@ class ImportedProgram:
         self.is_resumed = False
         self.paths = HostPaths(root, self.directory)
         self.home = Home(self.manifest, self.directory)
+        self.packages = UnsentPackages(Listing.of(archive))
 
     @property
     def output_roots(self) -> list[str]:
@@ -94,7 +96,7 @@ class ImportedProgram:
         self._set_up_process(script)
         modules = {name: self.path_of(file) for name, file in manifest["modules"].items()}
         sys.meta_path.insert(0, _UserModuleFinder(modules))
-        with stand_ins_for(manifest["packages"], self.module_names, self.root):
+        with stand_ins_for(manifest["packages"], self.module_names, self.root, self.packages):
             import_script(script, manifest["package"])
             for module in modules:
                 __import__(module)

@@ -15,9 +15,9 @@ from typing import Any, Callable, Iterator
 from pyboinc.errors import SlaveError
 from pyboinc.process_hooks import WatchedArguments, wrap
 
+from . import CallStopped
 from .callers import is_called_by_user
 from .commands import ParsedCommand
-from .missed_files import CallStopped
 from .unsent_files import hash_of_name, split_hashes
 
 UNSENT_VARIABLES_ATTACHMENT = "unsent variables"

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from pyboinc.slave.calls import missing_packages
+from pyboinc.slave.calls.unsent_packages import Listing, UnsentPackages
 
 ImportScript = Callable[[str], dict[str, Any]]
 
@@ -23,7 +24,9 @@ def import_script(monkeypatch: pytest.MonkeyPatch) -> ImportScript:
 
     def run(source: str) -> dict[str, Any]:
         variables = {"__name__": "__mp_main__"}
-        with missing_packages.stand_ins_for(["absent", "pytest"], {"__main__"}, "/job"):
+        with missing_packages.stand_ins_for(
+            ["absent", "pytest"], {"__main__"}, "/job", UnsentPackages(Listing())
+        ):
             exec(source, variables)
         return variables
 

@@ -36,6 +36,7 @@ from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.remote.function_programs import other_pythons
 from pyboinc.executor.remote.needs import Needs
+from pyboinc.executor.remote.package_requests import package_members
 from pyboinc.executor.remote.packing.data_files import (
     describe_large_files,
     read_data_files,
@@ -93,7 +94,7 @@ def pack_archive(
     members = _program_members(function, files.small, manifest, summary)
     members |= {name: pickled.member for name, pickled in pickles.items()}
     check_size(f"{function.name}()", {name: len(content) for name, content in members.items()})
-    members |= _support_members(function)
+    members |= _support_members(function, requirements)
     members |= requirements.needed_programs().as_members()
     large = describe_large_files(function, files.large)
     data = uncompressed_zip(members | large_files.as_members(large))
@@ -114,9 +115,9 @@ def _program_members(
     }
 
 
-def _support_members(function: RemoteFunction) -> dict[str, bytes]:
-    """Return PyBOINC's host-side code, which is exempt from the archive's size limit."""
-    members = {}
+def _support_members(function: RemoteFunction, requirements: Requirements) -> dict[str, bytes]:
+    """Return PyBOINC's host-side code and lists, which are exempt from the archive's size limit."""
+    members = package_members(requirements, function.packages(requirements.paths))
     for name, content in slave_half.source_files().items():
         members[f"{layout.LIBRARY_DIRECTORY}/{name}"] = content
     members[_entry_script_name(function)] = Path(layout.__file__).with_name("begin.py").read_bytes()
@@ -155,7 +156,7 @@ def load_archive(
 
     Return None if its definitions are out of date, or another release of PyBOINC has made it.
     """
-    expected = _support_members(function)
+    expected = _support_members(function, requirements)
     expected[layout.DEFINITIONS_FILE] = function.definitions.pickled.member
     with ZipFile(path) as archive:
         names = set(archive.namelist())

@@ -99,6 +99,10 @@ class Requirements:
     """The entries of the setting ``programs``."""
     programs: dict[str, int] = field(default_factory=dict)
     """The installed programs in the calls' commands, each with its ``ProgramNeed``."""
+    modules: dict[str, str] = field(default_factory=dict)
+    """The installed modules that calls have missed on hosts, each with the state of its files."""
+    lists_packages: bool = False
+    """Whether the archive lists the installed packages, so that a host notices a missing one."""
     derived: DerivedOutputs = field(default_factory=DerivedOutputs, repr=False)
     """The outputs observed in trials.  Stored separately, because they change after packing."""
 

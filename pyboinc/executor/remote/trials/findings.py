@@ -72,6 +72,7 @@ class TrialFindings:
             has_too_many_inputs=tried.known.has_too_many_inputs,
             outputs=tried.outputs,
             programs=self.archive.requirements.programs,
+            modules=tried.known.modules,
         )
         needs.add(known)
         needs.save_outputs()

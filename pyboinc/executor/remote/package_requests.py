@@ -1,0 +1,48 @@
+"""Decides whether a call gets an installed package that it has missed on a lab's host.
+
+An archive lists the distributions that are installed here, so its host can tell an unsent package
+from one that the user lacks too (``slave/calls/unsent_packages.py``).  The call is sent again, and
+the backend then has the lab send that package if it can.  If it can't, the import fails as usual.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable
+
+from pyboinc.app_versions.environment import list_distributions, state_of_module
+from pyboinc.executor.remote.observation import Observation
+from pyboinc.executor.remote.packing.requirements import Requirements
+from pyboinc.slave.calls import DISTRIBUTIONS_FILE
+from pyboinc.slave.calls.unsent_packages import Listing
+from pyboinc.slave.files import REQUESTED_MODULES_MEMBER
+
+
+def package_members(requirements: Requirements, imported: Collection[str]) -> dict[str, bytes]:
+    """Return the members about packages for an archive whose code has *imported* these."""
+    if not requirements.lists_packages:
+        return {}
+    distributions = [
+        (each.name, each.version, each.modules, each.entry_points) for each in list_distributions()
+    ]
+    listing = Listing(distributions, sorted(imported), sorted(requirements.modules))
+    return {
+        DISTRIBUTIONS_FILE: json.dumps(listing).encode(),
+        REQUESTED_MODULES_MEMBER: "\n".join(listing.requested).encode(),
+    }
+
+
+def grant_modules(names: Iterable[str], sent_with: Requirements, known: Observation) -> Observation:
+    """Grant the installed ones among the *names*, which a job *sent_with* others has missed."""
+    new = set(names).difference(sent_with.modules)
+    if not (new and sent_with.lists_packages):
+        return Observation()
+    new &= {name for each in list_distributions() for name in each.modules}
+    states = {name: known.modules.get(name) or state_of_module(name) for name in new}
+    return Observation(modules=states)
+
+
+def changed_modules(requirements: Requirements) -> list[str]:
+    """Return the requested modules whose files have changed since the archive was packed."""
+    modules = requirements.modules
+    return [name for name in modules if state_of_module(name) != modules[name]]
