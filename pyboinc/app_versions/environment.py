@@ -3,9 +3,9 @@
 A library may load a package that it does not declare, as pandas loads openpyxl.  So hosts get every
 distribution, except these:
 
-* a large one, unless this process has imported it;
-* one of the user's own, such as an editable one;
-* one that the lab can't fetch, unless it is small and this process has imported it.
+* a large one, and one of the user's own, such as an editable one;
+* one that the lab can't fetch, unless this process has imported it;
+* one that requires any of those.
 
 A pool's call that imports such a one is sent again, with its module among the *requested* ones.
 """
@@ -16,8 +16,10 @@ import re
 import sys
 from collections.abc import Collection, Iterable
 from contextlib import suppress
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from hashlib import sha256
+from itertools import filterfalse
+from platform import python_version
 from typing import NamedTuple
 
 from pyboinc.analysis.source_trees import SourceTree, locations_of
@@ -27,10 +29,11 @@ from pyboinc.app_versions.installed_packages import (
     PackageNeeds,
     declared_modules,
 )
+from pyboinc.app_versions.wheels import marker_environment, package_name
 from pyboinc.introspection.user_code import is_users_file
 from pyboinc.slave.stamps import Stamp
 
-LARGE_PACKAGE_BYTES = 200_000_000
+MAX_UNREQUESTED_BYTES = 200_000_000
 
 _MODULE_PATTERN = re.compile(r"^(\w+)[/.](?:[^,]*\.)?(?:py|so|pyd),", re.MULTILINE)
 _SIZE_PATTERN = re.compile(r",([0-9]+)$", re.MULTILINE)
@@ -45,6 +48,10 @@ class ListedDistribution(NamedTuple):
     entry_points: str
     size: int
     is_own: bool
+
+    @property
+    def is_held_back(self) -> bool:
+        return self.is_own or self.size > MAX_UNREQUESTED_BYTES
 
 
 def list_distributions() -> list[ListedDistribution]:
@@ -91,34 +98,70 @@ class Environment:
         self._installed = installed
         self._platforms = platforms
         self._needs: dict[frozenset[str], PackageNeeds] = {}
+        self._required_names: dict[tuple[InstalledPackage, str], set[str]] = {}
 
-    def in_use(self, requested: Iterable[str]) -> PackageNeeds:
-        """Return the packages that this process has imported, and those of *requested* modules."""
-        public = (name for each in list_distributions() if not each.is_own for name in each.modules)
-        return self._needs_of({*filter(_is_imported_library, public), *requested})
+    def imported(self) -> set[InstalledPackage]:
+        """Return the packages that this process has imported, unless they are held back."""
+        listed = list_distributions()
+        modules = (name for each in listed if not each.is_held_back for name in each.modules)
+        needs = self.needs_of(filter(_is_imported_library, modules))
+        held_back = {each.name for each in listed if each.is_held_back}
+        return {package for package in needs if package.name not in held_back}
 
-    def worth_uploading(self, requested: Iterable[str]) -> set[InstalledPackage]:
-        """Return those in use that are packed here if the lab can't fetch them."""
-        large = {each.name for each in list_distributions() if each.size > LARGE_PACKAGE_BYTES}
-        small = {package for package in self.in_use(()) if package.name not in large}
-        return small.union(self._needs_of(requested))
+    @cached_property
+    def from_index(self) -> set[InstalledPackage]:
+        """The packages that the lab may be able to fetch, unless they are held back."""
+        packages = set()
+        for each in list_distributions():
+            with suppress(OSError, ValueError, KeyError):  # it is damaged, or has just come
+                package = None if each.is_held_back else self._installed.package(each.name)
+                if package and (package.fingerprint or package.sample):
+                    packages.add(package)
+        return set(filterfalse(_is_backport, packages))
 
-    def _needs_of(self, modules: Iterable[str]) -> PackageNeeds:
+    def complete(
+        self, optional: Collection[InstalledPackage], others: PackageNeeds
+    ) -> PackageNeeds:
+        """Return the *optional* packages whose requirements are among them or the *others*.
+
+        A library that finds a package would fail if that could not be imported.
+        """
+        result: PackageNeeds = {}
+        for platform in self._platforms:
+            provided = {each.name for each in others if platform in others[each]}
+            kept = {each: self._requirements(each, platform) for each in optional}
+            while True:
+                names = provided.union(each.name for each in kept)
+                if all(kept[each] <= names for each in kept):
+                    break
+                kept = {each: kept[each] for each in kept if kept[each] <= names}
+            for package in kept:
+                result.setdefault(package, {})[platform] = []
+        return result
+
+    def _requirements(self, package: InstalledPackage, platform: str) -> set[str]:
+        """Return the names of those on *platform*, except any that it does without here."""
+        if (package, platform) not in self._required_names:
+            markers = marker_environment(platform, python_version()) | {"extra": ""}
+            names = set()
+            for requirement in package.requires:
+                name = package_name(requirement.name)
+                marker = requirement.marker
+                with suppress(ValueError):  # the marker cannot be evaluated
+                    is_foreign = bool(marker and not marker.evaluate({"extra": ""}))
+                    applies = not marker or marker.evaluate(markers)
+                    if applies and (is_foreign or name in self._installed.distributions):
+                        names.add(name)
+            self._required_names[package, platform] = names
+        return self._required_names[package, platform]
+
+    def needs_of(self, modules: Iterable[str]) -> PackageNeeds:
+        """Return the packages of these *modules*, with their dependencies."""
         names = frozenset(modules)
         if names not in self._needs:
-            self._needs[names] = _sendable(self._installed.needs(self._platforms, sorted(names)))
+            needs = self._installed.needs(self._platforms, sorted(names))
+            self._needs[names] = {each: needs[each] for each in needs if not _is_backport(each)}
         return self._needs[names]
-
-    def others(self) -> PackageNeeds:
-        """Return the packages that are sent although nothing has imported them."""
-        needs: PackageNeeds = {}
-        for each in list_distributions():
-            if not each.is_own and each.size <= LARGE_PACKAGE_BYTES:
-                with suppress(OSError, ValueError, KeyError):  # it is damaged, or has just come
-                    package = self._installed.package(each.name)
-                    if package.fingerprint or package.sample:
-                        needs[package] = {platform: [] for platform in self._platforms}
-        return _sendable(needs)
 
 
 def _is_imported_library(name: str) -> bool:
@@ -126,10 +169,6 @@ def _is_imported_library(name: str) -> bool:
     return name in sys.modules and not any(is_users_file(str(path)) for path in locations_of(name))
 
 
-def _sendable(needs: PackageNeeds) -> PackageNeeds:
-    """Leave out backports such as ``pathlib``, which on a host would replace Python's module."""
-    return {
-        package: platforms
-        for package, platforms in needs.items()
-        if sys.stdlib_module_names.isdisjoint(package.modules)
-    }
+def _is_backport(package: InstalledPackage) -> bool:
+    """Whether on a host it would replace a module of Python's own, such as ``pathlib``."""
+    return not sys.stdlib_module_names.isdisjoint(package.modules)

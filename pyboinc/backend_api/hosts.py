@@ -27,6 +27,8 @@ class Hosts:
     """Whether a new job reaches them within seconds."""
     are_managed: bool = False
     """Whether a lab's server knows them all, and matches each program to their platforms."""
+    take_environment: bool = False
+    """Whether they get the user's packages besides those that a job's code imports."""
     are_simulated: bool = False
     """Whether they work in virtual time, so that nothing may depend on a measured duration."""
     take_large_files: bool = False

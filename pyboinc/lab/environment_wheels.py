@@ -16,7 +16,7 @@ import stat
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import deepcopy
 from io import BytesIO
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from zipfile import BadZipFile, ZipFile
 
 from pyboinc.app_versions.wheels import NeededPackage, add_compressed, runs_on
@@ -59,7 +59,7 @@ class EnvironmentWheels:
 
     async def select(self, python: str) -> list[int]:
         """Choose the wheels; return the indexes of the packages that the lab can't fetch."""
-        selector = WheelSelector(self._store)
+        selector = WheelSelector(self._store, is_optional=True)
         return await selector.add_available(self._packages, python, self._platforms)
 
     async def bundle(self) -> dict[str, list[EnvironmentWheel]]:
@@ -106,14 +106,20 @@ def _groups(wheels: Iterable[Wheel], platform: str) -> Iterator[tuple[list[int],
 
 
 def _merge(wheels: Iterable[Path], directory: Path) -> Path:
-    """Write a zip with the members of all *wheels*.  Of two with one name, the first is kept."""
+    """Write a zip with the members of all *wheels*.
+
+    As on a host, the first is kept if two wheels have a file or a directory of one name.
+    """
     target = directory / "bundle.zip"
-    names: set[str] = set()
+    files: set[PurePosixPath] = set()
+    directories: set[PurePosixPath] = set()
     with ZipFile(target, "w") as bundle:
-        for path in wheels:
-            for name, content, is_executable in _members_of(path):
-                if name not in names:
-                    names.add(name)
+        for wheel in wheels:
+            for name, content, is_executable in _members_of(wheel):
+                path = PurePosixPath(name)
+                if path not in directories and files.isdisjoint([path, *path.parents]):
+                    files.add(path)
+                    directories.update(path.parents)
                     add_compressed(bundle, name, BytesIO(content), is_executable)
     return target
 

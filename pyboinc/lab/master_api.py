@@ -290,6 +290,7 @@ class MasterApi:
         hosts = await self._batches.list_hosts()
         return {
             "forwards": self._batches.has_real_project,
+            "takes_environment": True,
             "hosts": {host.name: (host.cpus, host.last_rpc) for host in hosts},
             "gpu_hosts": {host.name: (host.gpus, host.last_rpc) for host in hosts if host.gpus},
         }

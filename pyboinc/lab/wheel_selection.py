@@ -32,10 +32,14 @@ from pyboinc.lab.wheel_store import Wheel, WheelStore
 
 
 class WheelSelector:
-    """Chooses among the wheels that *store* has, or can fetch."""
+    """Chooses among the wheels that *store* has, or can fetch.
 
-    def __init__(self, store: WheelStore) -> None:
+    *is_optional* says that jobs can do without them; see :meth:`WheelStore.fetch`.
+    """
+
+    def __init__(self, store: WheelStore, is_optional: bool = False) -> None:
         self._store = store
+        self._is_optional = is_optional
 
     async def add(
         self, packages: list[NeededPackage], python: str, platforms: Mapping[str, PlatformPackages]
@@ -54,9 +58,12 @@ class WheelSelector:
     ) -> list[int]:
         """Like :meth:`add`, but a platform does without a package for which there is no wheel."""
         wanted = await self._add_wheels(packages, python, platforms)
-        for name in [] if wanted else platforms:
-            platforms[name].obstacles.clear()
-            await self._add_requirements(python, name, platforms[name])
+        for name, platform in () if wanted else platforms.items():
+            platform.obstacles.clear()
+            # The wheel for a conda package may require a large one that the master has held back.
+            named = {text for package in packages for text in package.platforms.get(name, ())}
+            platform.absent = [text for text in platform.absent if text in named]
+            await self._add_requirements(python, name, platform)
         return wanted
 
     async def _add_wheels(
@@ -143,7 +150,8 @@ class WheelSelector:
         self, package: NeededPackage, python: str, tags: list[str]
     ) -> Wheel | str:
         requirement = f"{package.name}=={package.version}"
-        return await self._store.fetch(requirement, python.rpartition(".")[0], tags)
+        minor = python.rpartition(".")[0]
+        return await self._store.fetch(requirement, minor, tags, is_optional=self._is_optional)
 
     async def _add_requirements(self, python: str, name: str, platform: PlatformPackages) -> None:
         """Add the wheels for the absent requirements of the *platform* called *name*."""

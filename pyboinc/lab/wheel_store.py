@@ -51,6 +51,7 @@ _T = TypeVar("_T")
 _CLAUSE_PATTERN = re.compile("(==|!=|~=|<=|>=|<|>)[A-Za-z0-9][A-Za-z0-9.*+!_-]*")
 # The reasons why there is no wheel are phrases that a package's name completes.
 _NO_WHEEL = "the index has no wheel of"
+_UNREACHABLE = "the lab can't reach its index for"
 
 _MAX_PIP_PROCESSES = 4
 _RETRY_SECONDS = 120.0
@@ -168,11 +169,17 @@ class WheelStore:
         return False
 
     async def fetch(
-        self, text: str, python: str, tags: Sequence[str], ignores_requires_python: bool = True
+        self,
+        text: str,
+        python: str,
+        tags: Sequence[str],
+        ignores_requires_python: bool = True,
+        is_optional: bool = False,
     ) -> Wheel | str:
         """Return the index's wheel for the requirement *text*, or the reason why there is none.
 
-        The download continues if the caller is cancelled, and a later call waits for it.
+        The download continues if the caller is cancelled, and a later call waits for it.  If the
+        wheel *is_optional*, nobody is kept waiting for an index that has just been unreachable.
         """
         requirement = _requirement_for_pip(text)
         if requirement is None:
@@ -187,7 +194,10 @@ class WheelStore:
         retry_time, reason = self._failures.get(cache_file, (0.0, ""))
         if time.monotonic() < retry_time:
             return reason
-        return await self._run_once(cache_file, partial(self._download, download, cache_file))
+        if is_optional and self.may_be_offline:
+            return _UNREACHABLE
+        fetch = partial(self._download, download, cache_file, is_optional)
+        return await self._run_once(cache_file, fetch)
 
     async def obtain(self, key: str, make: Callable[[Path], Awaitable[Path]]) -> Wheel:
         """Return the zip that is stored for *key*, or else the one of ``make(empty_directory)``."""
@@ -223,7 +233,9 @@ class WheelStore:
             task.add_done_callback(lambda _: self._fetches.pop(cache_file))
         return asyncio.shield(self._fetches[cache_file])
 
-    async def _download(self, download: PipDownload, cache_file: Path) -> Wheel | str:
+    async def _download(
+        self, download: PipDownload, cache_file: Path, is_optional: bool
+    ) -> Wheel | str:
         """Add the one requirement of *download* to a run of pip that has not begun yet."""
         (requirement,) = download.requirements
         name = Requirement(requirement).name
@@ -234,11 +246,18 @@ class WheelStore:
             run = _PipRun(members, asyncio.create_task(self._download_all(options, members)))
             self._waiting_runs[options] = run
         run.members[name] = requirement, cache_file
-        return (await run.task)[name]
+        if (wheel := (await run.task).get(name)) or is_optional:
+            return wheel or _UNREACHABLE
+        return (await self._download_all(options, {name: run.members[name]}))[name]
 
     async def _download_all(
         self, options: PipDownload, members: Mapping[str, tuple[str, Path]]
     ) -> dict[str, Wheel | str]:
+        """Return a wheel or a reason for each member; nothing if several meet a network error.
+
+        That error may be harmless, and another member's wheel missing.  Trying one member after the
+        other would tell, but would take minutes for each dozen if the index is down.
+        """
         async with self._pip_slots:
             self._waiting_runs.pop(options, None)
             download = options._replace(requirements=[text for text, _ in members.values()])
@@ -249,7 +268,10 @@ class WheelStore:
                 TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=self._directory) as scratch,
             ):
                 errors = await _run_pip(download, scratch)
-                if len(members) > 1 and not os.listdir(scratch) and UNREACHABLE not in errors:
+                if len(members) > 1 and not os.listdir(scratch):
+                    if UNREACHABLE in errors:
+                        self._unreachable_until = time.monotonic() + _RETRY_SECONDS
+                        return {}
                     errors = await _run_pip(download._replace(skips_missing=True), scratch)
                 for path in Path(scratch).glob("*.whl"):
                     name = canonicalize_name(path.name.partition("-")[0])
@@ -275,7 +297,7 @@ class WheelStore:
             errors.strip().rpartition("\n")[2],
         )
         is_unreachable = UNREACHABLE in errors
-        reason = "the lab can't reach its index for" if is_unreachable else _NO_WHEEL
+        reason = _UNREACHABLE if is_unreachable else _NO_WHEEL
         retry_time = time.monotonic() + _RETRY_SECONDS
         self._failures |= {cache_file: (retry_time, reason) for _, cache_file in lacking}
         if is_unreachable:

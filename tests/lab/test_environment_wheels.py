@@ -14,8 +14,9 @@ import pytest
 from package_site import DIGEST, LINUX, LINUX_TAG, Site, files_of
 
 from pyboinc.app_versions import WINDOWS, environment, installed_packages
+from pyboinc.app_versions.wheels import UNREACHABLE
 from pyboinc.errors import BackendError
-from pyboinc.lab import environment_wheels, software
+from pyboinc.lab import environment_wheels, software, wheel_store
 from pyboinc.slave import package_cache
 
 EDITABLE = {"direct_url.json": json.dumps({"url": "file:///src/mine.whl"})}
@@ -31,10 +32,12 @@ def small_environment(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     add(site, "waves-1.0")
 
 
-def add(site: Site, release: str, is_published: bool = True, **options: str) -> None:
-    site.install(files_of(release, **options))
+def add(
+    site: Site, release: str, *requires: str, is_published: bool = True, **options: str
+) -> None:
+    site.install(files_of(release, *requires, **options))
     if is_published:
-        site.publish(release, **options)
+        site.publish(release, *requires, **options)
 
 
 def job_on(site: Site, **fields) -> list[bytes]:
@@ -56,7 +59,7 @@ def modules_in(wheels: list[bytes]) -> str:
     ("kind", "unused", "imported", "requested"),
     [
         ("from the index", True, True, True),
-        ("large", False, True, True),
+        ("large", False, False, True),
         ("not in the index", False, True, True),
         ("large and not in the index", False, False, True),
         ("own", False, False, True),
@@ -69,10 +72,11 @@ def test_which_packages_a_host_gets(site, monkeypatch, kind, use, unused, import
     text = "#" * 1000 if "large" in kind else ""
     text = "db_pass" + 'word = "dummy-4711-words"' if "credential" in kind else text
     tag = "macosx_11_0_arm64" if "platform" in kind else "any"
-    add(site, "tides-1.0", "not in" not in kind and "own" not in kind, text=text, tag=tag)
+    is_published = "not in" not in kind and "own" not in kind
+    add(site, "tides-1.0", is_published=is_published, text=text, tag=tag)
     if "own" in kind:
         site.install({f"tides-1.0.dist-info/{name}": EDITABLE[name] for name in EDITABLE})
-    monkeypatch.setattr(environment, "LARGE_PACKAGE_BYTES", 500)
+    monkeypatch.setattr(environment, "MAX_UNREQUESTED_BYTES", 500)
     if use == "imported":
         monkeypatch.setitem(sys.modules, "tides", module_from_spec(find_spec("tides")))
     site.bench.client().ask()
@@ -80,6 +84,43 @@ def test_which_packages_a_host_gets(site, monkeypatch, kind, use, unused, import
     site.prepare(batch, "waves", requested=["tides"] if use == "requested" else [])
     is_sent = {"unused": unused, "imported": imported, "requested": requested}[use]
     assert modules_in(job_on(site)) == ("tides waves" if is_sent else "waves")
+
+
+def test_package_stays_behind_with_one_that_it_requires(site, monkeypatch):
+    monkeypatch.setattr(environment, "MAX_UNREQUESTED_BYTES", 500)
+    add(site, "tensors-1.0", text="#" * 1000)
+    add(site, "vision-1.0", "tensors")
+    add(site, "models-1.0", "vision")
+    add(site, "bars-1.0", "colours; sys_platform == 'win32'", "waves", "uninstalled")
+    site.bench.client(platforms=(WINDOWS,)).ask()
+    site.bench.client().ask()
+    site.submit("waves")
+    assert modules_in(job_on(site)) == "bars waves"
+    assert modules_in(job_on(site, platforms=(WINDOWS,))) == "waves"
+
+
+def test_network_error_in_a_shared_run_of_pip_fails_no_required_package(site, monkeypatch):
+    run_pip = wheel_store._run_pip
+
+    async def fail_if_shared(download, directory):
+        return UNREACHABLE if len(download.requirements) > 1 else await run_pip(download, directory)
+
+    monkeypatch.setattr(wheel_store, "_run_pip", fail_if_shared)
+    for name in "tides", "reefs", "sands":
+        add(site, f"{name}-1.0")
+    site.submit("waves", "tides")
+    assert sorted(site.lookups) == ["tides==1.0", "waves==1.0"]
+    assert modules_in(job_on(site)) == "tides waves"
+
+
+@pytest.mark.parametrize("names", [("LICENSE", "LICENSE/MIT"), ("LICENSE/MIT", "LICENSE")])
+def test_bundle_has_no_file_in_the_place_of_a_directory(tmp_path, names):
+    wheels = [tmp_path / "first", tmp_path / "second"]
+    for path, name in zip(wheels, names, strict=True):
+        with ZipFile(path, "w") as wheel:
+            wheel.writestr(name, "")
+    with ZipFile(environment_wheels._merge(wheels, tmp_path)) as bundle:
+        assert bundle.namelist() == [names[0]]
 
 
 def test_backport_does_not_replace_pythons_own_module(site):

@@ -601,7 +601,11 @@ def hosts_of_lab(greeting: Mapping[str, Any]) -> Hosts:
     # advice on installing app versions at a project.
     if greeting.get("forwards", "after_adding" in greeting):
         return FORWARDING_LAB
-    return replace(LAB, take_large_files=bool(greeting.get("files_and_cores")))
+    return replace(
+        LAB,
+        take_large_files=bool(greeting.get("files_and_cores")),
+        take_environment=bool(greeting.get("takes_environment")),
+    )
 
 
 def _check_not_expired(fields: Any) -> Any:

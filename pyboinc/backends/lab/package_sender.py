@@ -106,7 +106,7 @@ class PackageSender:
         if (digest, frozenset(imports)) in self._prepared:
             return
         required = self._installed.needs(self._platforms, imports)
-        optional, uploadable = self._optional_packages(required, requested)
+        packages = sorted(required, key=lambda package: package.name)
         fields = {
             "digest": digest,
             "description": description,
@@ -117,10 +117,9 @@ class PackageSender:
         if programs is not None:
             fields["programs"] = programs._asdict()
         while True:
-            packages = sorted(required, key=lambda package: package.name)
             fields["packages"] = [self._describe(each, required[each]) for each in packages]
-            left_out = self._unsendable | self._unfetched.difference(uploadable)
-            others = [package for package in optional if package not in left_out]
+            optional, uploadable = self._optional_packages(required, requested)
+            others = sorted(optional, key=lambda package: package.name)
             if self._environment:
                 fields["environment"] = [self._describe(each, optional[each]) for each in others]
             reply = self._post("packages", fields, b"")
@@ -148,13 +147,19 @@ class PackageSender:
         if self._environment is None:
             return {}, set()
         try:
-            in_use = self._environment.in_use(requested)
-            uploadable = self._environment.worth_uploading(requested)
+            imported = self._environment.imported()
+            missed = self._environment.needs_of(requested)
         except (OSError, ValueError) as error:
             self._say_once(printable_line(f"one of your installed packages is damaged: {error}"))
             return {}, set()
+        uploadable = {*imported, *missed}
+        left_out = self._unsendable | (self._unfetched - uploadable)
+        missed = {each: missed[each] for each in missed if each not in left_out}
+        candidates = self._environment.from_index | imported
+        sendable = [package for package in candidates if package not in left_out]
+        complete = self._environment.complete(sendable, required | missed)
         optional: PackageNeeds = {}
-        for package, platforms in (self._environment.others() | in_use).items():
+        for package, platforms in (complete | missed).items():
             if names := [name for name in platforms if name not in required.get(package, ())]:
                 optional[package] = {name: platforms[name] for name in names}
         return optional, uploadable

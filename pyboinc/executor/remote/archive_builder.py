@@ -100,7 +100,7 @@ class ArchiveBuilder:
         )
         self._included = IncludeMatches(needs, settings)
         self.updates = ArchiveUpdates(needs, settings, self._included, self.reports)
-        may_send_more = hosts.are_managed and needs.rules.grants_requests
+        may_send_more = hosts.take_environment and needs.rules.grants_requests
         self._lists_packages = may_send_more and not settings.minimal_packages
         self._has_told_of_initializer = False
         self._announced_suffixes: set[str] = set()  # of the files that were sent on request

@@ -1,8 +1,11 @@
 """Stops a call that imports a package which the user has installed, but which was not sent.
 
-The call is then sent again with that package.  Until it is imported, such a package looks
-installed: ``find_spec`` finds it, and ``importlib.metadata`` has its version and entry points.  A
-library that only asks therefore costs no download, and decides as it does on the user's computer.
+The call is then sent again with that package.  During a call, such a package looks installed until
+it is imported: ``find_spec`` finds it, and ``importlib.metadata`` has its version and entry points.
+A library that only asks therefore costs no download, and decides as on the user's computer.
+
+Before the first call, a failed import could not be reported.  So the package is absent then.  If a
+library looks for one that the user's program has imported, the job's calls report it unrun.
 
 Subprocesses and forks of the job do not see these packages.
 """
@@ -16,7 +19,7 @@ import sys
 import threading
 from contextlib import contextmanager
 from importlib.machinery import ModuleSpec, PathFinder
-from typing import Any, Iterator, NamedTuple, Sequence
+from typing import Any, Container, Iterator, NamedTuple, Sequence
 
 from pyboinc.errors import SlaveError
 from pyboinc.slave.files import read_bytes
@@ -43,9 +46,13 @@ class Listing(NamedTuple):
 
 
 class UnsentPackages:
-    """The last import finder, which is asked only for what this host lacks."""
+    """The last import finder, which is asked only for what this host lacks.
 
-    def __init__(self, listing: Listing) -> None:
+    The user's program has *imported* these modules.
+    """
+
+    def __init__(self, listing: Listing, imported: Container[str]) -> None:
+        self._imported = imported
         listed = {name for _, _, modules, _ in listing.distributions for name in modules}
         self._optional = listed.difference(listing.required)
         self._available = self._optional.difference(listing.requested)
@@ -92,12 +99,18 @@ class UnsentPackages:
     # The protocols of a finder and a loader.
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> Any:
-        loader: Any = self
-        return ModuleSpec(name, loader, origin="not sent") if self._can_get(name) else None
+        if not self._can_get(name):
+            return None
+        if self._is_in_call:
+            loader: Any = self
+            return ModuleSpec(name, loader, origin="not sent")
+        if name in self._imported:
+            self.missed.add(name)
+        return None
 
     def create_module(self, spec: ModuleSpec) -> None:
         self.missed.add(spec.name)
-        if self._is_in_call and threading.current_thread() is threading.main_thread():
+        if threading.current_thread() is threading.main_thread():
             raise CallStopped
         raise ModuleNotFoundError(f"No module named {spec.name!r}", name=spec.name)
 
@@ -106,7 +119,8 @@ class UnsentPackages:
 
     def find_distributions(self, context: Any = None) -> Iterator[Any]:
         wanted = re.sub("[-_.]+", "-", getattr(context, "name", None) or "").lower()
-        if self._process == os.getpid() and getattr(context, "path", sys.path) == sys.path:
+        is_asked_by_call = self._is_in_call and self._process == os.getpid()
+        if is_asked_by_call and getattr(context, "path", sys.path) == sys.path:
             for name, version, modules, entry_points in self._distributions:
                 if wanted in ("", name) and not any(map(PathFinder.find_spec, modules)):
                     yield _distribution(name, version, entry_points)

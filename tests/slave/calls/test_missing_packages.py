@@ -25,7 +25,7 @@ def import_script(monkeypatch: pytest.MonkeyPatch) -> ImportScript:
     def run(source: str) -> dict[str, Any]:
         variables = {"__name__": "__mp_main__"}
         with missing_packages.stand_ins_for(
-            ["absent", "pytest"], {"__main__"}, "/job", UnsentPackages(Listing())
+            ["absent", "pytest"], {"__main__"}, "/job", UnsentPackages(Listing(), ())
         ):
             exec(source, variables)
         return variables

@@ -19,6 +19,7 @@ DISTRIBUTIONS = [
     ("library", "1", ["library"], ""),
 ]
 OPTIONAL = "try:\n import unsent\nexcept ImportError:\n pass"
+ASKING = "from importlib.util import find_spec\nif find_spec('unsent'):\n import unsent"
 METADATA = "from importlib.metadata import version, entry_points\n"
 
 
@@ -31,20 +32,22 @@ def run_job(monkeypatch, tmp_path):
     monkeypatch.setattr(sys, "meta_path", [*sys.meta_path])
     (tmp_path / "broken.py").write_text("raise ImportError('libGL.so.1: cannot open')")
     (tmp_path / "library.py").write_text(OPTIONAL)
+    (tmp_path / "asking.py").write_text(ASKING)
     monkeypatch.syspath_prepend(tmp_path)
 
-    def run(script, call, fails=None, **fields):
-        packages = UnsentPackages(Listing(DISTRIBUTIONS, **fields))
+    def run(script, call, fails=None, imported=("unsent", "broken"), **fields):
+        packages = UnsentPackages(Listing(DISTRIBUTIONS, **fields), imported)
         packages.install()
         variables = {"__name__": "__mp_main__"}
-        with missing_packages.stand_ins_for(["unsent", "broken"], {"__main__"}, "/job", packages):
+        with missing_packages.stand_ins_for(imported, {"__main__"}, "/job", packages):
             exec(script, variables)
         with pytest.raises(fails) if fails else nullcontext(), packages.watching():
             exec(call, variables)
         return packages.missed
 
     yield run
-    sys.modules.pop("library", None)
+    for name in "library", "asking":
+        sys.modules.pop(name, None)
 
 
 @pytest.mark.parametrize(
@@ -55,6 +58,8 @@ def run_job(monkeypatch, tmp_path):
         ("", "try:\n import unsent\nexcept BaseException:\n pass"),
         ("", "import library"),
         ("import library", ""),
+        ("import asking", ""),
+        ("", "import asking"),
         ("import unsent", "unsent.solve()"),
         (METADATA, "entry_points(group='waves.engines')['fast'].load()"),
     ],
@@ -74,6 +79,10 @@ def test_call_that_needs_the_package_reports_it(run_job, script, call):
 )
 def test_call_that_does_not_use_the_package_succeeds(run_job, script, call):
     assert run_job(script, call) == set()
+
+
+def test_package_that_the_program_has_not_imported_is_absent_before_the_calls(run_job):
+    assert run_job("import asking, library", "", imported=()) == set()
 
 
 def test_package_that_the_lab_could_not_send_is_missing_as_usual(run_job):
