@@ -393,7 +393,7 @@ def test_members(pyboinc_project, pyboinc_simulate):
     assert project.add(program="app/app_master.py") == project.path / "app_master.py"
     run = project.run("app_master.py", "--workers=1")
     keywords = dict(hosts=3, master_crashes=0, crash_at=(), every_crash_point=False, arguments=())
-    keywords |= dict(seeds=1, check=True)
+    keywords |= dict(seeds=1, check=True, sample=None)
     simulated = pyboinc_simulate(program="app/app_master.py", seed=3, failure_rate=0.1, **keywords)
     assert run.stdout == simulated.stdout == "The answer is 506\\n"
     assert (run.exit_code, simulated.exit_code, simulated.jobs, project.seed) == (0, 0, 12, 5)

@@ -60,7 +60,7 @@ class ImportedProgram:
         self.is_resumed = False
         self.paths = HostPaths(root, self.directory)
         self.home = Home(self.manifest, self.directory)
-        self.packages = UnsentPackages(Listing.of(archive), self.manifest["packages"])
+        self.packages = UnsentPackages(Listing.of(archive), self.manifest.get("packages", ()))
 
     @property
     def output_roots(self) -> list[str]:
