@@ -34,7 +34,7 @@ def stop_when_serving(lab: LabSite) -> Run:
 
 def check_downloads(lab: LabSite, job: Path, version: str) -> None:
     """Start a batch, and check that each platform's computer downloads its own *version*."""
-    master = start_master(make_program(job, 40), lab.invite("ann"))
+    master = start_master(make_program(job, 40), lab.invite("ann"), "--minimal-packages")
     try:
         for number, platform in enumerate(TARGETS):
             computer = OfficeComputer(lab.address, lab.password, number, platform=platform)

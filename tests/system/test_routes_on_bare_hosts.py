@@ -77,6 +77,8 @@ def describe(number):
     return [plugin.load()() for plugin in plugins]
 
 if __name__ == "__main__":
+    from pyboinc.app_versions import environment
+    environment.MAX_UNREQUESTED_BYTES = 1_000_000  # the tests' own packages would take minutes
     with Pool(skip_trial=True) as pool:
         print(pool.map(describe, range(3)))
 """
@@ -116,6 +118,7 @@ def check_late_imports(path: Path, **environ: str) -> None:
     workdir = Workdir(path / "plugins", {"load.py": PLUGIN_SCRIPT})
     workdir.timeout = 240
     environ["PYTHONPATH"] = str(path / "site-packages")
+    del environ["PYBOINC_MINIMAL_PACKAGES"]
     run = workdir.run("--lab", environ=environ, command=(sys.executable, "load.py"))
     assert (run.code, run.stdout) == (0, "[[], [], ['tqdm']]\n"), run
     assert run.stderr.count("also imports") == run.stderr.count("also imports rocks,") == 1, run
@@ -159,7 +162,7 @@ def test_script_runs_in_a_lab_whose_host_has_no_python(tmp_path: Path) -> None:
     lab = LabSite(tmp_path, "--while-in-use", makes_keys=True)
     try:
         with host.attached(f"--acct_mgr attach {lab.address.url} office {lab.password}"):
-            ann = lab.invite("ann")
+            ann = lab.invite("ann") | {"PYBOINC_MINIMAL_PACKAGES": "1"}
             assert "takes this to the lab's computers" in check_script(workdir, "--lab", **ann)
             assert "_0_r1" in host.log.read_text(), "it uploads sealed outputs"
 

@@ -403,7 +403,7 @@ def test_inputs_that_are_too_large_for_each_host_go_only_to_the_calls_that_miss_
     return Path(f"{argument}.in").read_text()"""
     workdir = script(tmp_path, body)
     source = workdir / "fit.py"
-    limit = "import pyboinc.executor.remote.trials.input_trials as t; t.MAX_BYTES_FOR_EACH_HOST = 2"
+    limit = "function_trial.MAX_BYTES_FOR_EACH_HOST = 2"
     source.write_text(source.read_text().replace("    with Exec", f"    {limit}\n    with Exec"))
     for number in range(4):
         (workdir / f"{number}.in").write_text(str(number))
