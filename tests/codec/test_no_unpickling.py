@@ -82,6 +82,7 @@ ALLOWED = {
         }.items()
         for name in names
     },
+    ("pyboinc/slave/calls/worker_name.py", "multiprocessing.current_process"): "only renames it",
     ("pyboinc/joblib_backend.py", "multiprocessing.get_context"): "only chooses a start method",
     **{
         (f"pyboinc/{file}.py", f"multiprocessing.{name}"): (
