@@ -19,7 +19,7 @@ from io import BytesIO
 from pathlib import Path, PurePosixPath
 from zipfile import BadZipFile, ZipFile
 
-from pyboinc.app_versions.wheels import NeededPackage, add_compressed, runs_on
+from pyboinc.app_versions.wheels import NeededPackage, add_compressed
 from pyboinc.errors import BackendError
 from pyboinc.lab.platform_packages import PlatformPackages
 from pyboinc.lab.software import EnvironmentWheel
@@ -36,8 +36,7 @@ _BUNDLE_BYTES = 32_000_000
 class EnvironmentWheels:
     """Adds *packages* to a copy of the *required* ones of each platform.
 
-    Only the *present* platforms get them.  If the lab has no computers yet, those are taken to be
-    like the author's.
+    Only the *present* platforms get them, because fetching them for all would take minutes.
     """
 
     def __init__(
@@ -51,7 +50,7 @@ class EnvironmentWheels:
         self._packages = packages
         self._platforms = {
             name: deepcopy(required[name])
-            for name in present or _platforms_of_author(packages, required)
+            for name in present
             if packages and not required[name].obstacles
         }
         for platform in self._platforms.values():
@@ -78,11 +77,6 @@ class EnvironmentWheels:
             return await asyncio.to_thread(_merge, map(self._store.path_of, digests), directory)
 
         return await self._store.obtain(f"bundle {digests}", merge)
-
-
-def _platforms_of_author(packages: Iterable[NeededPackage], platforms: Iterable[str]) -> list[str]:
-    compiled = [package.tags for package in packages if package.tags not in ([], ["any"])]
-    return [name for name in platforms if all(runs_on(tags, name) for tags in compiled)]
 
 
 def _groups(wheels: Iterable[Wheel], platform: str) -> Iterator[tuple[list[int], list[Wheel]]]:

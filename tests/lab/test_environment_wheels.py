@@ -29,6 +29,7 @@ def small_environment(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(installed_packages, "distributions", lambda: distributions(path=path))
     site.sends_environment = True
     site.runs_pip = False
+    site.bench.client().ask()  # a Linux host
     add(site, "waves-1.0")
 
 
@@ -79,7 +80,6 @@ def test_which_packages_a_host_gets(site, monkeypatch, kind, use, unused, import
     monkeypatch.setattr(environment, "MAX_UNREQUESTED_BYTES", 500)
     if use == "imported":
         monkeypatch.setitem(sys.modules, "tides", module_from_spec(find_spec("tides")))
-    site.bench.client().ask()
     batch = site.submit("waves")
     site.prepare(batch, "waves", requested=["tides"] if use == "requested" else [])
     is_sent = {"unused": unused, "imported": imported, "requested": requested}[use]
@@ -93,7 +93,6 @@ def test_package_stays_behind_with_one_that_it_requires(site, monkeypatch):
     add(site, "models-1.0", "vision")
     add(site, "bars-1.0", "colours; sys_platform == 'win32'", "waves", "uninstalled")
     site.bench.client(platforms=(WINDOWS,)).ask()
-    site.bench.client().ask()
     site.submit("waves")
     assert modules_in(job_on(site)) == "bars waves"
     assert modules_in(job_on(site, platforms=(WINDOWS,))) == "waves"
@@ -121,6 +120,16 @@ def test_bundle_has_no_file_in_the_place_of_a_directory(tmp_path, names):
             wheel.writestr(name, "")
     with ZipFile(environment_wheels._merge(wheels, tmp_path)) as bundle:
         assert bundle.namelist() == [names[0]]
+
+
+def test_platform_without_hosts_gets_the_environment_with_the_next_archive(site):
+    add(site, "tides-1.0")
+    batch = site.submit("waves")
+    catalogue = batch.hosted.project.catalogue
+    assert list(catalogue.plan.environments[DIGEST]) == [LINUX]
+    site.bench.client(platforms=(WINDOWS,)).ask()
+    site.prepare(batch, "waves")
+    assert modules_in(job_on(site, platforms=(WINDOWS,))) == "tides waves"
 
 
 def test_backport_does_not_replace_pythons_own_module(site):
