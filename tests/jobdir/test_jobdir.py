@@ -364,9 +364,9 @@ def test_files_named_like_outcomes_block_new_batch(directory: JobDirectory) -> N
 
 
 def test_fresh_forgets_which_jobs_created_files(directory: JobDirectory) -> None:
-    directory.creators.set("/work/a.csv", "0")
+    directory.creators.set("/study/a.csv", "0")
     directory.set_batch_aside()
-    assert directory.creators.get("/work/a.csv") == ""
+    assert directory.creators.get("/study/a.csv") == ""
 
 
 def test_fresh_moves_whole_batch_to_previous(directory: JobDirectory) -> None:

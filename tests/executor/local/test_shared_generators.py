@@ -255,7 +255,8 @@ def plain(seed):
     return lambda *_: generator.random()
 
 def nested(seed):
-    inner, generator = plain(seed), np.random.default_rng(seed)
+    inner = plain(seed)
+    generator = np.random.default_rng(seed)
     @wraps(plain)
     def draw():
         child = generator.bit_generator.seed_seq.spawn(1)[0]
