@@ -408,7 +408,8 @@ def test_pip_is_asked_only_for_a_name_and_versions(
     commands = []
 
     async def record(download: PipDownload, directory: str) -> str:
-        commands.append(download.selection)
+        (abi,) = (word for word in download.command(directory) if word.startswith("--abi"))
+        commands.append([*download.selection, abi])
         return ""
 
     monkeypatch.setattr(wheel_store, "_run_pip", record)
@@ -425,10 +426,11 @@ def test_pip_is_asked_only_for_a_name_and_versions(
         prepare_generated(site, batch, **{name: mutator.value(value)})
 
     assert "waves==1+x_zip" in [arguments[0] for arguments in commands]
-    for requirement, python, *platforms in commands:
+    for requirement, python, *platforms, abi in commands:
         assert re.fullmatch(r"[a-z0-9][\w.*+!<>=~,-]*", requirement), requirement
         assert not re.search(r"===|\.(zip|gz|whl)\b", requirement), requirement
         assert python == f"--python-version={PYTHON_VERSION}"
+        assert abi == f"--abi=cp{PYTHON_VERSION.replace('.', '')}"
         assert all(re.fullmatch(r"--platform=\w+", argument) for argument in platforms)
 
 
