@@ -113,6 +113,9 @@ def test_backup_of_running_lab_finishes_its_batch(tmp_path: Path) -> None:
     lab = LabSite(tmp_path)
     try:
         master = start_master(make_program(tmp_path / "job", 100), lab.invite("ann"))
+        # This one keeps its jobs for now, or the master might finish with the original lab.
+        slow_computer = OfficeComputer(lab.address, lab.password, 2)
+        slow_computer.client_with_tasks(master)
         computer = OfficeComputer(lab.address, lab.password, 1)
         computer.client_with_tasks(master)
         computer.work()
@@ -124,6 +127,7 @@ def test_backup_of_running_lab_finishes_its_batch(tmp_path: Path) -> None:
         lab.start()
         while wait_briefly(master):
             computer.work()
+            slow_computer.work()
         assert finish(master).stdout == "The answer is 328350\n"
         assert re.search("finished +100 done\n", administer(lab, "--status"))
     finally:

@@ -30,6 +30,8 @@ def call(name):
     return value
 
 if __name__ == "__main__":
+    from pyboinc.executor.remote.trials import function_trial
+    function_trial.PROBE_SECONDS = 600  # a probe that waits too long for a sandbox would run again
     with ProcessPoolExecutor() as pool:
         print(pool.submit(call, "named.txt").result())
 """
