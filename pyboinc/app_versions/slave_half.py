@@ -24,6 +24,7 @@ SOURCE_GLOBS = (
     "codec/*.py",
     "system/__init__.py",
     "system/descriptors.py",
+    "system/inotify.py",
     "system/process_table.py",
     "system/short_paths.py",
     "system/*task.py",

@@ -7,7 +7,6 @@ The patterns are matched here, on the host, and again by the master, which does 
 from __future__ import annotations
 
 import os
-import stat
 import time
 from contextlib import suppress
 from fnmatch import fnmatchcase
@@ -74,7 +73,10 @@ def find_written(
     for name, path in walk_files(directory, lambda name: is_declared(name, patterns)):
         if not is_declared(name, patterns) or (path in given and _is_as_given(path, given[path])):
             continue
-        if not stat.S_ISREG(os.lstat(path).st_mode):
+        stamp = Stamp.of(path)
+        if stamp is None:
+            continue
+        if not stamp.is_regular:
             raise SlaveError(
                 f"{name} matches the setting outputs, but is a link or a special file; write a "
                 "regular file, or use a pattern that leaves it out"

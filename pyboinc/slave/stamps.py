@@ -23,12 +23,25 @@ class Stamp(namedtuple("Stamp", ["size", "modified_at", "is_regular"])):
 
     @classmethod
     def of(cls, path: str, follow_symlinks: bool = False) -> Stamp | None:
-        """Return the stamp of *path*; None if it is missing or cannot be reached."""
+        """Return the stamp of *path*; None if it is missing, unreachable or only a placeholder."""
         try:
             # os.stat(follow_symlinks=False) would look like a job's own search for a file.
-            return cls.from_status(os.stat(path) if follow_symlinks else os.lstat(path))
+            stamp = cls.from_status(os.stat(path) if follow_symlinks else os.lstat(path))
         except OSError:
             return None
+        return None if stamp == PLACEHOLDER else stamp
+
+
+PLACEHOLDER_CONTENT = b"\0A placeholder: PyBOINC has not sent this file.\n"
+PLACEHOLDER = Stamp(len(PLACEHOLDER_CONTENT), 987_654_321 * 10**9, True)
+"""What a host has in place of an unsent file (``calls/placeholders.py``), until that is written."""
+
+
+def is_placeholder(path: str) -> bool:
+    try:
+        return Stamp.from_status(os.lstat(path)) == PLACEHOLDER
+    except (OSError, ValueError):
+        return False
 
 
 # Job directories store both of these texts, so they must not change.

@@ -23,9 +23,12 @@ class InotifyEvent(IntEnum):
     MOVED_TO = 0x80
     CREATE = 0x100
     DELETE = 0x200
+    MOVE_SELF = 0x800
     Q_OVERFLOW = 0x4000
+    IGNORED = 0x8000
     MASK_ADD = 0x20000000
     ISDIR = 0x40000000
+    ONESHOT = 0x80000000
 
 
 _EVENT_HEADER = struct.Struct("iIII")
@@ -42,11 +45,11 @@ class Inotify:
             self.descriptor = fcntl.fcntl(standard, fcntl.F_DUPFD_CLOEXEC, 3)
             os.close(standard)
 
-    def add_watch(self, directory: str, mask: int) -> int:
+    def add_watch(self, path: str, mask: int) -> int:
         """Return the number of a new or extended watch, or raise ``OSError``."""
-        watch: int = self._libc.inotify_add_watch(self.descriptor, os.fsencode(directory), mask)
+        watch: int = self._libc.inotify_add_watch(self.descriptor, os.fsencode(path), mask)
         if watch < 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), directory)
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), path)
         return watch
 
     def remove_all_watches(self) -> None:

@@ -195,7 +195,7 @@ class RemoteCallQueue(CallQueue):
             logged or _needs_review(job, output, position, is_cached)
         ):
             return CallVerdict.HOLD if awaits_trial else CallVerdict.ACCEPT
-        returned = ReturnedCall(call, job.full_requirements, output, position)
+        returned = ReturnedCall(call, job.full_requirements, output, position, job.outline)
         if logged or (is_cached and returned.error):
             self._review.prepare_to_resend(returned)  # its next job may not have been made
             call.has_raised_before |= not logged

@@ -96,7 +96,7 @@ class ArchiveBuilder:
         directories = WorkDirectories(function)
         self.requests = FileRequests(needs, directories, directory.writers, registrar.guard)
         self.jobs = JobInputs(
-            needs, settings, hosts, registrar.guard, directory, directories, self._packer
+            needs, settings, hosts, registrar.guard, directory, self.requests, self._packer
         )
         self._included = IncludeMatches(needs, settings)
         self.updates = ArchiveUpdates(needs, settings, self._included, self.reports)

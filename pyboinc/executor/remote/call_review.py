@@ -5,6 +5,7 @@ Nothing here runs a call.  The first row that applies gives the :class:`CallVerd
 =====================================================================  =========
 The call                                                               Verdict
 =====================================================================  =========
+has read a placeholder, or has missed a module                         resend
 has appended to a file, and another call may show that it is shared    hold
 has missed a file or a variable that its host may get                  resend
 has succeeded without a program that takes no input                    follow up
@@ -46,6 +47,7 @@ from pyboinc.messages.shell_errors import not_found_by_shell
 from pyboinc.reuse.os_hooks import variable_names
 from pyboinc.slave.call_format import BEGUN
 from pyboinc.slave.calls.call_report import CallReport
+from pyboinc.slave.calls.outline import Outline
 from pyboinc.slave.calls.output_patterns import matches_outputs
 from pyboinc.slave.files_left import may_be_result
 
@@ -67,6 +69,7 @@ class ReturnedCall:
     requirements: Requirements
     output: JobOutput
     position: int
+    outline: Outline | None = None
 
     @property
     def report(self) -> CallReport:
@@ -90,6 +93,13 @@ class ReturnedCall:
                 *self.report.absent_programs
             }
         return names
+
+    @cached_property
+    def read_placeholders(self) -> list[str]:
+        """Its next job has no placeholders for these, so no call is sent again without end."""
+        reported = set(self.report.read_placeholders)
+        listed = self.outline.names if self.outline and reported else ()
+        return [name for name in listed if name in reported]
 
     @property
     def has_file_error(self) -> bool:
@@ -121,6 +131,9 @@ class CallReview:
 
     def decide(self, returned: ReturnedCall, awaits_trial: bool) -> CallVerdict:
         """Return the verdict; raise ``SlaveError`` if the call's host lacks a program."""
+        if returned.read_placeholders:
+            self._add(self._observe_placeholders(returned))
+            return CallVerdict.RESEND
         if (missed := self._observe_modules(returned)).modules:
             self._announce(missed)
             self._add(missed)
@@ -150,8 +163,22 @@ class CallReview:
 
     def prepare_to_resend(self, returned: ReturnedCall) -> None:
         """Add what a call has missed, if an earlier run has decided to send it again."""
+        if returned.read_placeholders:
+            self._add(self._observe_placeholders(returned))
+            return
         self._add(merge(self._observe_inputs(returned), self.observe_programs(returned)))
         self._add(self._observe_modules(returned))
+
+    def _observe_placeholders(self, returned: ReturnedCall) -> Observation:
+        assert returned.outline is not None
+        # Unless a trial has shown which files are outputs, a program may have read an old one.
+        are_inputs = not returned.requirements.trial.is_incomplete
+        missed = self.requests.grant_read_files(
+            returned.call, returned.read_placeholders, returned.outline.names, are_inputs
+        )
+        if refused := sorted(missed.refused_files - self.needs.known.refused_files):
+            self.warn(notes.refused_files(self.function, refused))
+        return missed
 
     def _observe_modules(self, returned: ReturnedCall) -> Observation:
         names = returned.report.missing_modules[:_MAX_NAMES]
@@ -177,10 +204,16 @@ class CallReview:
         doubts = {}
         if names := self._named_by_host(returned):
             doubts[Doubt.MISSING_INPUTS] = notes.refused_request(self.function, names)
-        elif directories := self._unsent_directories(returned):
+        elif not report.watched_programs and (directories := self._unsent_directories(returned)):
             doubts[Doubt.MISSING_INPUTS] = notes.unsent_directories(self.function, directories)
-        if report.started_programs and not returned.requirements.starts_program:
-            doubts[Doubt.UNOBSERVED_INPUTS] = notes.unobserved_program(report.started_programs[0])
+        if report.watched_programs:
+            self.reports.doubts_about(archive).add({Doubt.UNLISTED_INPUTS: ""})
+        elif report.started_programs and (
+            returned.outline or not returned.requirements.starts_program
+        ):
+            doubts[Doubt.UNOBSERVED_INPUTS] = notes.unobserved_program(
+                self.function, report.started_programs[0], returned.outline
+            )
         if report.started_programs and _has_left_nothing(returned):
             doubts[Doubt.MISSING_OUTPUTS] = notes.no_result(report.started_programs[0])
         if report.unset_variables and (

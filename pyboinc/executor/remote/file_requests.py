@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import glob
 import os
-from collections.abc import Collection, Iterable, Iterator
+import posixpath
+from collections.abc import Collection, Iterable, Iterator, Set
 from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
@@ -58,13 +59,16 @@ class FileRequests:
             return
         entries = self.directories.walk(self.directories.for_inputs())
         for entry in islice(entries, MAX_LOCAL_FILES):
-            is_excluded = has_suspicious_name(entry.name) or self.is_old_output(
-                entry.path, requirements
-            )
-            name = self.program.name_of(entry.path)
-            is_excluded = is_excluded or (entry.is_symlink() and not self.is_allowed(name))
-            if not is_excluded and os.path.isfile(entry):
-                yield name
+            if self.is_available(entry, requirements):
+                yield self.program.name_of(entry.path)
+
+    def is_available(self, entry: os.DirEntry[str], requirements: Requirements) -> bool:
+        """Whether an *entry* of a work directory looks like an input that a request would get."""
+        if has_suspicious_name(entry.name) or self.is_old_output(entry.path, requirements):
+            return False
+        if entry.is_symlink() and not self.is_allowed(self.program.name_of(entry.path)):
+            return False
+        return os.path.isfile(entry)
 
     def is_old_output(self, path: str, requirements: Requirements) -> bool:
         """Whether an earlier run has left *path*, which the calls will probably write again."""
@@ -105,17 +109,38 @@ class FileRequests:
         Later jobs get a file too once a second call has asked for it.  If the files *are_inputs*
         for certain, they get all files like them.
         """
+        return self._grant(call, names, are_inputs or bool(self._requested_by(call)))
+
+    def _requested_by(self, call: RemoteCall) -> set[str]:
+        names = map(self.program.name_of, call.extra_paths)
+        return {name for name in names if name in self.needs.known.requested_files}
+
+    def grant_read_files(
+        self, call: RemoteCall, names: Collection[str], outline: Iterable[str], are_inputs: bool
+    ) -> Observation:
+        """Grant *call* the files whose placeholders it has read, and their like in the *outline*.
+
+        A file that cannot be sent has no placeholder from now on: the call may do without it.
+        """
+        granted = self._grant(call, names, are_inputs)
+        refused = set(names) - granted.requested_files
+        companions = companions_of(granted.requested_files, self._requested_by(call), outline)
+        allowed = () if self.are_too_many(companions) else filter(self._can_be_sent, companions)
+        # These are only guesses, so they do not count as requests, which other jobs would get.
+        guessed = Observation(
+            paths_by_call={call: set(map(self.program.path_for, allowed))},
+            refused_files=set(map(self.program.path_for, refused)),
+        )
+        return merge(granted, guessed)
+
+    def _grant(self, call: RemoteCall, names: Iterable[str], are_inputs: bool) -> Observation:
         allowed = self._with_imported_modules(filter(self._can_be_sent, names))
         if not allowed:
             return Observation()
         known = self.needs.known
-        earlier_requests = known.requested_files
-        has_asked_before = not earlier_requests.isdisjoint(
-            map(self.program.name_of, call.extra_paths)
-        )
         granted = Observation()
-        patterns = [glob.escape(name) for name in allowed if name in earlier_requests]
-        if are_inputs or has_asked_before:
+        patterns = [glob.escape(name) for name in allowed if name in known.requested_files]
+        if are_inputs:
             granted = Observation.of_inputs(allowed)
             patterns = merge(known, granted).patterns_for(allowed)
         return replace(
@@ -151,3 +176,24 @@ class FileRequests:
                 modules = (f"{path.parent}/{module}.py" for module in top_level_imports(path))
                 pending += filter(self._can_be_sent, map(program.name_of, modules))
         return found
+
+
+def companions_of(read: Set[str], read_earlier: Set[str], names: Iterable[str]) -> set[str]:
+    """Return the other *names* that a call will probably read too.
+
+    They differ from a file that it has *read* only in the suffix, as the parts of a database do.
+    Or they share directory and suffix with such a file, and with one that it has *read_earlier*.
+
+    >>> sorted(companions_of({"db/a.nin"}, set(), ["db/a.nin", "db/a.nsq", "db/b.nin"]))
+    ['db/a.nsq']
+    """
+
+    def stem_of(name: str) -> str:
+        return posixpath.splitext(name)[0]
+
+    def series_of(name: str) -> tuple[str, str]:
+        return posixpath.dirname(name), posixpath.splitext(name)[1]
+
+    stems = set(map(stem_of, read))
+    series = set(map(series_of, read)).intersection(map(series_of, read_earlier))
+    return {name for name in names if stem_of(name) in stems or series_of(name) in series} - read

@@ -13,6 +13,7 @@ from pyboinc.backend_api import Hosts
 from pyboinc.executor.remote.patterns.file_patterns import with_any_stem
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.messages.formatting import Alert, Remark, printable_line, shorten_list
+from pyboinc.slave.calls.outline import Outline
 from pyboinc.slave.calls.unsent_variables import COMMAND_LINE
 
 _MAX_PATTERNS_SHOWN = 5
@@ -129,10 +130,23 @@ def unsent_directories(function: RemoteFunction, paths: Sequence[str]) -> str:
     )
 
 
-def unobserved_program(program: str) -> str:
+def refused_files(function: RemoteFunction, paths: Sequence[str]) -> Alert:
+    shown = [function.program.name_for_include(path) for path in paths[:_MAX_PATTERNS_SHOWN]]
+    text = (
+        f"{function.name}() has tried to read {shorten_list(shown)}, which no host gets on "
+        f"request, and is sent again without it; if it needs that, give the pool include={shown!r}"
+    )
+    return Alert(printable_line(text))
+
+
+def unobserved_program(function: RemoteFunction, program: str, outline: Outline | None) -> str:
+    cause = "whose reads its host cannot observe"
+    if outline and outline.names and not outline.is_complete:
+        last = function.program.display_name(outline.names[-1])
+        cause = f"whose host knows only the {len(outline.names):,} files up to {last}"
     return (
-        f"starts {program}, which no trial has observed; if that reads files which its command "
-        "does not name, results may be wrong, so name those with include=[...]"
+        f"starts {program}, {cause}; if it reads other files than its command names, results may "
+        "be wrong, so name those with include=[...]"
     )
 
 

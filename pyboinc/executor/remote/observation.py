@@ -42,6 +42,8 @@ class Observation:
     """Whether their matches are sent on request, rather than to every host."""
     requested_files: Set[str] = frozenset()
     """The names of the files that calls have got on request."""
+    refused_files: Set[str] = frozenset()
+    """The paths whose placeholders calls have read, but that cannot be sent."""
     written_by_trials: Set[str] = frozenset()
     """The paths that trials have left among the real files.  Calls must not find them on a host."""
     outputs: DerivedOutputs = field(default_factory=DerivedOutputs)
@@ -84,6 +86,7 @@ def merge(old: Observation, new: Observation) -> Observation:
         input_patterns=_union(old.input_patterns, new.input_patterns),
         has_too_many_inputs=old.has_too_many_inputs or new.has_too_many_inputs,
         requested_files=_union(old.requested_files, new.requested_files),
+        refused_files=_union(old.refused_files, new.refused_files),
         written_by_trials=_union(old.written_by_trials, new.written_by_trials),
         outputs=old.outputs.merged(new.outputs),
         variables=_union(old.variables, new.variables),

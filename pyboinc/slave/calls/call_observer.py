@@ -19,6 +19,8 @@ from .file_writes import FileWrites
 from .job_options import JobOptions
 from .missed_files import MissedFiles
 from .missed_programs import HostLacksPrograms, MissedPrograms
+from .outline import Outline
+from .placeholders import Placeholders
 from .shared_directories import SharedDirectories
 from .unsent_files import UNSENT_FILES_ATTACHMENT, UnsentFiles
 from .unsent_variables import UNSENT_VARIABLES_ATTACHMENT, UnsentVariables
@@ -36,14 +38,16 @@ class CallObserver:
         options = JobOptions.of(attachments)
         self._program = program
         self._options = options
+        self._placeholders = Placeholders(Outline.of(attachments), program.root, program.path_of)
         self.unsent = UnsentFiles(
             program.manifest["local_files"],
             program.directory,
             program.root,
             returned=attachments.get(UNSENT_FILES_ATTACHMENT, b""),
+            placeholders=self._placeholders,
         )
         self.writes = FileWrites(program.root, self.unsent.was_looked_for)
-        self._missed = MissedFiles(program, options, self.unsent)
+        self._missed = MissedFiles(program, options, self.unsent, self._placeholders)
         variables = attachments.get(UNSENT_VARIABLES_ATTACHMENT, b"")
         self._variables = UnsentVariables(variables, program.root)
         self._shared = SharedDirectories(options.shared_directories)
@@ -69,6 +73,9 @@ class CallObserver:
                 *map(self._program.path_of, self._options.work_directories)
             ]
 
+    def close(self) -> None:
+        self._placeholders.close()
+
     @contextmanager
     def watching_initializer(self) -> Iterator[None]:
         is_untried = self._options.is_trial_incomplete
@@ -85,6 +92,7 @@ class CallObserver:
     @contextmanager
     def watching_call(self) -> Iterator[None]:
         """Raise ``SlaveError`` if the call in the ``with`` block has missed an input."""
+        self._placeholders.create()
         self._programs.clear()
         self._named_in_commands.clear()
         programs = self._watching_programs()
@@ -92,6 +100,11 @@ class CallObserver:
         with self.unsent.checking(), self._shared.checking():  # noqa: SIM117  # for Python 3.8
             with self._variables.watching(), self._missed.watching(), programs, packages:
                 yield
+
+    @property
+    def has_read_placeholder(self) -> bool:
+        """If so, the job must end: a later call could use what was computed from it."""
+        return bool(self._missed.read_placeholders)
 
     @contextmanager
     def _watching_programs(self, is_initializer: bool = False) -> Iterator[None]:
@@ -119,6 +132,7 @@ class CallObserver:
         # A command that names a file may have emptied or removed it.
         self._named_in_commands.update(command.possible_inputs, command.overwritten)
         for path in set(command.appended) - self._named_in_commands:
+            self._placeholders.remove(path)
             self.writes.on_append_by_shell(path)
 
     def add_to(self, report: CallReport) -> CallReport:
@@ -126,6 +140,7 @@ class CallObserver:
         options = self._options
         report = report._replace(
             missing_inputs=self._missed.names(),
+            read_placeholders=self._missed.read_placeholders,
             outputs_read=self._names(self.writes.read),
             missing_programs=sorted(self._missed_programs.not_found),
             missing_variables=self._variables.missing(),
@@ -137,6 +152,7 @@ class CallObserver:
             looked_for=self.unsent.searches_of_call(counts_created=options.is_trial),
             overwritten=self._overwritten_unread(),
             started_programs=sorted(self._programs),
+            watched_programs=sorted(self._programs) if self._placeholders.covers_all_files else [],
             absent_programs=sorted(self._missed_programs.absent),
             failed_queries=self._missed_programs.queries(),
             unset_variables=sorted(self._variables.read_by_libraries),

@@ -57,6 +57,10 @@ class CallReport(NamedTuple):
     missing_variables: Sequence[str] = ()
     #: the user's installed modules that it has imported, but that were not sent
     missing_modules: Sequence[str] = ()
+    #: the files whose placeholders it has read, so that its outcome is worthless
+    read_placeholders: Sequence[str] = ()
+    #: those of the started programs that could not have missed a requestable file unnoticed
+    watched_programs: Sequence[str] = ()
 
     def encode(self, max_bytes: float = MAX_REPORT_BYTES) -> bytes:
         """Return the report, shortened to *max_bytes*; empty if nothing is left of it."""

@@ -87,7 +87,7 @@ def _run_program(
     observer.install()
     has_checkpoint = resumed is not None and resumed.has_checkpoint
     messages = CallMessages(job.slot, options, program.paths, has_checkpoint)
-    with closing(messages), closing(values):
+    with closing(messages), closing(values), closing(observer):
         program.import_modules()  # first, because the pickles refer to these modules
         name_as_worker()  # after the import, which the program has run as MainProcess
         runner = _CallRunner(job, program, attachments, values, options, observer, messages)
@@ -198,7 +198,7 @@ class _CallRunner:
             self._add_report(index, report)
             if len(calls) > 1:
                 job.fraction_done((index + 1) / len(calls))
-                if watch.end_call() or self._output.must_end_job():
+                if watch.end_call() or self._output.must_end_job() or observer.has_read_placeholder:
                     break  # the submitting program puts the remaining calls into new jobs
         return index
 

@@ -5,10 +5,11 @@ missed a file if:
 
 * Python code has looked for it, and has not created it within a second;
 * it is a module that the call imports;
-* a command line names it, since the program's own reads cannot be observed; or
+* any process has read its placeholder (``placeholders.py``);
+* a command line names it, which also works on a host without placeholders; or
 * the call fails with an ``OSError`` that names it.
 
-Only the first two apply if a trial has seen the function's calls to their end.
+Only the first three apply if a trial has seen the function's calls to their end.
 """
 
 from __future__ import annotations
@@ -16,9 +17,11 @@ from __future__ import annotations
 import os
 import signal
 import sys
+import time
+from _thread import get_ident
 from contextlib import contextmanager
 from importlib.machinery import PathFinder
-from typing import TYPE_CHECKING, Any, Iterator, Sequence
+from typing import TYPE_CHECKING, Iterator, Sequence
 
 from pyboinc.errors import SlaveError
 from pyboinc.slave.portable_paths import relative_name
@@ -27,6 +30,7 @@ from . import CallStopped
 from .commands import ParsedCommand
 from .job_options import JobOptions
 from .output_patterns import covers
+from .placeholders import Placeholders
 from .unsent_files import UnsentFiles, describe_unsent_file, hash_of_name, path_exists, split_hashes
 
 if TYPE_CHECKING:
@@ -43,7 +47,14 @@ _MAX_NAMES = 200
 class MissedFiles:
     """Watches the calls of *program*, whose lookups *unsent* observes."""
 
-    def __init__(self, program: ImportedProgram, options: JobOptions, unsent: UnsentFiles) -> None:
+    def __init__(
+        self,
+        program: ImportedProgram,
+        options: JobOptions,
+        unsent: UnsentFiles,
+        placeholders: Placeholders,
+    ) -> None:
+        self._placeholders = placeholders
         self._program = program
         self._options = options
         self._unsent = unsent
@@ -55,10 +66,14 @@ class MissedFiles:
         self._timer: Timer | None = None
         self._watched_process: int | None = None  # None between calls
         self._stopped_for: list[str] = []
+        self._calling_thread = get_ident()
+        self.read_placeholders: list[str] = []
+        """The names of those that had been read by the end of the last call."""
 
     def install(self) -> None:
         if self._options.stops_at_miss:
             self._unsent.on_absent = self._on_lookup
+            self._placeholders.on_read = self._stop_for_placeholder
             # Just before the finder for sys.path, which takes an empty directory for a package.
             sys.meta_path.insert(sys.meta_path.index(PathFinder), self)
 
@@ -80,6 +95,8 @@ class MissedFiles:
         self._mentioned.clear()
         self._directories.clear()
         self._stopped_for = []
+        if self._placeholders.are_watched:
+            self._handle_signal()
         self._watched_process = os.getpid()
         try:
             try:
@@ -87,14 +104,15 @@ class MissedFiles:
             finally:
                 self._watched_process = None
                 self._cancel_timer()
+                self.read_placeholders = list(map(self._name_of, self._placeholders.read()))
         except BaseException as error:
             if self._options.is_trial_incomplete and isinstance(error, OSError):
                 self._examine_error(error)
-            if not self._stopped_for:
+            if not (self._stopped_for or self.read_placeholders):
                 raise
-        if self._stopped_for:  # even if the call has caught the exception
-            name = self._name_of(self._stopped_for[0])
-            raise SlaveError(describe_unsent_file(name))
+        # This holds even if the call has caught the exception.
+        if names := [*self.read_placeholders, *map(self._name_of, self._stopped_for)]:
+            raise SlaveError(describe_unsent_file(names[0]))
 
     def names(self) -> list[str]:
         """Return what the last call was stopped for, or else what it named and may lack."""
@@ -131,16 +149,33 @@ class MissedFiles:
             self._start_timer()  # in case the call catches this
             raise CallStopped
 
+    def _stop_for_placeholder(self) -> None:
+        """Interrupt the call and its subprocesses again and again, since it may carry on."""
+        assert sys.platform == "linux"
+        from pyboinc.system.process_table import kill_descendants_in_group
+
+        while self._placeholders.are_watched:
+            time.sleep(_GRACE_SECONDS)  # a program that copies a directory misses all of its files
+            if self._watched_process is not None:
+                signal.pthread_kill(self._calling_thread, signal.SIGURG)
+                kill_descendants_in_group()  # os.system() waits despite the signal
+
+    def _handle_signal(self) -> bool:
+        """Return whether the call can be interrupted: on Windows or in a thread, it runs on."""
+        import threading
+
+        if sys.platform == "win32" or threading.current_thread() is not threading.main_thread():
+            return False
+        signal.signal(signal.SIGURG, self._on_signal)  # programs leave it alone, unlike SIGALRM
+        return True
+
     def _start_timer(self) -> None:
         import threading
 
         self._cancel_timer()
-        posix_signal: Any = signal  # on Windows, which lacks these names, the call runs on
-        if hasattr(signal, "SIGURG") and threading.current_thread() is threading.main_thread():
-            # Programs leave this signal alone, unlike SIGALRM.
-            signal.signal(posix_signal.SIGURG, self._on_signal)
-            arguments = threading.get_ident(), posix_signal.SIGURG
-            self._timer = threading.Timer(_GRACE_SECONDS, posix_signal.pthread_kill, arguments)
+        if sys.platform != "win32" and self._handle_signal():
+            arguments = threading.get_ident(), signal.SIGURG
+            self._timer = threading.Timer(_GRACE_SECONDS, signal.pthread_kill, arguments)
             self._timer.start()
 
     def _cancel_timer(self) -> None:
@@ -149,7 +184,11 @@ class MissedFiles:
             self._timer = None
 
     def _on_signal(self, *_: object) -> None:
-        if self._timer is not None and self._watched_process == os.getpid():
+        if self._watched_process != os.getpid():
+            return
+        if self._placeholders.read():
+            raise CallStopped
+        if self._timer is not None:
             self._timer = None
             self._stop_if_missing()
 

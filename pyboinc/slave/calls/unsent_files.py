@@ -5,6 +5,8 @@ the user's files by hash, so volunteers are not shown their names.  Listings and
 judged here, so they are collected for a ``FileReport``.  A directory of the user's is created as
 soon as a call writes to it.
 
+A file's placeholder (``placeholders.py``) is removed when Python code asks for that file by name.
+
 The list has at most 100,000 files, and no hidden ones.  A call that misses a file and then creates
 it succeeds, unless that file is among the last 2,000 that this run has returned.
 """
@@ -24,6 +26,10 @@ from pyboinc.errors import SlaveError
 from pyboinc.slave.file_report import FileReport, FileSearches, calling_frame, observer_modules
 from pyboinc.slave.files_left import is_log_file
 from pyboinc.slave.portable_paths import relative_name
+from pyboinc.slave.stamps import Stamp
+
+from .output_patterns import matches_glob
+from .placeholders import Placeholders
 
 UNSENT_FILES_ATTACHMENT = "unsent files"
 """The attachment of a job with the hashes of files that are newer than its archive."""
@@ -73,8 +79,14 @@ class UnsentFiles:
     """
 
     def __init__(
-        self, hashes: bytes, directory: str, root: str = "", returned: bytes = b""
+        self,
+        hashes: bytes,
+        directory: str,
+        root: str = "",
+        returned: bytes = b"",
+        placeholders: Placeholders | None = None,
     ) -> None:
+        self._placeholders = placeholders
         self._returned = split_hashes(returned)
         self._hashes = split_hashes(hashes) | self._returned
         self._directory = directory
@@ -86,6 +98,7 @@ class UnsentFiles:
         self._is_in_call = False
         self._removed: set[str] = set()
         self._removed_by_call: set[str] = set()
+        self._unlinked_by_call: set[str] = set()
         self._extended: set[str] = set()
         self._root = os.path.join(root or directory, "")
         self._absent: set[str] = set()
@@ -126,6 +139,7 @@ class UnsentFiles:
         self._failed_reads.clear()
         self._searches.latest.clear()
         self._removed_by_call.clear()
+        self._unlinked_by_call.clear()
         self._is_in_call = True
         try:
             yield
@@ -217,9 +231,11 @@ class UnsentFiles:
         if event.operation == file_events.OPEN:
             self._follow_partial_file(event)
         if event.operation in _AUDITED_LOOKUPS:
-            self._on_lookup(event.path, creates=bool(event.flags & os.O_CREAT))
+            self._on_lookup(event.path, bool(event.flags & os.O_CREAT), event.writes)
         if not self._is_in_call:
             return
+        if event.operation == file_events.REMOVE:
+            self._unlinked_by_call.add(event.path)
         self._searches.on_file_event(event)
         if event.operation == file_events.OPEN and not event.flags & os.O_WRONLY:
             self._failed_reads |= {event.path} & self._missed.keys()
@@ -265,17 +281,27 @@ class UnsentFiles:
         return is_users and not path_exists(path)
 
     def _is_among(self, hashes: set[bytes], path: str) -> bool:
-        with suppress(ValueError):  # no usable path, or one on another drive
+        if not path.startswith(self._root):
+            return False
+        with suppress(ValueError):  # no usable path
             return hash_of_name(relative_name(path, self._directory)) in hashes
         return False
 
-    def _on_lookup(self, path: str, creates: bool) -> None:
+    def _on_lookup(self, path: str, creates: bool, writes: bool = False) -> None:
         if not path.startswith(self._root):
             return
+        if self._is_in_call and self._placeholders and self._placeholders.is_at(path):
+            if not (creates or writes) and self._was_listed(path):
+                return  # a listed file must not vanish; its search is reported, and so is a read
+            self._placeholders.remove(path)
         if creates:
             self._created.add(path)
-        elif self._is_in_call and not path_exists(path):
+        elif self._is_in_call and not (path_exists(path) or path in self._unlinked_by_call):
             self._on_failed_lookup(path)
+
+    def _was_listed(self, path: str) -> bool:
+        name = relative_name(path, self._directory)
+        return any(matches_glob(pattern, name) for pattern in list(self._searches.latest))
 
     def _on_failed_lookup(self, path: str) -> None:
         caller = calling_frame()
@@ -291,10 +317,9 @@ class UnsentFiles:
 
 
 def path_exists(path: str) -> bool:
-    """Like ``os.path.lexists``, but sure not to call a wrapped function, which would recurse."""
-    with suppress(OSError, ValueError):
-        os.lstat(path)
-        return True
+    """Like ``os.path.lexists``, but false for a placeholder.  It calls no wrapped function."""
+    with suppress(ValueError):
+        return Stamp.of(path) is not None
     return False
 
 

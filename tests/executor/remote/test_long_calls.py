@@ -14,6 +14,8 @@ import pytest
 from masters import Workdir
 from served_pools import run
 
+from pyboinc.executor.remote.packing.outlines import MAX_FILES
+
 pytestmark = [pytest.mark.slow, pytest.mark.linux]
 
 SCRIPT = """
@@ -227,9 +229,66 @@ def test_command_gets_the_matches_of_its_glob_and_the_run_names_what_else_it_lac
     body = "return subprocess.getoutput('cat parts/*; ls data $COLOUR')"
     workdir = project(tmp_path, body, {"parts/a.txt": "a", "data/b.txt": ""}, [[0]])
     ran = run(workdir, "fit.py", COLOUR="red", **NO_TRIAL)
-    assert ran.stdout == "['a']\n"
-    assert "include=['data']" in ran.stderr
+    assert ran.stdout == "['ab.txt']\n"
+    assert "include=['data']" not in ran.stderr
     assert "send_env=['COLOUR']" in ran.stderr
+
+
+def test_program_gets_the_files_that_it_reads_and_only_those_outdate_its_result(tmp_path):
+    body = """
+        # Without its files, the program would spoil its output, and then run for hours.
+        os.system('p=db/reads; cat $p.index > found.txt; grep -q ACG found.txt || sleep 600')
+        return subprocess.getoutput("p=db/reads; cat $p.names")
+    """
+    files = {"db/reads.index": "ACG", "db/reads.names": "first", "db/other.txt": ""}
+    workdir = project(tmp_path, body, files, [[0]])
+    ran = run(workdir, "fit.py", **NO_TRIAL)
+    assert (ran.stdout, (workdir / "found.txt").read_text()) == ("['first']\n", "ACG")
+    assert "may be wrong" not in ran.stderr
+    assert job_count(workdir) == 2  # the second file came with the first
+
+    (workdir / "db/other.txt").write_text("never read")
+    run(workdir, "fit.py", **NO_TRIAL)
+    assert job_count(workdir) == 2
+    (workdir / "db/reads.index").write_text("ACGT")
+    run(workdir, "fit.py", **NO_TRIAL)
+    assert (workdir / "found.txt").read_text() == "ACGT"
+
+
+def test_program_neither_sees_nor_gets_files_that_must_not_leave(tmp_path):
+    body = "return subprocess.getoutput('p=data/db; cat $p.ini 2> /dev/null; cd data; ls -A')"
+    files = dict.fromkeys(["data/.hidden", "data/id_rsa", "data/secrets/a.txt", "data/b.txt"], "")
+    files["data/db.ini"] = "url = postgres://ann:Xk29vLq81zPw@db.example.org/survey"
+    ran = run(project(tmp_path, body, files, [[0]]), "fit.py", **NO_TRIAL)
+    assert "b.txt" in ran.stdout
+    assert not re.search("hidden|id_rsa|a.txt|db.ini|Xk29", ran.stdout)
+    assert "has tried to read data/db.ini, which no host gets on request" in ran.stderr
+
+
+def test_program_of_a_later_round_reads_the_file_of_an_earlier_one(tmp_path):
+    body = """
+        return subprocess.getoutput(f"n={argument}; echo $(cat $((n - 1)).txt) $n | tee $n.txt")
+    """
+    workdir = project(tmp_path, body, {"0.txt": "0"}, [[1], [2]])
+    assert run(workdir, "fit.py", **NO_TRIAL).stdout == "['0 1']\n['0 1 2']\n"
+
+
+def test_call_replaces_an_earlier_rounds_file_that_it_has_removed(tmp_path):
+    body = """
+        Path("steps.txt").unlink(missing_ok=True)
+        with open("steps.txt", "a" if os.path.isfile("steps.txt") else "w") as file:
+            file.write(str(argument))
+    """
+    workdir = project(tmp_path, body, rounds=[[1], [2]])
+    run(workdir, "fit.py", **NO_TRIAL)
+    assert (workdir / "steps.txt").read_text() == "2"
+
+
+def test_run_says_where_the_outline_of_a_large_directory_ends(tmp_path):
+    files = {f"data/{number:04}.txt": "" for number in range(MAX_FILES + 1)}
+    workdir = project(tmp_path, "return subprocess.getoutput('true')", files, [[0]])
+    stderr = run(workdir, "fit.py", **NO_TRIAL).stderr
+    assert re.search(r"knows only the 2,000 files up to data/199\d.txt", stderr)
 
 
 def test_public_host_gets_an_unread_argument_unless_it_may_be_secret(tmp_path):

@@ -548,7 +548,6 @@ def test_app_version_contains_only_slave_side_modules(python3_form: BuiltVersion
         f"pyboinc.system.{name}"
         for name in (
             "exit_code",
-            "inotify",
             "lifetimes",
             "overlays",
             "peak_memory",

@@ -14,14 +14,16 @@ from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError, EncodeError
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.executor.remote import notes
+from pyboinc.executor.remote.file_requests import FileRequests
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive, PreparedJob
+from pyboinc.executor.remote.packing.outlines import Outlines
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.packing.value_packer import ValuePacker
 from pyboinc.executor.remote.patterns.output_directories import MAX_DIRECTORIES, OutputDirectories
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs
 from pyboinc.executor.remote.program.remote_function import RemoteCall
-from pyboinc.executor.remote.work_directories import WorkDirectories
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master.caller import program_arguments
@@ -51,12 +53,14 @@ class JobInputs:
     hosts: Hosts
     guard: CredentialGuard
     directory: JobDirectory
-    work_directories: WorkDirectories
+    requests: FileRequests
     packer: ValuePacker
 
     def __post_init__(self) -> None:
         self.function = self.needs.function
         self.program = self.needs.program
+        self.work_directories = self.requests.directories
+        self._outlines = Outlines(self.requests, self._is_made_by_calls)
         self._existing: list[str] = []
         self._searched_at = 0
 
@@ -69,6 +73,15 @@ class JobInputs:
         """Messages often tell the time, which would keep two outputs from agreeing."""
         return not self.has_quorum and not self.hosts.are_simulated
 
+    def have_outline(self, requirements: Requirements) -> bool:
+        """Whether the jobs get an outline, since their calls may read what no trial has seen.
+
+        Only some hosts can use it, so those of a quorum or a simulation would not agree.
+        """
+        has_unseen_reads = requirements.trial.is_incomplete or requirements.starts_program
+        is_private = requirements.send_rules.grants_requests
+        return has_unseen_reads and is_private and self.returns_messages
+
     def for_hosts(
         self,
         archive: FunctionArchive,
@@ -79,6 +92,8 @@ class JobInputs:
         options = self._options_for_hosts(archive, calls)
         seconds = overrun_seconds(self.settings, self.hosts, calls, seconds_per_call)
         attachments = {**overrun_attachments(seconds), **_unsent_variables(archive)}
+        if self.have_outline(archive.requirements):
+            attachments |= self._outlines.for_job(archive, calls).as_attachments()
         possible_outputs = archive.possible_outputs(calls) or ()
         try:
             with_all_files = options._replace(possible_outputs=possible_outputs)

@@ -28,6 +28,8 @@ class Doubt(Enum):
     HOST_PATHS = "paths"
     MISSING_INPUTS = "lacked"
     UNOBSERVED_INPUTS = "unobserved"
+    UNLISTED_INPUTS = "unlisted"
+    """A program may have missed a file that no outline has, such as a hidden one.  No warning."""
     UNSET_VARIABLES = "unset"
     ABSENT_PROGRAMS = "programs"
 
@@ -44,7 +46,8 @@ class ArchiveDoubts:
 
     @property
     def may_lack_inputs(self) -> bool:
-        return Doubt.MISSING_INPUTS in self or Doubt.UNOBSERVED_INPUTS in self
+        doubts = Doubt.MISSING_INPUTS, Doubt.UNOBSERVED_INPUTS, Doubt.UNLISTED_INPUTS
+        return any(doubt in self for doubt in doubts)
 
     @property
     def has_unreturned_files(self) -> bool:

@@ -43,7 +43,7 @@ _DIFFERENT_CONTENT = (
     "block. Paths and dates in a file also differ"
 )
 _UNOBSERVED_READ = (
-    "reads {file} in C code or a subprocess, which cannot be observed on hosts; "
+    "reads {file} in C code or a subprocess, which not all hosts can observe; "
     "if other calls need {similar}, their results may be "
     "wrong; name the files of all calls with include=[...], as a directory or a pattern"
 )
@@ -109,8 +109,8 @@ class HostReports:
     ) -> list[str]:
         """Warn if files similar to *names* exist but are not sent.
 
-        *names* were read by C code or a subprocess during a trial.  Hosts cannot observe such
-        reads, so a missing file would go unnoticed there.
+        *names* were read by C code or a subprocess during a trial.  A host without placeholders
+        cannot observe such reads, so a missing file would go unnoticed there.
         """
         program = self._program
         roots = self._program.output_roots
@@ -252,7 +252,7 @@ class HostReports:
 
     def _take_unreported(self, warnings: Mapping[Doubt, str]) -> list[str]:
         new: list[str] = [
-            Alert(warnings[doubt]) for doubt in warnings if doubt not in self._reported
+            Alert(text) for doubt, text in warnings.items() if text and doubt not in self._reported
         ]
         self._reported.update(warnings)
         return new

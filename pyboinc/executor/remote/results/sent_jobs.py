@@ -17,6 +17,7 @@ from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.jobdir import JobDirectory
 from pyboinc.slave.calls.call_files import attached_directories
 from pyboinc.slave.calls.job_options import JobOptions
+from pyboinc.slave.calls.outline import Outline
 
 
 @dataclass
@@ -38,6 +39,10 @@ class SentJob:
     @cached_property
     def options(self) -> JobOptions:
         return JobOptions.of(self.attachments)
+
+    @cached_property
+    def outline(self) -> Outline | None:
+        return Outline.of(self.attachments)
 
     @cached_property
     def digests(self) -> dict[str, str]:

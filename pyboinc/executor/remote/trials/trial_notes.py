@@ -36,11 +36,13 @@ def about(
         patterns = [*map(function.program.display_name, archive.needs.outputs.patterns)]
         yield Remark(f"{function.name}() brings back {shorten_list(patterns, _MAX_PATTERNS_SHOWN)}")
     has_untried_calls = call_count > sum(len(each.calls) for each in tried)
-    if requirements.starts_program and (
-        requirements.trial.is_incomplete or (requirements.outputs and has_untried_calls)
-    ):
+    if requirements.trial.is_incomplete:  # with an outline, each host says what it has observed
+        may_miss_files = not comparer.builder.jobs.have_outline(requirements)
+    else:
+        may_miss_files = bool(requirements.outputs) and has_untried_calls
+    if requirements.starts_program and may_miss_files:
         yield Remark(
-            f"{function.name}() starts a program, whose files cannot be observed on hosts: pass "
+            f"{function.name}() starts a program, whose files not all hosts can observe: pass "
             "each call the paths of its files, or name them with include=[...]"
         )
 

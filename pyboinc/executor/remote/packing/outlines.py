@@ -1,0 +1,101 @@
+"""Lists the unsent files of the work directories, so that a host can watch placeholders for them.
+
+The names are readable on the host.  So an outline has only files that a request would get.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import cache
+from itertools import islice
+from pathlib import PurePath
+
+from pyboinc.executor.remote.file_requests import FileRequests
+from pyboinc.executor.remote.logical_clock import next_moment
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive
+from pyboinc.executor.remote.packing.requirements import TrialState
+from pyboinc.executor.remote.program.remote_function import RemoteCall
+from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.slave.calls.outline import Outline
+
+MAX_FILES = 2_000
+"""Each job creates and watches its own placeholders, and a user's watches are limited."""
+
+_MAX_FILES_FOR_QUICK_CALLS = 200
+"""A host searches its files after each call."""
+
+_MAX_ENTRIES = 20_000  # including directories, sent files and old outputs
+
+
+@dataclass
+class Outlines:
+    """Makes the outlines for the jobs of the function whose *requests* they lead to."""
+
+    requests: FileRequests
+    is_made_by_calls: Callable[[str], bool]
+
+    def __post_init__(self) -> None:
+        self.needs = self.requests.needs
+        self.program = self.requests.program
+        self._is_allowed = cache(self.requests.is_allowed)
+        self._files: dict[str, str] = {}  # names by path
+        self._executable: set[str] = set()
+        self._is_complete = False
+        self._searched_at = 0
+
+    def for_job(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> Outline:
+        # A running trial may have begun to write the very files that these calls are to write.
+        is_frozen = self._searched_at and archive.requirements.trial is TrialState.RUNNING
+        if max(call.submitted_at for call in calls) > self._searched_at and not is_frozen:
+            self._search(archive)
+        known = self.needs.known
+        excluded = known.written_by_trials | known.refused_files
+        excluded |= {path for call in calls for path in call.extra_paths}
+        returned_before = min(call.returned_before for call in calls)
+
+        def existed_at_submission(path: str) -> bool:
+            return path not in RETURNED_PATHS or RETURNED_PATHS.is_among_first(
+                returned_before, path
+            )
+
+        paths = filter(existed_at_submission, self._files)
+        names = [self._files[path] for path in paths if path not in excluded]
+        are_slow = archive.requirements.trial.is_incomplete
+        limit = MAX_FILES if are_slow else _MAX_FILES_FOR_QUICK_CALLS
+        is_complete = self._is_complete and len(names) <= limit
+        del names[limit:]
+        return Outline(names, sorted(self._executable.intersection(names)), is_complete)
+
+    def _search(self, archive: FunctionArchive) -> None:
+        self._searched_at = next_moment()
+        self._files.clear()
+        self._executable.clear()
+        directories = self.requests.directories
+        entries = directories.walk(directories.for_inputs())
+        for entry in islice(entries, _MAX_ENTRIES):
+            name = self.program.name_of(entry.path)
+            if self._is_unsent_input(entry, name, archive):
+                self._files[entry.path] = name
+                if os.access(entry, os.X_OK):
+                    self._executable.add(name)
+                if len(self._files) == MAX_FILES:
+                    break
+        self._is_complete = next(entries, None) is None
+
+    def _is_unsent_input(
+        self, entry: os.DirEntry[str], name: str, archive: FunctionArchive
+    ) -> bool:
+        path = entry.path
+        if name in self.program.sources or self.program.recorded_name(path) in archive.files:
+            return False
+        return (
+            self.requests.is_available(entry, archive.requirements)
+            and not self.needs.outputs.is_appended(name)
+            and (path in RETURNED_PATHS or not self._is_in_directory_of_calls(path))
+            and self._is_allowed(name)
+        )
+
+    def _is_in_directory_of_calls(self, path: str) -> bool:
+        return any(self.is_made_by_calls(str(parent)) for parent in PurePath(path).parents)
