@@ -40,6 +40,7 @@ In a pool's job on a host or in a trial's sandbox, also:
     ``unsent_files``      ``os.stat``, ``os.access``; the tests of ``os.path`` and ``Path``
     ``unsent_variables``  lookups in ``os.environ``; ``sys.argv``
     ``missed_files``      ``sys.meta_path``, the handler of SIGURG
+    ``missed_programs``   ``shutil.which``
     ``file_writes``       ``open``, if no trial has seen the calls to their end
     ``program_hider``     ``os.access``, in a sandbox that hides a program
 

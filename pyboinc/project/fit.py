@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from pyboinc.config.limits import REQUIREMENTS, RESOURCE_LIMITS
 from pyboinc.messages.formatting import format_size, pluralize, printable, shorten_list
+from pyboinc.slave.system_libraries import is_library, noun_for
 
 Resources = Mapping[str, Any]
 """What a job needs or a host offers, by the names in ``REQUIREMENTS``.
@@ -128,6 +129,7 @@ def describe_missing(programs_by_host: Mapping[str, Iterable[str]]) -> str:
     clauses = []
     for programs, hosts in hosts_by_programs.items():
         names = ", ".join(programs)
-        subject = f"program {names} is" if len(programs) == 1 else f"programs {names} are"
+        nouns = "programs or libraries" if any(map(is_library, programs)) else "programs"
+        subject = f"{noun_for(names)} {names} is" if len(programs) == 1 else f"{nouns} {names} are"
         clauses.append(f"the {subject} missing on {shorten_list(hosts, _MAX_NAMED)}")
     return printable(shorten_list(clauses, _MAX_NAMED, "; "))

@@ -9,10 +9,11 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
+from shutil import which
 from typing import Iterable, NamedTuple, NoReturn
 
 from pyboinc.errors import RejectedArchive
+from pyboinc.slave import system_libraries
 from pyboinc.slave.files import PROGRAMS_MEMBER, read_bytes
 
 # Hosts and servers may be of different releases, so the line up to its ";" must never change.  JSON
@@ -23,7 +24,10 @@ INSTALL_FAILED = "pyboinc: cannot install "
 
 
 class NeededPrograms(NamedTuple):
-    """The programs of one archive, each as a name on ``PATH`` or as an absolute path."""
+    """The programs of one archive, each as a name on ``PATH`` or as an absolute path.
+
+    A required entry may also be a system library, such as ``libblas.so.3``.
+    """
 
     #: a job does not start without these
     required: tuple[str, ...] = ()
@@ -75,8 +79,14 @@ def _strings(value: object) -> tuple[str, ...]:
 
 def exit_if_missing(names: Iterable[str]) -> None:
     """End the job unless this host has all of these programs."""
-    if missing := [name for name in names if not shutil.which(name)]:
+    if missing := list(filter(is_missing, names)):
         exit_for_missing(missing)
+
+
+def is_missing(name: str) -> bool:
+    if system_libraries.is_library(name):
+        return system_libraries.is_missing(name)
+    return not which(name)
 
 
 def exit_for_missing(names: Iterable[str]) -> NoReturn:

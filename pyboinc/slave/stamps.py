@@ -29,17 +29,20 @@ class Stamp(namedtuple("Stamp", ["size", "modified_at", "is_regular"])):
             stamp = cls.from_status(os.stat(path) if follow_symlinks else os.lstat(path))
         except OSError:
             return None
-        return None if stamp == PLACEHOLDER else stamp
+        return None if stamp in _PLACEHOLDERS else stamp
 
 
 PLACEHOLDER_CONTENT = b"\0A placeholder: PyBOINC has not sent this file.\n"
-PLACEHOLDER = Stamp(len(PLACEHOLDER_CONTENT), 987_654_321 * 10**9, True)
-"""What a host has in place of an unsent file (``calls/placeholders.py``), until that is written."""
+"""What a host has in place of an unsent file that is not empty; see ``calls/placeholders.py``."""
+
+PLACEHOLDER_TIME = 987_654_321 * 10**9
+
+_PLACEHOLDERS = [Stamp(size, PLACEHOLDER_TIME, True) for size in (len(PLACEHOLDER_CONTENT), 0)]
 
 
 def is_placeholder(path: str) -> bool:
     try:
-        return Stamp.from_status(os.lstat(path)) == PLACEHOLDER
+        return Stamp.from_status(os.lstat(path)) in _PLACEHOLDERS
     except (OSError, ValueError):
         return False
 

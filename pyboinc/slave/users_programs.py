@@ -7,8 +7,8 @@ on a host.  Each named program gets a script in the job's directory of commands.
 from __future__ import annotations
 
 import os
-import shutil
 from shlex import quote
+from shutil import which  # before `missed_programs.py` wraps it
 from typing import Iterable
 
 from pyboinc.slave.files import write_bytes
@@ -43,8 +43,8 @@ def expose(names: Iterable[str], slot: str) -> None:
     if not search_path:
         return
     for name in set(names).difference(COMMANDS):
-        path = shutil.which(name, path=search_path)
-        if path and path != shutil.which(name):
+        path = which(name, path=search_path)
+        if path and path != which(name):
             command = os.path.join(slot, COMMANDS_DIRECTORY, name)
             temporary = f"{command}.{random_name()}"  # threads and forks may do the same
             write_bytes(temporary, os.fsencode(_script_for(path)))

@@ -39,6 +39,9 @@ CAN_WATCH_FILES = LINUX
 HAS_OVERLAYS = LINUX
 """Whether the kernel has overlay file systems (``overlays.py``).  It may still refuse a mount."""
 
+HAS_SHARED_OBJECTS = LINUX
+"""Whether the system's libraries have names such as ``libblas.so.3``."""
+
 HAS_BOINC_SANDBOX = NAME == "darwin"
 """Whether BOINC's client comes in an application bundle, and insists on accounts of its own."""
 

@@ -16,6 +16,7 @@ class InotifyEvent(IntEnum):
 
     ACCESS = 0x1
     MODIFY = 0x2
+    ATTRIB = 0x4
     CLOSE_WRITE = 0x8
     CLOSE_NOWRITE = 0x10
     OPEN = 0x20
@@ -28,7 +29,6 @@ class InotifyEvent(IntEnum):
     IGNORED = 0x8000
     MASK_ADD = 0x20000000
     ISDIR = 0x40000000
-    ONESHOT = 0x80000000
 
 
 _EVENT_HEADER = struct.Struct("iIII")
@@ -52,12 +52,15 @@ class Inotify:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), path)
         return watch
 
+    def remove_watch(self, watch: int) -> None:
+        self._libc.inotify_rm_watch(self.descriptor, watch)
+
     def remove_all_watches(self) -> None:
         """Remove every watch, including those that forks of this process have added."""
         with open(f"/proc/self/fdinfo/{self.descriptor}", encoding="ascii") as file:
             watches = re.findall("wd:([0-9a-f]+)", file.read())
         for watch in watches:
-            self._libc.inotify_rm_watch(self.descriptor, int(watch, 16))
+            self.remove_watch(int(watch, 16))
 
 
 def parse_events(data: bytes) -> Iterator[tuple[int, int, bytes]]:

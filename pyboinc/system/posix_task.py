@@ -106,6 +106,16 @@ def is_alive(pid: int) -> bool:
     return True
 
 
+def kill_subprocesses() -> None:
+    """Kill this process's descendants in its own group; the shell that pauses it has another."""
+    for pid in process_table.descendants(os.getpid()):
+        try:
+            if os.getpgid(pid) == os.getpgrp():
+                os.kill(pid, signal.SIGKILL)
+        except OSError:
+            continue  # the process has just exited
+
+
 def memory_used() -> int:
     """Return the resident bytes of this process and its descendants; 0 if that is unknown.
 

@@ -1,4 +1,4 @@
-"""Finds a process's descendants, measures their memory, and kills them.
+"""Finds a process's descendants, and measures their memory.
 
 On Linux the answers come from ``/proc``.  Elsewhere they come from the command ``ps``, which takes
 some milliseconds.
@@ -57,18 +57,6 @@ def children_by_search(pid: int) -> list[int]:
 def descendants(pid: int) -> dict[int, int]:
     """Return the descendants of *pid*, each with its parent; parents come before their children."""
     return _descendants_in(None if LINUX else _table_from_ps(), pid)
-
-
-def kill_descendants_in_group() -> None:
-    """Kill those descendants of this process that share its process group."""
-    import signal
-
-    for pid in descendants(os.getpid()):
-        try:
-            if os.getpgid(pid) == os.getpgrp():
-                os.kill(pid, signal.SIGKILL)
-        except OSError:
-            continue  # the process has just exited
 
 
 def _descendants_in(table: dict[int, tuple[int, int]] | None, pid: int) -> dict[int, int]:

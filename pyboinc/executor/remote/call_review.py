@@ -102,6 +102,11 @@ class ReturnedCall:
         return [name for name in listed if name in reported]
 
     @property
+    def is_watched(self) -> bool:
+        """Whether it has started programs, and those had placeholders for all unsent files."""
+        return bool(self.report.watched_programs)
+
+    @property
     def has_file_error(self) -> bool:
         """C code does not tell which file it has missed, but its library raises an OSError."""
         return type(self.error) in (FileNotFoundError, OSError)
@@ -204,9 +209,9 @@ class CallReview:
         doubts = {}
         if names := self._named_by_host(returned):
             doubts[Doubt.MISSING_INPUTS] = notes.refused_request(self.function, names)
-        elif not report.watched_programs and (directories := self._unsent_directories(returned)):
+        elif directories := self._unsent_directories(returned):
             doubts[Doubt.MISSING_INPUTS] = notes.unsent_directories(self.function, directories)
-        if report.watched_programs:
+        if returned.is_watched:
             self.reports.doubts_about(archive).add({Doubt.UNLISTED_INPUTS: ""})
         elif report.started_programs and (
             returned.outline or not returned.requirements.starts_program
@@ -236,8 +241,9 @@ class CallReview:
         ]
         if not named:
             return []
+        watched = returned.outline.names if returned.outline and returned.is_watched else ()
         used = with_directories(
-            [*sent, *map(program.path_for, [*returned.files, *program.sources])]
+            [*sent, *map(program.path_for, [*returned.files, *program.sources, *watched])]
         )
 
         def is_input(entry: os.DirEntry[str]) -> bool:

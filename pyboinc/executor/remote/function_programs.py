@@ -15,12 +15,14 @@ import shutil
 import sys
 from collections.abc import Collection, Iterable, Mapping
 from enum import IntEnum
+from functools import cache
 
 from pyboinc.archive.declared_programs import DeclaredPrograms, name_on_path
 from pyboinc.executor.remote.observation import Observation
 from pyboinc.introspection.user_code import is_users_file
 from pyboinc.slave.job_environment import COMMANDS
 from pyboinc.slave.needed_programs import NeededPrograms
+from pyboinc.slave.system_libraries import is_library
 
 _BASIC_COMMANDS = {
     *("[", "date", "echo", "env", "false", "printf", "sleep", "test", "true", "uname"),
@@ -59,7 +61,9 @@ class FunctionPrograms:
         return Observation(programs=dict.fromkeys(listed, ProgramNeed.POSSIBLE.value))
 
     def is_installed_here(self, name: str) -> bool:
-        """Whether *name* is a program of this computer, other than Python, which jobs bring."""
+        """Whether *name* is a program or a library of this computer; jobs bring Python itself."""
+        if is_library(name):
+            return _has_library(name)
         is_relative = os.sep in name and not os.path.isabs(name)
         is_python = os.path.basename(name) in COMMANDS or name in _INTERPRETERS
         return name.isprintable() and not (is_relative or is_python) and bool(shutil.which(name))
@@ -92,6 +96,15 @@ class FunctionPrograms:
             if self.is_installed_here(name) or name in self.declared.packages:
                 needed.add(name)
         return needed
+
+
+@cache
+def _has_library(name: str) -> bool:
+    """A host has chosen the *name*, so the library is not loaded.  Conda's are not the system's."""
+    from ctypes.util import find_library
+
+    stem = name.removeprefix("lib").partition(".so")[0]
+    return find_library(stem) is not None or os.path.exists(os.path.join(sys.prefix, "lib", name))
 
 
 def require(names: Iterable[str]) -> Observation:

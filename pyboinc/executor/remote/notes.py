@@ -15,6 +15,7 @@ from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.messages.formatting import Alert, Remark, printable_line, shorten_list
 from pyboinc.slave.calls.outline import Outline
 from pyboinc.slave.calls.unsent_variables import COMMAND_LINE
+from pyboinc.slave.system_libraries import is_library
 
 _MAX_PATTERNS_SHOWN = 5
 
@@ -151,6 +152,11 @@ def unobserved_program(function: RemoteFunction, program: str, outline: Outline 
 
 
 def missed_programs(function: str, names: Sequence[str]) -> Remark:
+    if libraries := list(filter(is_library, names)):
+        return Remark(
+            f"{function}() has not found the system library {shorten_list(libraries)} on a host, "
+            "and is sent again, to hosts that have it"
+        )
     return Remark(
         f"{function}() has not found the program {shorten_list(names)} on a host, and is sent "
         f"again; to spare that wait, give the pool programs={names!r}"

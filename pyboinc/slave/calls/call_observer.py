@@ -62,6 +62,7 @@ class CallObserver:
         self.writes.install()
         self._variables.install()
         self._missed.install()
+        self._missed_programs.install()
         # The hosts of a quorum must agree, whichever packages they have got.
         if self._options.stops_at_miss and not self._options.has_quorum:
             self._packages.install()
@@ -132,7 +133,7 @@ class CallObserver:
         # A command that names a file may have emptied or removed it.
         self._named_in_commands.update(command.possible_inputs, command.overwritten)
         for path in set(command.appended) - self._named_in_commands:
-            self._placeholders.remove(path)
+            self._placeholders.remove(path, is_for_write=True)
             self.writes.on_append_by_shell(path)
 
     def add_to(self, report: CallReport) -> CallReport:

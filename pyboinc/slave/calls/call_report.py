@@ -47,9 +47,10 @@ class CallReport(NamedTuple):
     started_programs: Sequence[str] = ()
     #: the user's environment variables that its libraries have found unset
     unset_variables: Sequence[str] = ()
-    #: the programs that its subprocesses have not found, or for lack of which it has failed
+    #: the programs that its subprocesses have not found; programs and system libraries for lack of
+    #: which it has failed
     missing_programs: Sequence[str] = ()
-    #: other programs in its commands that its host does not have
+    #: other programs that it has named or looked for, and that its host does not have
     absent_programs: Sequence[str] = ()
     #: the commands whose program was not found, and would have got no file and no standard input
     failed_queries: Sequence[str] = ()

@@ -27,7 +27,7 @@ from pyboinc.slave import portable_paths
 from pyboinc.slave.call_format import join_pickles, results_budget
 from pyboinc.slave.remedies import remedy
 
-from .script import ImportedProgram, skipped_statements
+from .script import ImportedProgram, may_follow_from_skipped, skipped_statements
 
 EncodedException = Tuple[str, str, Any, Dict[str, Any], str]
 """An exception's module, class name, arguments, attributes and formatted traceback."""
@@ -320,7 +320,6 @@ def _format_traceback(error: BaseException, program: ImportedProgram) -> str:
     text = "".join(format_exception(type(error), error, trace))
     text = program.paths.make_relative(text)
     advice = remedy(error, program.directory, os.getcwd(), from_executor=True)
-    # A NameError or AttributeError may mean that a definition failed when the script was imported.
-    if skipped_statements and isinstance(error, (NameError, AttributeError)):
+    if may_follow_from_skipped(error):
         advice = "these lines failed on this computer: " + "; ".join(skipped_statements)
     return f"{text.rstrip()} ({advice})\n" if advice else text

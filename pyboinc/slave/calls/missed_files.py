@@ -21,7 +21,7 @@ import time
 from _thread import get_ident
 from contextlib import contextmanager
 from importlib.machinery import PathFinder
-from typing import TYPE_CHECKING, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Iterator, Sequence
 
 from pyboinc.errors import SlaveError
 from pyboinc.slave.portable_paths import relative_name
@@ -42,6 +42,8 @@ _GRACE_SECONDS = 1.0
 """Libraries often test whether a file exists just before they write it."""
 
 _MAX_NAMES = 200
+
+_posix_signal: Any = signal  # Windows lacks some of its names
 
 
 class MissedFiles:
@@ -104,7 +106,7 @@ class MissedFiles:
             finally:
                 self._watched_process = None
                 self._cancel_timer()
-                self.read_placeholders = list(map(self._name_of, self._placeholders.read()))
+                self.read_placeholders = list(map(self._name_of, self._placeholders.end_call()))
         except BaseException as error:
             if self._options.is_trial_incomplete and isinstance(error, OSError):
                 self._examine_error(error)
@@ -151,31 +153,33 @@ class MissedFiles:
 
     def _stop_for_placeholder(self) -> None:
         """Interrupt the call and its subprocesses again and again, since it may carry on."""
-        assert sys.platform == "linux"
-        from pyboinc.system.process_table import kill_descendants_in_group
+        from pyboinc.system.task import task_system
 
+        posix_task: Any = task_system
         while self._placeholders.are_watched:
             time.sleep(_GRACE_SECONDS)  # a program that copies a directory misses all of its files
             if self._watched_process is not None:
-                signal.pthread_kill(self._calling_thread, signal.SIGURG)
-                kill_descendants_in_group()  # os.system() waits despite the signal
+                _posix_signal.pthread_kill(self._calling_thread, _posix_signal.SIGURG)
+                posix_task.kill_subprocesses()  # os.system() waits despite the signal
 
     def _handle_signal(self) -> bool:
         """Return whether the call can be interrupted: on Windows or in a thread, it runs on."""
         import threading
 
-        if sys.platform == "win32" or threading.current_thread() is not threading.main_thread():
+        is_main_thread = threading.current_thread() is threading.main_thread()
+        if not (hasattr(signal, "SIGURG") and is_main_thread):
             return False
-        signal.signal(signal.SIGURG, self._on_signal)  # programs leave it alone, unlike SIGALRM
+        # Programs leave this signal alone, unlike SIGALRM.
+        signal.signal(_posix_signal.SIGURG, self._on_signal)
         return True
 
     def _start_timer(self) -> None:
         import threading
 
         self._cancel_timer()
-        if sys.platform != "win32" and self._handle_signal():
-            arguments = threading.get_ident(), signal.SIGURG
-            self._timer = threading.Timer(_GRACE_SECONDS, signal.pthread_kill, arguments)
+        if self._handle_signal():
+            arguments = threading.get_ident(), _posix_signal.SIGURG
+            self._timer = threading.Timer(_GRACE_SECONDS, _posix_signal.pthread_kill, arguments)
             self._timer.start()
 
     def _cancel_timer(self) -> None:

@@ -8,28 +8,41 @@ A call needs a program that would have *handled data*: one of its streams is a p
 argument names a file.  Of any other, such as ``clear``, the call sees only the exit status.  A
 program that takes no input, such as ``nvidia-smi``, may be asked only for the record.  The call is
 then returned, so that the pool can compare its result with that of a local run.
+
+A library may only look for a program with ``shutil.which``, and give up without starting it.  And a
+call that fails for lack of a system library has missed that like a program.
 """
 
 from __future__ import annotations
 
 import os
 import re
+import shutil
 import time
 from contextlib import contextmanager, suppress
 from shutil import which
-from typing import Container, Iterable, Iterator
+from typing import Any, Callable, Container, Iterable, Iterator
 
+from pyboinc import process_hooks
+from pyboinc.errors import SlaveError
 from pyboinc.slave.files import read_bytes, write_atomically
 from pyboinc.slave.job_environment import COMMANDS_DIRECTORY
+from pyboinc.slave.needed_programs import is_missing
+from pyboinc.slave.system_libraries import libraries_behind
 from pyboinc.slave.users_programs import expose
 from pyboinc.system.descriptors import standard_stream_paths
 
+from . import CallStopped
 from .callers import is_called_by_user
 from .commands import ParsedCommand
 from .file_writes import UnsuitableHost
 from .job_options import JobOptions
+from .script import libraries_of_skipped, may_follow_from_skipped
 from .shell_text import command_words, shell_text_of, words_with_fallback
 from .unsent_files import path_exists
+
+PROGRAM_FOUND = "pyboinc.program_found"
+"""The event by which a trial's sandbox learns the name that ``shutil.which`` has found."""
 
 _SHIM_FILE = ".shim"
 _LOG_FILE = ".not-found"
@@ -113,6 +126,24 @@ class MissedPrograms:
         """Other missing programs in its commands, which it may not need."""
         self._lines: dict[str, set[str]] = {}  # the commands that have named each shim
         self._without_input: set[str] = set()
+        self._sought_in_vain: set[str] = set()  # by the whole job, since libraries remember that
+
+    def install(self) -> None:
+        process_hooks.wrap(shutil, "which", self._which)
+
+    def _which(self, real: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
+        found = real(*arguments, **keywords)
+        name = arguments[0] if arguments else keywords["cmd"]
+        if not (isinstance(name, str) and _NAME_PATTERN.fullmatch(name)):
+            return found
+        if not found:
+            expose([name], self._slot)
+            found = real(*arguments, **keywords)
+        if found:
+            process_hooks.publish(PROGRAM_FOUND, (name,))
+        else:
+            self._sought_in_vain.add(name)
+        return found
 
     @contextmanager
     def watching(self, is_initializer: bool = False) -> Iterator[None]:
@@ -127,6 +158,11 @@ class MissedPrograms:
             yield
         except BaseException as error:
             self.not_found.update(name for name in self._attempted if _is_caused_by(error, name))
+            self.not_found |= libraries_behind(error)
+            if may_follow_from_skipped(error):
+                self.not_found |= libraries_of_skipped
+            if not isinstance(error, (CallStopped, SlaveError)):
+                self.absent |= self._sought_in_vain
             self._with_fallback.clear()
             may_do_without = False
             raise
@@ -159,7 +195,7 @@ class MissedPrograms:
         if time.monotonic() - self._started_at > _MAX_DECLINE_SECONDS:
             return []
         lacked = self.not_found - self._without_input
-        return [name for name in lacked if name in self._listed and not which(name)]
+        return [name for name in lacked if name in self._listed and is_missing(name)]
 
     def on_command(self, command: ParsedCommand) -> None:
         text = shell_text_of(command)

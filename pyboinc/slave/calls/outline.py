@@ -16,7 +16,8 @@ class Outline(NamedTuple):
 
     names: Sequence[str] = ()
     executable: Sequence[str] = ()
-    #: whether the work directories have no further file that a host may get
+    empty: Sequence[str] = ()
+    #: whether there is no further file in or near the working directory that a host may get
     is_complete: bool = False
 
     def as_attachments(self) -> dict[str, bytes]:

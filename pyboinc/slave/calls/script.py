@@ -27,6 +27,7 @@ from pyboinc.slave.large_files import listed_in
 from pyboinc.slave.masters_file import compiled_statements
 from pyboinc.slave.portable_paths import absolute_path, encode_path, encode_text, relative_name
 from pyboinc.slave.program import compile_file
+from pyboinc.slave.system_libraries import libraries_behind
 
 from . import FILES_DIRECTORY, MANIFEST_FILE
 from .home import Home
@@ -146,7 +147,7 @@ def add_late_imports(imports: Mapping[str, Sequence[str]]) -> None:
             try:
                 variables[name] = reduce(getattr, attributes, import_or_stand_in(module))
             except Exception as error:  # noqa: BLE001  # a package may raise anything
-                skipped_statements.append(f"import {module}: {type(error).__name__}: {error}")
+                _skip(f"import {module}", error)
 
 
 class _UserModuleFinder:
@@ -174,6 +175,21 @@ class _TolerantLoader(SourceFileLoader):
 skipped_statements: list[str] = []
 """The location and error of each statement that `_run_statements` skipped."""
 
+libraries_of_skipped: set[str] = set()
+"""The system libraries for lack of which such statements have failed."""
+
+
+def may_follow_from_skipped(error: BaseException) -> bool:
+    """Whether a call's *error* may mean that a skipped statement would have defined a name."""
+    return bool(skipped_statements) and isinstance(error, (NameError, AttributeError))
+
+
+def _skip(location: str, error: BaseException) -> None:
+    libraries = libraries_behind(error)
+    libraries_of_skipped.update(libraries)
+    causes = [f" ({name} is missing)" for name in sorted(libraries) if name not in str(error)]
+    skipped_statements.append(f"{location}: {type(error).__name__}: {error}{''.join(causes)}")
+
 
 def _run_statements(module: ModuleType, path: str) -> bool:
     """Execute the file *path* in *module*, up to the statement that creates an executor.
@@ -188,8 +204,7 @@ def _run_statements(module: ModuleType, path: str) -> bool:
         except NoMasterHere:  # raised by Executor() inside a job
             return False  # the rest of the script processes results
         except (Exception, SystemExit) as error:  # noqa: BLE001  # user code may raise anything
-            location = f"{os.path.basename(path)}, line {statement.lineno}"
-            skipped_statements.append(f"{location}: {type(error).__name__}: {error}")
+            _skip(f"{os.path.basename(path)}, line {statement.lineno}", error)
     return True
 
 

@@ -293,7 +293,7 @@ class UnsentFiles:
         if self._is_in_call and self._placeholders and self._placeholders.is_at(path):
             if not (creates or writes) and self._was_listed(path):
                 return  # a listed file must not vanish; its search is reported, and so is a read
-            self._placeholders.remove(path)
+            self._placeholders.remove(path, is_for_write=creates or writes)
         if creates:
             self._created.add(path)
         elif self._is_in_call and not (path_exists(path) or path in self._unlinked_by_call):

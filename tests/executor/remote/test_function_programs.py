@@ -66,6 +66,7 @@ def test_program_is_required_only_if_its_absence_makes_the_call_fail(
         (REQUIRED, [], ["sort"], {"sort"}),
         (POSSIBLE, ["missing-here-too", "python3", "./sort", "a\0"], [], set()),
         (POSSIBLE, ["named"], [], {"named"}),
+        (POSSIBLE, ["libmissing-here-too.so.1"], [], set()),
     ],
 )
 def test_call_is_sent_again_for_a_program_that_it_needed(need, not_found, absent, needed):
@@ -138,6 +139,39 @@ def test_program_of_conda_is_listed_rather_than_sent_if_a_call_locates_it(tmp_pa
     assert ran.stdout == "['solved\\n']\n"
     assert "the program solver" in ran.stderr
     assert "bin/solver" not in ran.stderr
+
+
+@pytest.mark.slow
+def test_program_that_a_call_only_looks_for_is_required_if_it_fails_without(tmp_path):
+    install_program(tmp_path / "env", "viewer")
+    body = """import shutil
+    shutil.which("viewer")
+    return len(shutil.which("solver")) > 0"""
+    workdir = script(tmp_path / "job", body, "", [0])
+    ran = run(workdir, "fit.py", PATH=install_program(tmp_path / "env", "solver"))
+    assert ran.stdout == "[True]\n"
+    assert "they need     the program solver, perhaps the program viewer" in ran.stderr
+
+
+@pytest.mark.slow
+def test_call_that_fails_after_a_search_for_a_program_names_that_program(tmp_path):
+    body = """os.environ.pop("PYBOINC_SLOT_USERS_PATH", None)  # as on another computer
+    return len(__import__("shutil").which("solver"))"""
+    workdir = script(tmp_path / "job", body, "skip_trial=True", [0])
+    ran = run(workdir, "fit.py", code=1, PATH=install_program(tmp_path / "env", "solver"))
+    assert "has run on a host without the program solver" in ran.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_call_that_lacks_a_system_library_is_sent_again_and_requires_it(tmp_path):
+    body = f"""if not os.path.exists({str(tmp_path / "was tried")!r}):  # as on a host without it
+        open({str(tmp_path / "was tried")!r}, "w").close()
+        raise RuntimeError from OSError("libm.so.6: cannot open shared object file")
+    return argument"""
+    ran = run(script(tmp_path / "job", body, "skip_trial=True", [1]), "fit.py")
+    assert ran.stdout == "[1]\n"
+    assert "has not found the system library libm.so.6 on a host" in ran.stderr
 
 
 @pytest.mark.slow

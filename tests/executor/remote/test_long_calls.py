@@ -256,12 +256,12 @@ def test_program_gets_the_files_that_it_reads_and_only_those_outdate_its_result(
 
 
 def test_program_neither_sees_nor_gets_files_that_must_not_leave(tmp_path):
-    body = "return subprocess.getoutput('p=data/db; cat $p.ini 2> /dev/null; cd data; ls -A')"
-    files = dict.fromkeys(["data/.hidden", "data/id_rsa", "data/secrets/a.txt", "data/b.txt"], "")
+    body = "return subprocess.getoutput('p=data/db; cat $p.ini 2> /dev/null; find .')"
+    files = dict.fromkeys(["data/.hidden", "data/id_rsa", ".private/a.txt", "data/b.txt"], "")
     files["data/db.ini"] = "url = postgres://ann:Xk29vLq81zPw@db.example.org/survey"
     ran = run(project(tmp_path, body, files, [[0]]), "fit.py", **NO_TRIAL)
     assert "b.txt" in ran.stdout
-    assert not re.search("hidden|id_rsa|a.txt|db.ini|Xk29", ran.stdout)
+    assert not re.search("hidden|id_rsa|private|db.ini|Xk29", ran.stdout)
     assert "has tried to read data/db.ini, which no host gets on request" in ran.stderr
 
 
@@ -282,6 +282,14 @@ def test_call_replaces_an_earlier_rounds_file_that_it_has_removed(tmp_path):
     workdir = project(tmp_path, body, rounds=[[1], [2]])
     run(workdir, "fit.py", **NO_TRIAL)
     assert (workdir / "steps.txt").read_text() == "2"
+
+
+def test_run_warns_if_the_home_directory_leaves_a_program_without_an_outline(tmp_path):
+    body = "return subprocess.getoutput('grep -r iron data')"
+    workdir = project(tmp_path, body, {"data/a.txt": "iron"}, [[0]])
+    stderr = run(workdir, "fit.py", HOME=str(tmp_path), **NO_TRIAL).stderr
+    assert "whose reads its host cannot observe" in stderr
+    assert "include=['data']" in stderr
 
 
 def test_run_says_where_the_outline_of_a_large_directory_ends(tmp_path):

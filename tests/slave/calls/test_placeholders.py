@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import mmap
 import subprocess
 import threading
 
@@ -12,7 +13,7 @@ from pyboinc.slave.calls.outline import Outline
 from pyboinc.slave.calls.placeholders import Placeholders
 from pyboinc.slave.stamps import Stamp
 
-OUTLINE = Outline(["db/a.txt", "db/b.txt", "tool"], executable=["tool"], is_complete=True)
+OUTLINE = Outline(["db/a.txt", "db/b.txt", "tool", "done"], ["tool"], ["done"], is_complete=True)
 
 
 @pytest.fixture
@@ -45,17 +46,31 @@ def create(tmp_path):
         ("ln -s db/a.txt link; cat link", ["db/a.txt"]),
         ("echo 1 >> db/a.txt", ["db/a.txt"]),
         ("cat db/a.txt; echo 1 > db/a.txt", ["db/a.txt"]),
+        ("touch db/a.txt", ["db/a.txt"]),
+        ("touch -c db/a.txt", ["db/a.txt"]),
+        (": <> db/a.txt", ["db/a.txt"]),
+        ("cat done", ["done"]),
+        ("touch done", []),
+        ("chmod -R g+w .", []),
+        (": <> db/a.txt; echo 1 > db/a.txt", []),
         ("echo 1 > db/a.txt; cat db/a.txt", []),
         ("echo 1 > new; mv new db/a.txt; cat db/a.txt", []),
         ("rm db/a.txt; echo 1 >> db/a.txt; cat db/a.txt", []),
-        ("ls -lR; test -e tool", []),
+        ("ls -lR; test -e tool; rm db/a.txt; mkfifo db/a.txt", []),
     ],
 )
 def test_kernel_reports_the_files_whose_content_is_used(tmp_path, create, command, missed):
     placeholders = create()
     subprocess.run(command, shell=True, cwd=tmp_path, capture_output=True, check=False)
-    assert placeholders.read() == [str(tmp_path / name) for name in missed]
+    assert placeholders.end_call() == [str(tmp_path / name) for name in missed]
     assert placeholders.covers_all_files
+
+
+@pytest.mark.linux
+def test_mapping_that_outlives_the_call_is_a_read(tmp_path, create):
+    placeholders = create()
+    with open(tmp_path / "tool", "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ):
+        assert placeholders.end_call() == [str(tmp_path / "tool")]
 
 
 @pytest.mark.linux
@@ -71,7 +86,7 @@ def test_placeholder_is_no_file_to_the_collectors_and_replaces_none(tmp_path, cr
     (tmp_path / "tool").write_text("sent")
     placeholders = create()
     assert Stamp.of(str(tmp_path / "db/a.txt")) is None
-    placeholders.remove(str(tmp_path / "tool"))
+    placeholders.remove(str(tmp_path / "tool"), is_for_write=False)
     assert (tmp_path / "tool").read_text() == "sent"
     assert placeholders.read() == []
 
@@ -79,7 +94,7 @@ def test_placeholder_is_no_file_to_the_collectors_and_replaces_none(tmp_path, cr
 @pytest.mark.linux
 def test_removed_placeholder_is_back_for_the_next_call(tmp_path, create):
     placeholders = create()
-    placeholders.remove(str(tmp_path / "tool"))
+    placeholders.remove(str(tmp_path / "tool"), is_for_write=False)
     assert not (tmp_path / "tool").exists()
     placeholders.create()
     (tmp_path / "tool").read_bytes()
@@ -87,13 +102,16 @@ def test_removed_placeholder_is_back_for_the_next_call(tmp_path, create):
 
 
 @pytest.mark.linux
-def test_restarted_job_notices_an_append_of_its_interrupted_attempt(tmp_path, create):
-    create().close()
+def test_restarted_job_knows_what_its_interrupted_attempt_has_missed(tmp_path, create):
+    interrupted = create()
+    (tmp_path / "tool").read_bytes()
+    interrupted.read()
+    interrupted.close()
     with open(tmp_path / "db/a.txt", "a") as file:
         file.write("1")
     placeholders = create()
     (tmp_path / "db/b.txt").read_bytes()
-    assert placeholders.read() == [str(tmp_path / "db/a.txt"), str(tmp_path / "db/b.txt")]
+    assert placeholders.read() == [str(tmp_path / name) for name in OUTLINE.names[:3]]
 
 
 def test_unsigned_outline_creates_nothing_outside_the_job(tmp_path):

@@ -42,13 +42,15 @@ class Outlines:
         self._is_allowed = cache(self.requests.is_allowed)
         self._files: dict[str, str] = {}  # names by path
         self._executable: set[str] = set()
+        self._empty: set[str] = set()
         self._is_complete = False
         self._searched_at = 0
 
     def for_job(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> Outline:
         # A running trial may have begun to write the very files that these calls are to write.
         is_frozen = self._searched_at and archive.requirements.trial is TrialState.RUNNING
-        if max(call.submitted_at for call in calls) > self._searched_at and not is_frozen:
+        submitted_at = max(call.submitted_at for call in calls)
+        if submitted_at > self._searched_at and not is_frozen:
             self._search(archive)
         known = self.needs.known
         excluded = known.written_by_trials | known.refused_files
@@ -64,14 +66,17 @@ class Outlines:
         names = [self._files[path] for path in paths if path not in excluded]
         are_slow = archive.requirements.trial.is_incomplete
         limit = MAX_FILES if are_slow else _MAX_FILES_FOR_QUICK_CALLS
-        is_complete = self._is_complete and len(names) <= limit
+        is_current = submitted_at <= self._searched_at
+        is_complete = self._is_complete and is_current and len(names) <= limit
         del names[limit:]
-        return Outline(names, sorted(self._executable.intersection(names)), is_complete)
+        executable = sorted(self._executable.intersection(names))
+        return Outline(names, executable, sorted(self._empty.intersection(names)), is_complete)
 
     def _search(self, archive: FunctionArchive) -> None:
         self._searched_at = next_moment()
         self._files.clear()
         self._executable.clear()
+        self._empty.clear()
         directories = self.requests.directories
         entries = directories.walk(directories.for_inputs())
         for entry in islice(entries, _MAX_ENTRIES):
@@ -80,9 +85,13 @@ class Outlines:
                 self._files[entry.path] = name
                 if os.access(entry, os.X_OK):
                     self._executable.add(name)
+                if not self.needs.size_of([name]):
+                    self._empty.add(name)
                 if len(self._files) == MAX_FILES:
                     break
-        self._is_complete = next(entries, None) is None
+        # A script that runs in the home directory has no outline of it.
+        is_covered = self.program.working_directory in directories.for_inputs()
+        self._is_complete = is_covered and next(entries, None) is None
 
     def _is_unsent_input(
         self, entry: os.DirEntry[str], name: str, archive: FunctionArchive

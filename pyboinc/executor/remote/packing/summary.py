@@ -26,6 +26,7 @@ from pyboinc.executor.remote.program.remote_function import RemoteFunction, show
 from pyboinc.messages.formatting import format_size, pluralize, shell_quote
 from pyboinc.messages.log import replace_in_log
 from pyboinc.slave.calls.output_patterns import covers
+from pyboinc.slave.system_libraries import noun_for
 
 _MAX_CHARACTERS_SHOWN = 30
 _MAX_LIST_WIDTH = 60
@@ -84,7 +85,7 @@ def _describe_programs(requirements: Requirements) -> list[str]:
     possible = sorted(requirements.programs.keys() - set(programs.required))
     return [
         *(f"the package {entry}" for entry in programs.named_packages),
-        *(f"the program {name}" for name in programs.required),
+        *(f"the {noun_for(name)} {name}" for name in programs.required),
         *(f"perhaps the program {name}" for name in possible),
     ]
 

@@ -186,6 +186,8 @@ class FunctionTrial:
         archive = self._with_derived_inputs(archive, tried)
         archive = self._with_imported_variables(archive, first.trials.remote)
         if not self.hosts.are_simulated:  # those have all of this computer's programs
+            found = first.trials.remote.found_programs
+            self.needs.add(self.builder.programs.observe_commands(found))
             required, warnings = try_without_programs(self.comparer, archive, tried[0])
             self.needs.add(required)
             hints += warnings

@@ -50,6 +50,7 @@ from pyboinc.executor.remote.trials.early_exit import has_exited_early
 from pyboinc.executor.remote.trials.imported_variables import read_imported_variables
 from pyboinc.executor.remote.trials.path_records import (
     COMMAND_PATHS,
+    FOUND_PROGRAMS,
     HIDDEN_PATHS,
     STARTED_PROGRAMS,
 )
@@ -101,6 +102,8 @@ class Trial(NamedTuple):
     """The absolute paths outside a sandbox that its calls have put into command lines."""
     started_programs: Sequence[str] = ()
     """The programs that Python code has started in a sandbox."""
+    found_programs: Sequence[str] = ()
+    """Those that it has found there with ``shutil.which``."""
     imported_variables: Sequence[str] = ()
     """The variables to which the import in a GPU job's sandbox has given the program's value."""
 
@@ -511,6 +514,7 @@ class TrialLauncher:
             hidden_paths=HIDDEN_PATHS.read(slot),
             command_paths=COMMAND_PATHS.read(slot),
             started_programs=STARTED_PROGRAMS.read(slot),
+            found_programs=FOUND_PROGRAMS.read(slot),
             imported_variables=read_imported_variables(slot),
         )
         # The interruption fails the whole job if it comes during the pool's initializer.

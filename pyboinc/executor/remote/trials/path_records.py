@@ -38,3 +38,6 @@ COMMAND_PATHS = PathRecord("command_paths")
 
 STARTED_PROGRAMS = PathRecord("started_programs")
 """The names or paths of the programs that Python code has started itself."""
+
+FOUND_PROGRAMS = PathRecord("found_programs")
+"""The names of the programs that Python code has found with ``shutil.which``."""

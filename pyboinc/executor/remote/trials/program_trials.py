@@ -43,7 +43,7 @@ def try_without_programs(
     untried = comparer.builder.programs.untried(archive.needs.known)
     trials = tried.comparison.trials
     deadline = time.monotonic() + _BUDGET_SECONDS
-    for name in sorted(untried.intersection(trials.remote.started_programs)):
+    for name in sorted(untried & {*trials.remote.started_programs, *trials.remote.found_programs}):
         if time.monotonic() > deadline:
             break
         try:

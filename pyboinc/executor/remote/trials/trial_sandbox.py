@@ -30,11 +30,13 @@ from pyboinc.executor.remote.trials.early_exit import exit_early
 from pyboinc.executor.remote.trials.imported_variables import record_imported_variables
 from pyboinc.executor.remote.trials.path_records import (
     COMMAND_PATHS,
+    FOUND_PROGRAMS,
     HIDDEN_PATHS,
     STARTED_PROGRAMS,
 )
 from pyboinc.executor.remote.trials.program_hider import ProgramHider
 from pyboinc.introspection.user_code import is_shared_folder, is_users_file
+from pyboinc.slave.calls.missed_programs import PROGRAM_FOUND
 from pyboinc.slave.calls.shared_directories import command_in
 from pyboinc.slave_detection import IN_SLOT
 
@@ -81,6 +83,8 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
         _import_listing.update(write_import_listing(slot))
         # Files missing during the import are harmless: the sent variables replace their data.
         HIDDEN_PATHS.clear(slot)
+    elif event == PROGRAM_FOUND:
+        FOUND_PROGRAMS.add(slot, arguments[0])
     elif event in _UNOBSERVABLE_EVENTS:
         _check_unobservable_event(event, arguments, slot)
     elif file_event := file_events.decode(event, arguments):
@@ -134,4 +138,6 @@ def _is_missing_on_hosts(path: str) -> bool:
 
 
 process_hooks.subscribe(_audit_hook, "pyboinc.function", "pyboinc.variables", "pyboinc.imported")
-process_hooks.subscribe(_audit_hook, *_UNOBSERVABLE_EVENTS, *file_events.AUDIT_EVENTS)
+process_hooks.subscribe(
+    _audit_hook, PROGRAM_FOUND, *_UNOBSERVABLE_EVENTS, *file_events.AUDIT_EVENTS
+)

@@ -1,0 +1,119 @@
+"""Turns inotify's events into the verdicts that ``placeholders.py`` lists.
+
+It watches single files rather than directories, and each only until its verdict.  So it follows
+links and renamed directories, and a program's output causes no events.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import stat
+from _thread import allocate_lock, start_new_thread
+from contextlib import suppress
+from typing import Callable
+
+from pyboinc.slave.stamps import PLACEHOLDER_CONTENT, Stamp, is_placeholder
+from pyboinc.system.inotify import Inotify, InotifyEvent, parse_events
+
+_READS = InotifyEvent.ACCESS | InotifyEvent.CLOSE_NOWRITE | InotifyEvent.MOVE_SELF
+
+# A mapping has no event of its own.  But HDF5, for example, opens a file before it truncates it.
+_UNDECIDED = InotifyEvent.OPEN | InotifyEvent.ATTRIB
+
+_READ_MARK = stat.S_ISVTX
+"""A bit of the mode, by which a restarted job knows what its interrupted attempt has read."""
+
+_EVENT_BUFFER_BYTES = 1 << 16
+
+
+class PlaceholderWatcher:
+    """Calls *on_read* in a thread of its own when a placeholder has been read."""
+
+    def __init__(self, on_read: Callable[[], None]) -> None:
+        self._inotify = Inotify()
+        if self._inotify.descriptor < 0:
+            raise OSError("this user has too many inotify instances")
+        self._paths: dict[int, str] = {}  # by watch
+        self._undecided: dict[int, int] = {}  # the events so far, by watch
+        self._read: set[str] = set()
+        self.has_lost_events = False
+        self._lock = allocate_lock()
+        self._closing, self._to_close = os.pipe()
+        start_new_thread(self._wait_for_read, (on_read,))
+
+    def add(self, path: str) -> None:
+        """Watch *path* if it is a placeholder.  If that fails, remove it and raise ``OSError``."""
+        with self._lock:
+            if not is_placeholder(path):
+                self._count_if_not_overwritten(path)
+            elif os.lstat(path).st_mode & _READ_MARK:
+                self._read.add(path)
+            else:
+                try:
+                    watch = self._inotify.add_watch(path, _READS | _UNDECIDED | InotifyEvent.MODIFY)
+                except OSError:
+                    os.unlink(path)
+                    raise
+                self._paths[watch] = path
+
+    def read(self) -> list[str]:
+        with self._lock:
+            self._take_events()
+            return sorted(self._read)
+
+    def decide_open_cases(self) -> None:
+        with self._lock:
+            self._take_events()
+            for watch in list(self._paths if self.has_lost_events else self._undecided):
+                if not is_placeholder(self._paths[watch]):
+                    self._count_if_not_overwritten(self._end_watch(watch))
+                elif self._undecided.pop(watch, 0) & InotifyEvent.OPEN:
+                    self._read.add(self._end_watch(watch))
+
+    def close(self) -> None:
+        """Make the thread end, and free the watches."""
+        os.close(self._to_close)
+
+    def _take_events(self) -> None:
+        with suppress(BlockingIOError):
+            while True:
+                events = os.read(self._inotify.descriptor, _EVENT_BUFFER_BYTES)
+                for watch, mask, _ in parse_events(events):
+                    self.has_lost_events |= mask == InotifyEvent.Q_OVERFLOW
+                    if watch in self._paths:
+                        self._on_event(watch, mask)
+
+    def _on_event(self, watch: int, mask: int) -> None:
+        if mask & _READS:
+            path = self._end_watch(watch)
+            self._read.add(path)
+            if is_placeholder(path):
+                with suppress(OSError):
+                    os.chmod(path, os.lstat(path).st_mode | _READ_MARK)
+        elif mask & InotifyEvent.MODIFY:
+            self._count_if_not_overwritten(self._end_watch(watch))
+        elif mask & InotifyEvent.IGNORED:  # the file is gone
+            self._end_watch(watch)
+        else:
+            self._undecided[watch] = self._undecided.get(watch, 0) | mask
+
+    def _end_watch(self, watch: int) -> str:
+        self._inotify.remove_watch(watch)
+        self._undecided.pop(watch, None)
+        return self._paths.pop(watch)
+
+    def _count_if_not_overwritten(self, path: str) -> None:
+        stamp = Stamp.of(path)
+        if stamp and stamp.is_regular:  # opening a pipe could wait for ever
+            with suppress(OSError), open(path, "rb") as file:
+                if file.read(len(PLACEHOLDER_CONTENT)) == PLACEHOLDER_CONTENT:
+                    self._read.add(path)
+
+    def _wait_for_read(self, on_read: Callable[[], None]) -> None:
+        descriptors = [self._inotify.descriptor, self._closing]
+        while self._closing not in select.select(descriptors, [], [])[0]:
+            if self.read():
+                on_read()
+        for descriptor in descriptors:
+            os.close(descriptor)
