@@ -2,7 +2,7 @@
 
 Start-up and imports take most of the time of a short run, and the tests run thousands of masters.
 ``starter.py`` therefore forks them from a "warm" process, one that has imported everything already.
-The emulator's server is in turn forked from the master.
+A project's server is in turn forked from the master.
 
 Everything else is as it is for a user: a separate process group, real signals, a program run from
 its file as ``__main__``, its arguments, environment and standard streams, and Python's exit
@@ -44,9 +44,13 @@ WARM = (
     "archive.packing backends.boinc.backend backends.local server.emulated.server "
     "cli.cancel cli.clean cli.config cli.doctor cli.errors "
     "cli.init cli.replay.job_replay cli.rerun cli.run cli.status master.exits master.terminal_bar "
-    "executor.dispatch.session master.functions master.progress slave.volunteer worker.worker"
+    "executor.dispatch.session master.functions master.progress slave.volunteer worker.worker "
+    "server.serve.server"
 )
 """Modules of pyboinc that a master or a command imports when it needs them."""
+
+SERVERS = ("pyboinc.server.emulated.server", "pyboinc.server.serve.server")
+"""The servers that a forked master forks, rather than starts."""
 
 _search_path: list[str] = []
 _old_streams: list[object] = []
@@ -258,7 +262,7 @@ def _flush() -> bool:
 
 
 class ForkedServer:
-    """Stands in for :class:`subprocess.Popen` when a master starts the emulator's server."""
+    """Stands in for :class:`subprocess.Popen` when a master starts a server."""
 
     def __init__(self, command: Sequence[str], stdin: int, **_: Any) -> None:
         from pyboinc.worker import processes
@@ -278,7 +282,7 @@ class ForkedServer:
 
 
 def _serve(command: Sequence[str], environ: Mapping[str, str], streams: Sequence[int]) -> NoReturn:
-    """Run the emulator's server in a fork of the master, cleaning up as ``exec`` would."""
+    """Run one of the servers in a fork of the master, cleaning up as ``exec`` would."""
     os.setsid()
     # Collecting one of the master's file objects could close a descriptor that was reused here.
     gc.freeze()
@@ -301,8 +305,7 @@ def _serve(command: Sequence[str], environ: Mapping[str, str], streams: Sequence
     os.environ.update(environ)
     _forget_modules_in(os.getcwd())  # those of the user's program
     _reset_interpreter(command, environ["PYTHONPATH"].partition(os.pathsep)[0])
-    from pyboinc.server.emulated import server
-
+    server = sys.modules[command[command.index("-m") + 1]]
     end(lambda: sys.exit(server.main(list(command[-1:]))))
 
 
@@ -346,7 +349,7 @@ def _forked_keeper(arguments: Sequence[str], options: Mapping[str, Any]) -> fork
 
 
 def _starting(start: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap ``processes.start_python`` so that the emulator's server and keepers are forked.
+    """Wrap ``processes.start_python`` so that servers and keepers are forked.
 
     The server is forked from the master, in which another thread may be waiting for results.
     """
@@ -354,7 +357,7 @@ def _starting(start: Callable[..., Any]) -> Callable[..., Any]:
     def started(what: str, *arguments: str, **options: Any) -> Any:
         if "keeper" in arguments and (forked := _forked_keeper(arguments, options)):
             return forked
-        if "pyboinc.server.emulated.server" in arguments:
+        if arguments[1:2] and arguments[1] in SERVERS and not options["pass_fds"]:
             try:
                 return ForkedServer([sys.executable, "-P", *arguments], **options)
             except OSError as error:  # the real function reports a failed fork

@@ -39,9 +39,11 @@ class Importing:
 forkserver.importlib = Importing
 
 sys.path.insert(0, os.path.dirname(__file__))
+import compiled_library  # noqa: E402
 import forking  # noqa: E402
 
 del sys.path[0]
+compiled_library.install()
 
 
 def become(message, descriptors):
