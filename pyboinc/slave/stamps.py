@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from collections import namedtuple
-from stat import S_ISREG
+from stat import S_ISREG, S_ISVTX
 
 
 class Stamp(namedtuple("Stamp", ["size", "modified_at", "is_regular"])):
@@ -33,9 +33,12 @@ class Stamp(namedtuple("Stamp", ["size", "modified_at", "is_regular"])):
 
 
 PLACEHOLDER_CONTENT = b"\0A placeholder: PyBOINC has not sent this file.\n"
-"""What a host has in place of an unsent file that is not empty; see ``calls/placeholders.py``."""
+"""What a host has in place of most unsent files; see ``calls/placeholders.py``."""
 
 PLACEHOLDER_TIME = 987_654_321 * 10**9
+
+READ_MARK = S_ISVTX
+"""A bit of a placeholder's mode, by which a restarted job knows that it has read that one."""
 
 _PLACEHOLDERS = [Stamp(size, PLACEHOLDER_TIME, True) for size in (len(PLACEHOLDER_CONTENT), 0)]
 

@@ -42,9 +42,9 @@ def libraries_behind(error: BaseException | None) -> set[str]:
     """Return the missing libraries that have led to *error*, which a package may have wrapped."""
     names: set[str] = set()
     for _ in range(_MAX_CHAINED_ERRORS):
-        if error is None:
+        # Any other error is rather that of a fallback, which does without the library.
+        if not isinstance(error, (ImportError, OSError, RuntimeError)):
             break
-        if isinstance(error, (ImportError, OSError)):
-            names.update(re.findall(_LOADER_MESSAGE, str(error), re.ASCII))
+        names.update(re.findall(_LOADER_MESSAGE, str(error), re.ASCII))
         error = error.__cause__ or error.__context__
     return names

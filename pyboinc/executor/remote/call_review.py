@@ -102,11 +102,6 @@ class ReturnedCall:
         return [name for name in listed if name in reported]
 
     @property
-    def is_watched(self) -> bool:
-        """Whether it has started programs, and those had placeholders for all unsent files."""
-        return bool(self.report.watched_programs)
-
-    @property
     def has_file_error(self) -> bool:
         """C code does not tell which file it has missed, but its library raises an OSError."""
         return type(self.error) in (FileNotFoundError, OSError)
@@ -183,7 +178,7 @@ class CallReview:
         )
         if refused := sorted(missed.refused_files - self.needs.known.refused_files):
             self.warn(notes.refused_files(self.function, refused))
-        return missed
+        return merge(missed, self._observe_inputs(returned))  # such as all matches of its glob
 
     def _observe_modules(self, returned: ReturnedCall) -> Observation:
         names = returned.report.missing_modules[:_MAX_NAMES]
@@ -211,7 +206,7 @@ class CallReview:
             doubts[Doubt.MISSING_INPUTS] = notes.refused_request(self.function, names)
         elif directories := self._unsent_directories(returned):
             doubts[Doubt.MISSING_INPUTS] = notes.unsent_directories(self.function, directories)
-        if returned.is_watched:
+        if report.watched_programs:
             self.reports.doubts_about(archive).add({Doubt.UNLISTED_INPUTS: ""})
         elif report.started_programs and (
             returned.outline or not returned.requirements.starts_program
@@ -241,9 +236,8 @@ class CallReview:
         ]
         if not named:
             return []
-        watched = returned.outline.names if returned.outline and returned.is_watched else ()
         used = with_directories(
-            [*sent, *map(program.path_for, [*returned.files, *program.sources, *watched])]
+            [*sent, *map(program.path_for, [*returned.files, *program.sources])]
         )
 
         def is_input(entry: os.DirEntry[str]) -> bool:

@@ -182,7 +182,7 @@ def companions_of(read: Set[str], read_earlier: Set[str], names: Iterable[str]) 
     """Return the other *names* that a call will probably read too.
 
     They differ from a file that it has *read* only in the suffix, as the parts of a database do.
-    Or they share directory and suffix with such a file, and with one that it has *read_earlier*.
+    Or they share depth and suffix with such a file, and with one that it has *read_earlier*.
 
     >>> sorted(companions_of({"db/a.nin"}, set(), ["db/a.nin", "db/a.nsq", "db/b.nin"]))
     ['db/a.nsq']
@@ -191,8 +191,8 @@ def companions_of(read: Set[str], read_earlier: Set[str], names: Iterable[str]) 
     def stem_of(name: str) -> str:
         return posixpath.splitext(name)[0]
 
-    def series_of(name: str) -> tuple[str, str]:
-        return posixpath.dirname(name), posixpath.splitext(name)[1]
+    def series_of(name: str) -> tuple[int, str]:
+        return name.count("/"), posixpath.splitext(name)[1]
 
     stems = set(map(stem_of, read))
     series = set(map(series_of, read)).intersection(map(series_of, read_earlier))

@@ -12,8 +12,10 @@ from __future__ import annotations
 
 import os
 import shutil
+import subprocess
 import sys
 from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 from enum import IntEnum
 from functools import cache
 
@@ -98,13 +100,18 @@ class FunctionPrograms:
         return needed
 
 
-@cache
 def _has_library(name: str) -> bool:
-    """A host has chosen the *name*, so the library is not loaded.  Conda's are not the system's."""
-    from ctypes.util import find_library
+    in_environment = os.path.join(sys.prefix, "lib", name)  # where conda has its own
+    return name in _system_libraries() or os.path.exists(in_environment)
 
-    stem = name.removeprefix("lib").partition(".so")[0]
-    return find_library(stem) is not None or os.path.exists(os.path.join(sys.prefix, "lib", name))
+
+@cache
+def _system_libraries() -> set[str]:
+    """Return the names in the dynamic loader's cache; none on a system that has no such cache."""
+    with suppress(OSError):
+        listing = subprocess.run(["/sbin/ldconfig", "-p"], capture_output=True, check=False).stdout
+        return set(filter(is_library, os.fsdecode(listing).split()))
+    return set()
 
 
 def require(names: Iterable[str]) -> Observation:

@@ -58,6 +58,8 @@ class CallObserver:
         self._named_in_commands: set[str] = set()
 
     def install(self) -> None:
+        if self._program.is_resumed:
+            self._placeholders.remove_leftovers()
         self.unsent.install()
         self.writes.install()
         self._variables.install()

@@ -16,6 +16,7 @@ class Outline(NamedTuple):
 
     names: Sequence[str] = ()
     executable: Sequence[str] = ()
+    #: those whose placeholders are empty, so that a call may touch them or append to them
     empty: Sequence[str] = ()
     #: whether there is no further file in or near the working directory that a host may get
     is_complete: bool = False

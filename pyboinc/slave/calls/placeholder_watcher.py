@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import os
 import select
-import stat
 from _thread import allocate_lock, start_new_thread
 from contextlib import suppress
 from typing import Callable
 
-from pyboinc.slave.stamps import PLACEHOLDER_CONTENT, Stamp, is_placeholder
+from pyboinc.slave.stamps import PLACEHOLDER_CONTENT, READ_MARK, Stamp, is_placeholder
 from pyboinc.system.inotify import Inotify, InotifyEvent, parse_events
 
 _READS = InotifyEvent.ACCESS | InotifyEvent.CLOSE_NOWRITE | InotifyEvent.MOVE_SELF
@@ -21,8 +20,7 @@ _READS = InotifyEvent.ACCESS | InotifyEvent.CLOSE_NOWRITE | InotifyEvent.MOVE_SE
 # A mapping has no event of its own.  But HDF5, for example, opens a file before it truncates it.
 _UNDECIDED = InotifyEvent.OPEN | InotifyEvent.ATTRIB
 
-_READ_MARK = stat.S_ISVTX
-"""A bit of the mode, by which a restarted job knows what its interrupted attempt has read."""
+_CHECKED_BYTES = 16  # at the end of the content, since a program may write over its beginning
 
 _EVENT_BUFFER_BYTES = 1 << 16
 
@@ -47,7 +45,7 @@ class PlaceholderWatcher:
         with self._lock:
             if not is_placeholder(path):
                 self._count_if_not_overwritten(path)
-            elif os.lstat(path).st_mode & _READ_MARK:
+            elif os.lstat(path).st_mode & READ_MARK:
                 self._read.add(path)
             else:
                 try:
@@ -90,9 +88,12 @@ class PlaceholderWatcher:
             self._read.add(path)
             if is_placeholder(path):
                 with suppress(OSError):
-                    os.chmod(path, os.lstat(path).st_mode | _READ_MARK)
+                    os.chmod(path, os.lstat(path).st_mode | READ_MARK)
         elif mask & InotifyEvent.MODIFY:
-            self._count_if_not_overwritten(self._end_watch(watch))
+            path = self._end_watch(watch)
+            self._count_if_not_overwritten(path)
+            if not os.path.lexists(os.path.dirname(path)):
+                self._read.add(path)  # its directory may have moved, so that it cannot be checked
         elif mask & InotifyEvent.IGNORED:  # the file is gone
             self._end_watch(watch)
         else:
@@ -107,7 +108,8 @@ class PlaceholderWatcher:
         stamp = Stamp.of(path)
         if stamp and stamp.is_regular:  # opening a pipe could wait for ever
             with suppress(OSError), open(path, "rb") as file:
-                if file.read(len(PLACEHOLDER_CONTENT)) == PLACEHOLDER_CONTENT:
+                file.seek(len(PLACEHOLDER_CONTENT) - _CHECKED_BYTES)
+                if file.read(_CHECKED_BYTES) == PLACEHOLDER_CONTENT[-_CHECKED_BYTES:]:
                     self._read.add(path)
 
     def _wait_for_read(self, on_read: Callable[[], None]) -> None:

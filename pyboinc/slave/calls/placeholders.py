@@ -21,7 +21,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Callable
 
 from pyboinc import system
-from pyboinc.slave.stamps import PLACEHOLDER_CONTENT, PLACEHOLDER_TIME, is_placeholder
+from pyboinc.slave.stamps import PLACEHOLDER_CONTENT, PLACEHOLDER_TIME, READ_MARK, is_placeholder
 
 from .outline import Outline
 
@@ -48,6 +48,12 @@ class Placeholders:
     @property
     def are_watched(self) -> bool:
         return self._watcher is not None
+
+    def remove_leftovers(self) -> None:
+        """Remove the unread ones of an interrupted attempt, which the import could read unseen."""
+        for path in filter(is_placeholder, self._to_create):
+            if not os.lstat(path).st_mode & READ_MARK:
+                os.unlink(unobserved(path))
 
     def create(self) -> None:
         """Create those that are not there yet.  Call this before each call."""

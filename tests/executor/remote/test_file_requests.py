@@ -13,8 +13,8 @@ NAMES = ["db/a.nin", "db/a.nsq", "db/b.nin", "db/c.nin", "other/a.nin"]
     ("read_earlier", "companions"),
     [
         (set(), {"db/a.nsq"}),
-        ({"other/a.nin"}, {"db/a.nsq"}),
-        ({"db/d.nin"}, {"db/a.nsq", "db/b.nin", "db/c.nin"}),
+        ({"a.nin", "db/d.txt"}, {"db/a.nsq"}),
+        ({"db/d.nin"}, {"db/a.nsq", "db/b.nin", "db/c.nin", "other/a.nin"}),
     ],
 )
 def test_call_gets_the_other_parts_of_a_file_and_a_series_at_its_second(read_earlier, companions):

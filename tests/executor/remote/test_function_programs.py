@@ -66,7 +66,7 @@ def test_program_is_required_only_if_its_absence_makes_the_call_fail(
         (REQUIRED, [], ["sort"], {"sort"}),
         (POSSIBLE, ["missing-here-too", "python3", "./sort", "a\0"], [], set()),
         (POSSIBLE, ["named"], [], {"named"}),
-        (POSSIBLE, ["libmissing-here-too.so.1"], [], set()),
+        (POSSIBLE, ["libc.so.999"], [], set()),
     ],
 )
 def test_call_is_sent_again_for_a_program_that_it_needed(need, not_found, absent, needed):

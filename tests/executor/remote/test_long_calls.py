@@ -230,7 +230,7 @@ def test_command_gets_the_matches_of_its_glob_and_the_run_names_what_else_it_lac
     workdir = project(tmp_path, body, {"parts/a.txt": "a", "data/b.txt": ""}, [[0]])
     ran = run(workdir, "fit.py", COLOUR="red", **NO_TRIAL)
     assert ran.stdout == "['ab.txt']\n"
-    assert "include=['data']" not in ran.stderr
+    assert "include=['data']" in ran.stderr
     assert "send_env=['COLOUR']" in ran.stderr
 
 
@@ -253,6 +253,18 @@ def test_program_gets_the_files_that_it_reads_and_only_those_outdate_its_result(
     (workdir / "db/reads.index").write_text("ACGT")
     run(workdir, "fit.py", **NO_TRIAL)
     assert (workdir / "found.txt").read_text() == "ACGT"
+
+
+def test_call_gets_all_matches_of_its_glob_at_once_and_may_extend_an_old_log(tmp_path):
+    body = """
+        numbers = [int(Path(name).read_text()) for name in glob.glob("runs/*/x.txt")]
+        os.system("sh -c 'echo done >> solver.log'")
+        return sum(numbers)
+    """
+    files = {f"runs/{number}/x.txt": str(number) for number in range(4)}
+    workdir = project(tmp_path, body, {**files, "solver.log": "old"}, [[0]])
+    assert run(workdir, "fit.py", **NO_TRIAL).stdout == "[6]\n"
+    assert job_count(workdir) == 2
 
 
 def test_program_neither_sees_nor_gets_files_that_must_not_leave(tmp_path):

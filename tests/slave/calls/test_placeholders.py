@@ -46,6 +46,8 @@ def create(tmp_path):
         ("ln -s db/a.txt link; cat link", ["db/a.txt"]),
         ("echo 1 >> db/a.txt", ["db/a.txt"]),
         ("cat db/a.txt; echo 1 > db/a.txt", ["db/a.txt"]),
+        ("mv db moved; echo 1 >> moved/a.txt", ["db/a.txt"]),
+        ("echo 1 1<> db/a.txt", ["db/a.txt"]),
         ("touch db/a.txt", ["db/a.txt"]),
         ("touch -c db/a.txt", ["db/a.txt"]),
         (": <> db/a.txt", ["db/a.txt"]),
@@ -109,6 +111,9 @@ def test_restarted_job_knows_what_its_interrupted_attempt_has_missed(tmp_path, c
     interrupted.close()
     with open(tmp_path / "db/a.txt", "a") as file:
         file.write("1")
+    placeholders = Placeholders(OUTLINE, str(tmp_path), lambda name: str(tmp_path / name))
+    placeholders.remove_leftovers()
+    assert not (tmp_path / "db/b.txt").exists()
     placeholders = create()
     (tmp_path / "db/b.txt").read_bytes()
     assert placeholders.read() == [str(tmp_path / name) for name in OUTLINE.names[:3]]

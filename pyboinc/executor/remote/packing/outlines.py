@@ -19,6 +19,7 @@ from pyboinc.executor.remote.packing.requirements import TrialState
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.slave.calls.outline import Outline
+from pyboinc.slave.files_left import is_log_file
 
 MAX_FILES = 2_000
 """Each job creates and watches its own placeholders, and a user's watches are limited."""
@@ -66,7 +67,8 @@ class Outlines:
         names = [self._files[path] for path in paths if path not in excluded]
         are_slow = archive.requirements.trial.is_incomplete
         limit = MAX_FILES if are_slow else _MAX_FILES_FOR_QUICK_CALLS
-        is_current = submitted_at <= self._searched_at
+        # A call that is sent again with files counts as submitted anew, but needs no newer files.
+        is_current = submitted_at <= self._searched_at or all(call.extra_paths for call in calls)
         is_complete = self._is_complete and is_current and len(names) <= limit
         del names[limit:]
         executable = sorted(self._executable.intersection(names))
@@ -85,7 +87,8 @@ class Outlines:
                 self._files[entry.path] = name
                 if os.access(entry, os.X_OK):
                     self._executable.add(name)
-                if not self.needs.size_of([name]):
+                # Adding a line to an old log is no reason to compute a call again.
+                if is_log_file(name) or not self.needs.size_of([name]):
                     self._empty.add(name)
                 if len(self._files) == MAX_FILES:
                     break

@@ -186,7 +186,8 @@ class FunctionTrial:
         archive = self._with_derived_inputs(archive, tried)
         archive = self._with_imported_variables(archive, first.trials.remote)
         if not self.hosts.are_simulated:  # those have all of this computer's programs
-            found = first.trials.remote.found_programs
+            sandbox = first.trials.remote
+            found = *sandbox.found_programs, *sandbox.found_by_imports
             self.needs.add(self.builder.programs.observe_commands(found))
             required, warnings = try_without_programs(self.comparer, archive, tried[0])
             self.needs.add(required)

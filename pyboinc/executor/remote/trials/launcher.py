@@ -50,6 +50,7 @@ from pyboinc.executor.remote.trials.early_exit import has_exited_early
 from pyboinc.executor.remote.trials.imported_variables import read_imported_variables
 from pyboinc.executor.remote.trials.path_records import (
     COMMAND_PATHS,
+    FOUND_BY_IMPORTS,
     FOUND_PROGRAMS,
     HIDDEN_PATHS,
     STARTED_PROGRAMS,
@@ -103,7 +104,8 @@ class Trial(NamedTuple):
     started_programs: Sequence[str] = ()
     """The programs that Python code has started in a sandbox."""
     found_programs: Sequence[str] = ()
-    """Those that it has found there with ``shutil.which``."""
+    """Those that the calls have found there with ``shutil.which``."""
+    found_by_imports: Sequence[str] = ()
     imported_variables: Sequence[str] = ()
     """The variables to which the import in a GPU job's sandbox has given the program's value."""
 
@@ -515,6 +517,7 @@ class TrialLauncher:
             command_paths=COMMAND_PATHS.read(slot),
             started_programs=STARTED_PROGRAMS.read(slot),
             found_programs=FOUND_PROGRAMS.read(slot),
+            found_by_imports=FOUND_BY_IMPORTS.read(slot),
             imported_variables=read_imported_variables(slot),
         )
         # The interruption fails the whole job if it comes during the pool's initializer.

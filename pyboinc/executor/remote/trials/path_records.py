@@ -24,6 +24,10 @@ class PathRecord(NamedTuple):
     def clear(self, slot: str) -> None:
         Path(slot, self.name).unlink(missing_ok=True)
 
+    def move_to(self, other: PathRecord, slot: str) -> None:
+        with suppress(FileNotFoundError):
+            os.replace(os.path.join(slot, self.name), os.path.join(slot, other.name))
+
     def read(self, slot: str) -> list[str]:
         with suppress(FileNotFoundError):
             return os.fsdecode(Path(slot, self.name).read_bytes()).split("\0")[:-1]
@@ -40,4 +44,7 @@ STARTED_PROGRAMS = PathRecord("started_programs")
 """The names or paths of the programs that Python code has started itself."""
 
 FOUND_PROGRAMS = PathRecord("found_programs")
-"""The names of the programs that Python code has found with ``shutil.which``."""
+"""The names of the programs that calls have found with ``shutil.which``."""
+
+FOUND_BY_IMPORTS = PathRecord("found_by_imports")
+"""Those that the imports have found.  Hiding one from the calls would show nothing."""

@@ -30,6 +30,7 @@ from pyboinc.executor.remote.trials.early_exit import exit_early
 from pyboinc.executor.remote.trials.imported_variables import record_imported_variables
 from pyboinc.executor.remote.trials.path_records import (
     COMMAND_PATHS,
+    FOUND_BY_IMPORTS,
     FOUND_PROGRAMS,
     HIDDEN_PATHS,
     STARTED_PROGRAMS,
@@ -83,6 +84,7 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
         _import_listing.update(write_import_listing(slot))
         # Files missing during the import are harmless: the sent variables replace their data.
         HIDDEN_PATHS.clear(slot)
+        FOUND_PROGRAMS.move_to(FOUND_BY_IMPORTS, slot)
     elif event == PROGRAM_FOUND:
         FOUND_PROGRAMS.add(slot, arguments[0])
     elif event in _UNOBSERVABLE_EVENTS:
