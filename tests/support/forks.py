@@ -37,6 +37,8 @@ import quick_keys
 from boinc_project.pauses import shorten_pauses
 from source import TESTS
 
+from pyboinc.executor.local.trial_options import BESIDE_LOCAL, HIDDEN_PROGRAM, IMPORT_ONLY
+
 HOOKS = Path(__file__).parent / "crash_hook"
 KEEPERS = Path(__file__).parent / "keepers.py"
 
@@ -51,6 +53,9 @@ WARM = (
 
 SERVERS = ("pyboinc.server.emulated.server", "pyboinc.server.serve.server")
 """The servers that a forked master forks, rather than starts."""
+
+SANDBOX_VARIABLES = (BESIDE_LOCAL, HIDDEN_PROGRAM, IMPORT_ONLY)
+"""Only a trial's fork server reads these, so a keeper with them can still be forked."""
 
 _search_path: list[str] = []
 _old_streams: list[object] = []
@@ -341,7 +346,8 @@ def _forked_keeper(arguments: Sequence[str], options: Mapping[str, Any]) -> fork
     environ = options["env"]
     # A fork keeps its parent's hash seed despite PYTHONHASHSEED. Tests that depend on the seed
     # start a fresh interpreter.
-    others = {name: value for name, value in environ.items() if name != "PYTHONHASHSEED"}
+    ignored = "PYTHONHASHSEED", *SANDBOX_VARIABLES
+    others = {name: value for name, value in environ.items() if name not in ignored}
     if keepers is None or others != keepers.environ:
         return None
     message = marshal.dumps((list(arguments), os.getcwd(), environ))

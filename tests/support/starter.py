@@ -38,7 +38,7 @@ OWN = re.compile(
     r"(PYBOINC_(?!TEST_(TRACER|CLOCK))|PYTEST_|KMP_"
     r"|(TMPDIR|PHASES|TIMELINE|FIRST|COUNT|OTHER|RATE|SCALE"
     r"|NOTES|ONLY_HERE|UP_TO|SETTLED|SIGNS|SIZE_.|DB_PASSWORD|WINDOWID|TERM_PROGRAM"
-    r"|XDG_CONFIG_HOME|UV_PYTHON_INSTALL_MIRROR)$)"
+    r"|XDG_CONFIG_HOME|UV_PYTHON_INSTALL_MIRROR|COVERAGE_SLAVES)$)"
 )
 """Matches the variables that do not affect Python's start-up, and so may differ in a fork.
 
@@ -48,6 +48,9 @@ used by programs in tests.
 
 MEASURED = "COVERAGE_"
 """The prefix of the variables that turn on coverage measurement (see measuring.py)."""
+
+MEASURES_SLAVES = "COVERAGE_SLAVES"
+"""If a process with this variable is measured, so are its slaves (see crash_hook/)."""
 
 WITHOUT_FORKING = {"PYTHON_WHOLE": "1"}
 """Add this to an environment to disable forking, so each process is a fresh interpreter."""
@@ -184,8 +187,8 @@ class Starter:
         self._server.close(self._owner == os.getpid())
 
 
-_starters: dict[bool, Starter] = {}
-"""One server with coverage (True) and one without, since a fork cannot switch it on or off."""
+_starters: dict[tuple[bool, bool], Starter] = {}
+"""The servers, by whether they measure masters and slaves: a fork cannot switch that on or off."""
 
 
 def _starter(environ: Mapping[str, str]) -> Starter:
@@ -193,9 +196,12 @@ def _starter(environ: Mapping[str, str]) -> Starter:
     # Ignore variables that only this test sets: the server would keep them for later tests.
     shared = environ.items() & os.environ.items()
     measured = {name: text for name, text in shared if name.startswith(MEASURED)}
-    if bool(measured) not in _starters:
-        _starters[bool(measured)] = Starter(measured)
-    return _starters[bool(measured)]
+    if measured and MEASURES_SLAVES in environ:
+        measured[MEASURES_SLAVES] = environ[MEASURES_SLAVES]
+    key = bool(measured), MEASURES_SLAVES in measured
+    if key not in _starters:
+        _starters[key] = Starter(measured)
+    return _starters[key]
 
 
 def start(

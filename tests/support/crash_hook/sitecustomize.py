@@ -135,7 +135,7 @@ if CLOCK:
 
     time.time = wrong
 
-if "COVERAGE_SLAVES" in os.environ:
+if "COVERAGE_SLAVES" in os.environ and "COVERAGE_FOUND" in os.environ:
     from pyboinc.worker import processes
 
     processes._LIBRARY_VARIABLES += tuple(

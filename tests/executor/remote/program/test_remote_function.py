@@ -1,9 +1,9 @@
 """Tests that a pool's calls work on volunteers' computers, which have only what is sent to them.
 
 Each test runs a script with a served project, whose emulated hosts run the jobs from the function's
-archive.  ``run`` starts the script with the environment variables ``SERVED`` and its own upper-case
-keywords, and checks the exit ``code``.  ``stderr_messages`` returns the messages that PyBOINC
-printed, without the progress lines.
+archive.  ``run`` starts the script with its upper-case keywords as environment variables, and
+checks the exit ``code``.  ``stderr_messages`` returns the messages that PyBOINC printed, without
+the progress lines.
 """
 
 from __future__ import annotations
@@ -15,14 +15,9 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
-import measuring
 import pytest
 from masters import Workdir
-from served_pools import SERVED, run, stderr_messages
-
-if measuring.is_on():  # when test coverage is measured, measure it in the slaves too
-    SERVED["COVERAGE_SLAVES"] = "yes"
-
+from served_pools import run, stderr_messages
 
 ALL_KINDS_OF_FUNCTIONS = """
 import functools, operator
