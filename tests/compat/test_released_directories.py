@@ -214,6 +214,7 @@ def test_results_of_a_finished_pool_are_verified(commit: str, pool: str, tmp_pat
 
 @pytest.mark.parametrize("commit", WITH_THREE_POOLS)
 @pytest.mark.usefixtures("trusted_cache")
+@pytest.mark.unmeasured
 def test_finished_joblib_calls_are_not_recomputed(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "joblib", tmp_path)
     assert code_and_stdout(released.run_pool()) == (0, released.printed())

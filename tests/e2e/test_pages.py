@@ -136,7 +136,7 @@ def test_tutorial_works_on_the_emulator(tmp_path: Path, monkeypatch: pytest.Monk
     assert small[0.55] > large[0.55] and small[0.6] < large[0.6], "the curves cross in between"
 
 
-@pytest.mark.slow
+@pytest.mark.sweep
 def test_tutorial_works_on_a_mac(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in mac.variables_for("macos", tmp_path).items():
         monkeypatch.setenv(name, value)

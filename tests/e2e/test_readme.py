@@ -37,6 +37,7 @@ from doc_sessions import (
     shortened,
 )
 from source import ROOT
+from variants import sweep_only_except
 
 from pyboinc.cli import init
 
@@ -83,7 +84,7 @@ def installed_copy(workdir: Path) -> Path:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("system", mac.SYSTEMS)
+@pytest.mark.parametrize("system", sweep_only_except(mac.SYSTEMS, mac.SYSTEMS[0]))
 def test_readme_examples_print_what_is_shown(
     tmp_path: Path, tools: dict[str, str], system: str
 ) -> None:

@@ -240,8 +240,7 @@ def test_callables_give_the_serial_result_in_a_pool(tmp_path: Path, pool: str) -
         assert (ran.code, ran.stdout) == (0, "all as in a loop\n"), ran.stderr
 
 
-@pytest.mark.slow
-@pytest.mark.unmeasured
+@pytest.mark.sweep
 def test_callables_give_the_serial_result_on_simulated_volunteers(tmp_path: Path) -> None:
     """A volunteer cannot return a function, because the master would then run its code."""
     program = PROGRAM.format(pool="ProcessPoolExecutor", returns_functions=False)

@@ -77,6 +77,7 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["Fork", "Spawn", "ForkServer"])
+@pytest.mark.unmeasured
 def test_worker_serves_all_functions_until_shutdown(tmp_path: Path, name: str) -> None:
     workdir = workdir_with(tmp_path, SHARED_BY_FUNCTIONS)
     assert printed_lines(workdir, name.lower()) == [f"{name}Process-1", "5 5 5 3", "1 exited"]

@@ -207,6 +207,7 @@ def test_killed_lab_resumes_without_duplicate_jobs(lab: LabSite, tmp_path: Path)
 
 
 @pytest.mark.slow
+@pytest.mark.unmeasured
 def test_stopped_lab_keeps_its_computers_in_contact(lab: LabSite) -> None:
     """A client that got no answer would stay away for five minutes or more."""
     computer = OfficeComputer(lab.address, lab.password, 1)

@@ -51,6 +51,7 @@ sum(range(10**15))  # holds the GIL
 
 
 @pytest.mark.parametrize("victims", ["master", "keeper", "master server keeper"])
+@pytest.mark.unmeasured
 def test_busy_slave_ends_with_the_processes_above_it(tmp_path: Path, victims: str) -> None:
     """Only a surviving keeper or fork server can find a subprocess in another session."""
     gate = tmp_path / "gate"
@@ -116,6 +117,7 @@ def test_validate_that_ends_its_process_fails_only_that_job(tmp_path: Path) -> N
     workdir.wait_for_processes()
 
 
+@pytest.mark.unmeasured
 def test_simulated_slave_cannot_change_the_users_files(tmp_path: Path) -> None:
     original = tmp_path.resolve() / "job/data.txt"
     slave = f"open({str(original)!r}, 'w').close()\n"

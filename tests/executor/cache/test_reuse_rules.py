@@ -88,6 +88,7 @@ def scale(x):
 
 
 @pytest.mark.slow
+@pytest.mark.unmeasured
 def test_reuse_is_reported_only_in_a_functions_first_round(tmp_path: Path) -> None:
     program = Program(tmp_path, SCALE + "run(scale, numbers)\nrun(scale, [7, 8])")
     program.run()
@@ -135,6 +136,7 @@ def test_result_of_zero_does_not_vouch_for_later_calls(tmp_path: Path) -> None:
     assert program.run()[0] == "0 2 4 6"
 
 
+@pytest.mark.unmeasured
 def test_duration_beside_a_result_is_noise_and_hides_no_change(tmp_path: Path) -> None:
     text = "def work(x):\n    return scale(x) + 1, time.perf_counter()\nrun(work, numbers)"
     program = Program(tmp_path, SCALE + text)
@@ -273,6 +275,7 @@ run_one_by_one(square, numbers, lambda _: ProcessPoolExecutor(2))
     assert program.stderr.count("are not repeated when a run resumes") == 1
 
 
+@pytest.mark.unmeasured
 def test_killed_run_resumes_although_it_rewrites_an_input_for_each_round(tmp_path: Path) -> None:
     text = """
 def load(x):
@@ -311,6 +314,7 @@ with Pool(1) as pool:
     assert program.run("1 50", reuse="trust")[0] == "1 2\n50 100"
 
 
+@pytest.mark.unmeasured
 def test_new_pool_does_not_remember_what_an_earlier_one_has_read(tmp_path: Path) -> None:
     text = """
 import linecache
@@ -543,6 +547,7 @@ os._exit(0)
     assert program.run()[0] == "2"
 
 
+@pytest.mark.unmeasured
 def test_input_with_a_future_date_is_no_scratch_file(tmp_path: Path) -> None:
     text = """
 def consume(_):
@@ -572,6 +577,7 @@ def advance(x):
 """
 
 
+@pytest.mark.unmeasured
 def test_rerun_says_that_calls_do_not_continue_from_their_files(tmp_path: Path) -> None:
     program = Program(tmp_path, CHAINS + "run(advance, numbers)")
     assert [program.run("0 1") for _ in range(2)] == [("1 1", "0 1"), ("1 1", "")]

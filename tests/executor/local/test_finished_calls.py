@@ -50,6 +50,7 @@ def run(tmp_path: Path, **parts: object) -> tuple[str, Counter[int]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("pool", ["ProcessPoolExecutor", "Executor"])
+@pytest.mark.unmeasured
 def test_no_call_waits_behind_a_blocked_one(tmp_path: Path, pool: str) -> None:
     parts = {"pool": pool, "workers": 2, "ready": 299, "action": 'Path("../gate").touch()'}
     assert run(tmp_path, **parts) == ("44850\n", Counter(range(300)))

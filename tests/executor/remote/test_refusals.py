@@ -137,6 +137,7 @@ def run_untraced(command, directory):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "code"), [("../results/a.txt", 1), ("run.sh", 0)])
+@pytest.mark.unmeasured
 def test_run_fails_if_a_calls_only_output_is_withheld(tmp_path, name, code):
     (tmp_path / "results").mkdir()
     body = f"Path(' {name}'.strip()).touch(); return 7"

@@ -186,6 +186,7 @@ def test_simulated_pool_groups_calls_regardless_of_their_run_time(tmp_path: Path
 
 
 @pytest.mark.slow
+@pytest.mark.unmeasured
 def test_calls_that_make_their_own_generator_draw_different_numbers(tmp_path: Path) -> None:
     """The simulator seeds the master's random generators, to make its runs repeatable.
 

@@ -1,7 +1,8 @@
 """The checks still work in programs that use real libraries, threads and unusual objects.
 
 Each bug from ``planted_bugs.py`` must be found, and its fixed version must pass.  By default all
-libraries are used together; ``make sweep`` also tries each one alone.
+libraries are used together, with the bugs that are quick to find; ``make sweep`` tries all bugs,
+and each library alone too.
 """
 
 from __future__ import annotations
@@ -74,13 +75,13 @@ BUG_NAMES = [
     "short deadline",
     "position of arrival",
     "master appends",
-    "checkpoint repeats a step",
+    sweep_only("checkpoint repeats a step"),
     "order of a set",
     "dropped job",
     "lax compare",
-    "encoding",
-    "state in the temporary directory",
-    "seed from the clock",
+    sweep_only("encoding"),
+    sweep_only("state in the temporary directory"),
+    sweep_only("seed from the clock"),
 ]
 
 for_each_library = pytest.mark.parametrize(

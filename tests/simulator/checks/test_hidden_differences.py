@@ -129,6 +129,7 @@ output = sum(map(int, open("rows.txt")))"""
 
 
 @pytest.mark.slow
+@pytest.mark.unmeasured
 def test_warning_about_a_cache_does_not_hide_an_error(tmp_path: Path) -> None:
     assert (
         run_check(tmp_path, make_program(HAS_A_CACHE_AND_APPENDS), "checkpoint")["status"]

@@ -263,6 +263,7 @@ def test_a_traceback_shows_the_slaves_frames_only(volunteer: Volunteer) -> None:
     assert (volunteer.slot / "boinc_finish_called").exists()
 
 
+@pytest.mark.unmeasured
 def test_app_version_runs_without_client(any_form: BuiltVersion, tmp_path: Path) -> None:
     for path in any_form.directory.iterdir():
         shutil.copy(path, tmp_path)

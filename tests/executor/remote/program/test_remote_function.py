@@ -341,6 +341,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
+@pytest.mark.unmeasured
 def test_calls_can_read_and_write_files_on_hosts(tmp_path: Path) -> None:
     """Hosts get the files that the first call read or ran, and those that each call's arguments
     name.  For a function that builds file names itself, they get the files of a derived pattern."""

@@ -25,6 +25,7 @@ GRANT_DURING_SANDBOX = """
     with Executor"""
 
 
+@pytest.mark.unmeasured
 def test_file_that_a_host_requests_while_the_sandbox_runs_still_counts_as_missed(tmp_path):
     workdir = script(tmp_path, "return Path(f'set{argument}.txt').read_text()", "", [0, 1])
     source = (workdir / "fit.py").read_text()
