@@ -126,7 +126,8 @@ class MissedPrograms:
         """Other missing programs in its commands, which it may not need."""
         self._lines: dict[str, set[str]] = {}  # the commands that have named each shim
         self._without_input: set[str] = set()
-        self._sought_in_vain: set[str] = set()  # by the whole job, since libraries remember that
+        self._sought_in_vain: set[str] = set()
+        self._sought_before_calls: set[str] = set()  # by the import or the initializer
 
     def install(self) -> None:
         process_hooks.wrap(shutil, "which", self._which)
@@ -149,6 +150,8 @@ class MissedPrograms:
     def watching(self, is_initializer: bool = False) -> Iterator[None]:
         self._take_log()  # what the import has computed is replaced by the sent variables
         self._attempted.clear()
+        if not is_initializer:
+            self._sought_in_vain = set(self._sought_before_calls)
         self._lines.clear()
         self._with_fallback = set(self._options.optional_programs)
         self.absent = set(self._absent_in_initializer)
@@ -169,6 +172,7 @@ class MissedPrograms:
         finally:
             self._add_started(set(self._take_log()), may_do_without)
             if is_initializer:
+                self._sought_before_calls = self._sought_in_vain
                 self._of_initializer = self.not_found
                 self._absent_in_initializer = self.absent
 

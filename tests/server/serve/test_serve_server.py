@@ -37,7 +37,7 @@ from served_masters import (
     square,
     wait_briefly,
 )
-from starter import Process
+from starter import WITHOUT_FORKING, Process
 
 from pyboinc.server.addresses import listen_for_clients
 from pyboinc.server.scheduler.keys import TransferSecret
@@ -197,7 +197,8 @@ def test_clients_take_over_jobs_of_emulated_hosts(tmp_path: Path) -> None:
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Workdir, Address]]:
     """A served project with eight jobs and no clients."""
     workdir = Workdir(tmp_path_factory.mktemp("served") / "job", calls=8)
-    process = workdir.start(*SERVE, command=MASTER_COMMAND)
+    # A forked server would not have its own command line.
+    process = workdir.start(*SERVE, command=MASTER_COMMAND, environ=WITHOUT_FORKING)
     address = address_of(workdir, process)
     while workdir.select("select count(*) from workunit") != [(8,)]:
         assert wait_briefly(process), "the master ended before its jobs were made"
