@@ -21,6 +21,7 @@ import pythons
 from boinc_lab import BOINC, ServedRun, command, wait_for_success
 from masters import Workdir, finish
 from served_masters import install_keys, make_workdir
+from starter import WITHOUT_FORKING
 
 from pyboinc import app_versions as build
 from pyboinc.app_versions.self_contained import Builder
@@ -149,7 +150,9 @@ def test_batch_survives_suspend_abort_kill_and_failure(tmp_path: Path) -> None:
     )
     install_keys(workdir / ".pyboinc/local")
     # The endless jobs are stragglers.  Their backups would add to the instances counted below.
-    master = workdir.start(command=command(2, "--max-errors=1", "--max-backups=0"))
+    master = workdir.start(
+        command=command(2, "--max-errors=1", "--max-backups=0"), environ=WITHOUT_FORKING
+    )
     harness = ServedRun(workdir, master)
     for number in (0, 1, 6):
         harness.until(f"job {number} runs", lambda n=number: harness.starts(n))
