@@ -159,8 +159,10 @@ class MissedFiles:
         while self._placeholders.are_watched:
             time.sleep(_GRACE_SECONDS)  # a program that copies a directory misses all of its files
             if self._watched_process is not None:
+                # os.system() waits despite a signal, and in Python 3.11 a traced thread hangs while
+                # one is pending.  So the subprocesses go first.
+                posix_task.kill_subprocesses()
                 _posix_signal.pthread_kill(self._calling_thread, _posix_signal.SIGURG)
-                posix_task.kill_subprocesses()  # os.system() waits despite the signal
 
     def _handle_signal(self) -> bool:
         """Return whether the call can be interrupted: on Windows or in a thread, it runs on."""

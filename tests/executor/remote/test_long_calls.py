@@ -354,7 +354,8 @@ def test_first_jobs_are_replaced_if_the_trial_finds_another_input(tmp_path):
             wait_for_host()
         return subprocess.getoutput("cat table$(echo .txt)")
     """
-    ran = run(project(tmp_path, body, {"table.txt": "7"}, [[0]], cut_off=60), "fit.py")
+    workdir = project(tmp_path, body, {"table.txt": "7"}, [[0]], cut_off=60)
+    ran = run(workdir, "fit.py", PYBOINC_PUBLIC_HOSTS="1")  # a private host notices the file itself
     assert ran.stdout == "['7']\n"
     assert "also needs table.txt" in ran.stderr
 

@@ -370,7 +370,7 @@ def test_missing_client_error_says_how_to_install(tmp_path: Path) -> None:
 def test_suspended_master_does_not_block_server(tmp_path: Path) -> None:
     """The master is stopped as by ^Z, so its pipe from the server fills up."""
     workdir = make_workdir(tmp_path / "job", 100)
-    master = workdir.start(*SERVE, command=MASTER_COMMAND)
+    master = workdir.start(*SERVE, command=MASTER_COMMAND, environ=WITHOUT_FORKING)
     address = address_of(workdir, master)
     client = FakeClient(address.keys[0], address.post)
     count_jobs = "select count(*) from workunit"
