@@ -371,16 +371,20 @@ def test_file_of_each_group_gets_one_header_in_all_rounds_and_runs(tmp_path, is_
 
 
 @pytest.mark.linux
-@pytest.mark.parametrize(("other", "is_foreseen"), [("train.en", True), ("odd.en", False)])
-def test_subprocess_of_an_untried_call_gets_its_input(tmp_path, other, is_foreseen):
+@pytest.mark.parametrize(
+    ("other", "is_public", "is_requested"),
+    [("train.en", False, False), ("odd.en", False, True), ("odd.en", True, False)],
+)
+def test_subprocess_of_an_untried_call_gets_its_input(tmp_path, other, is_public, is_requested):
     body = """__import__("time").sleep(2.1 * (argument == "train.de"))
     os.system(f"cp data/{argument} {argument[-2:]}.out")"""
     names = ["train.de", other, "train.it"]
-    workdir = script(tmp_path, body, arguments=names)
+    workdir = script(tmp_path, body, f"public_hosts={is_public}", names)
     (workdir / "data").mkdir()
     for name in names:
         (workdir / "data" / name).write_text(name)
-    assert ("here too" not in run(workdir, "fit.py").stderr) is is_foreseen
+    stderr = run(workdir, "fit.py").stderr
+    assert ("here too" in stderr, "has missed" in stderr) == (is_public, is_requested)
     assert (workdir / "en.out").read_text() == other
 
 
