@@ -194,8 +194,11 @@ class UnsentFiles:
     def _pattern_of(self, path: str) -> str:
         return file_events.escape_wildcards(relative_name(path, self._directory))
 
+    def _is_in_removed(self, path: str) -> bool:
+        return (path + os.sep).startswith(tuple(each + os.sep for each in list(self._removed)))
+
     def _describe_miss(self, path: str, name: str) -> str:
-        if (path + os.sep).startswith(tuple(removed + os.sep for removed in self._removed)):
+        if self._is_in_removed(path):
             return (
                 f"the call has removed {name}, but it would stay on your computer: remove old "
                 "files in the main program"
@@ -234,7 +237,7 @@ class UnsentFiles:
             self._on_lookup(event.path, bool(event.flags & os.O_CREAT), event.writes)
         if not self._is_in_call:
             return
-        if event.operation == file_events.REMOVE:
+        if event.operation == file_events.REMOVE and not self._is_in_removed(event.path):
             self._unlinked_by_call.add(event.path)
         self._searches.on_file_event(event)
         if event.operation == file_events.OPEN and not event.flags & os.O_WRONLY:

@@ -721,7 +721,9 @@ def test_later_round_that_replaces_a_file_without_having_got_it_is_told_of_inclu
     workdir = script(tmp_path, "os.system(f'echo {argument} >> a.txt')", "outputs=['a.txt']", "[0]")
     with open(workdir / "fit.py", "a") as file:
         file.write("        pool.submit(call, 1).result()\n")
-    assert "a later round is to continue it, name it with include" in run(workdir, "fit.py").stderr
+    # A private host would notice the append, and get the file.
+    stderr = run(workdir, "fit.py", PYBOINC_PUBLIC_HOSTS="1").stderr
+    assert "a later round is to continue it, name it with include" in stderr
 
 
 @pytest.mark.slow
