@@ -21,9 +21,9 @@ _code_by_source = {}
 
 
 class Loader(SourceFileLoader):
-    def source_to_code(self, data, path):
+    def source_to_code(self, data, path, *others):
         if data not in _code_by_source:
-            return super().source_to_code(data, path)
+            return super().source_to_code(data, path, *others)
         code = marshal.loads(_code_by_source[data])
         _imp._fix_co_filename(code, path)
         return code
