@@ -57,7 +57,8 @@ class Placeholders:
 
     def create(self) -> None:
         """Create those that are not there yet.  Call this before each call."""
-        paths, self._to_create = self._to_create, []
+        paths = self._to_create
+        self._to_create = []
         try:
             for path in paths:
                 self._create(path)

@@ -67,7 +67,7 @@ class Outlines:
         names = [self._files[path] for path in paths if path not in excluded]
         are_slow = archive.requirements.trial.is_incomplete
         limit = MAX_FILES if are_slow else _MAX_FILES_FOR_QUICK_CALLS
-        # A call that is sent again with files counts as submitted anew, but needs no newer files.
+        # Resending a call updates its submission time, although it needs no newer files.
         is_current = submitted_at <= self._searched_at or all(call.extra_paths for call in calls)
         is_complete = self._is_complete and is_current and len(names) <= limit
         del names[limit:]
