@@ -100,7 +100,7 @@ REQUIREMENTS = {
     "programs": JobRequirement(
         None,
         unit="software",
-        remedy="install what is missing, on the PATH of BOINC's client",
+        remedy="install what is missing on a host; a program must be on the PATH of BOINC's client",
         feature="",
     ),
 }

@@ -23,6 +23,11 @@ _PROGRAM_PREFIX = "program "
 
 def relative_name(path: str, directory: str) -> str:
     """Return *path* relative to *directory*, with forward slashes on every system."""
+    name = path[len(directory) + 1 :]
+    # relpath() would take seconds for the files of a large directory.
+    is_plain = os.sep == "/" and "/." not in path and "//" not in path and not path.endswith("/")
+    if is_plain and directory.startswith("/") and path == f"{directory}/{name}":
+        return name
     return os.path.relpath(path, directory).replace(os.sep, "/")
 
 

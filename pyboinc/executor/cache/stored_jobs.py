@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import cache, cached_property
 from hashlib import sha256
@@ -47,6 +47,7 @@ from pyboinc.slave.call_format import (
 )
 from pyboinc.slave.calls import FUNCTION_VERSION_FILE, MANIFEST_FILE, input_files
 from pyboinc.slave.calls.job_options import JobOptions
+from pyboinc.slave.calls.outline import prefetched_contents
 from pyboinc.slave.files_left import is_log_file
 from pyboinc.slave.portable_paths import absolute_path
 
@@ -242,16 +243,26 @@ class StoredJobs:
     def digests_of_inputs(self, job: SpooledCall) -> dict[str, str]:
         """Return the digests of the input files that are attached to *job*, by recorded name.
 
-        An attached file is an input unless it has proved to be an output.  For example,
-        ``convert("a.tif", "a.png")`` is sent with both files if an earlier run has left ``a.png``.
-        If the call replaces ``a.png`` without reading it, its only input is ``a.tif``.
+        An attached file is an input unless it has proved to be an output, or was prefetched and not
+        used.  For example, ``convert("a.tif", "a.png")`` is sent with both files if an earlier run
+        has left ``a.png``.  If the call replaces that without reading it, its input is ``a.tif``.
         """
         job_directory = str(self.directory.path)
         attachments = read_attachments(self.directory, job)
-        digests = digests_of_files(attachments, job_directory)
-        for name in self._proven_outputs(JobOptions.of(attachments).possible_outputs, job):
+        used = self._used_prefetched(job, attachments)
+        digests = digests_of_prefetched(attachments, job_directory, used)
+        digests |= digests_of_files(attachments, job_directory)
+        possible_outputs = [*JobOptions.of(attachments).possible_outputs, *used]
+        for name in self._proven_outputs(possible_outputs, job):
             digests.pop(_recorded_name(name, job_directory), None)
         return digests
+
+    def _used_prefetched(self, job: SpooledCall, attachments: Mapping[str, bytes]) -> set[str]:
+        """Return none while *job* is running; ``host_results.py`` checks them when it ends."""
+        names = prefetched_contents(attachments).keys()
+        output = self.read_output(job.sequence) if names else None
+        reports = output.reports.values() if output else ()
+        return names & {name for report in reports for name in report.used_prefetched}
 
     def _proven_outputs(self, names: Sequence[str], job: SpooledCall) -> set[str]:
         """Return those *names* that *job* has returned without reading them.
@@ -307,6 +318,17 @@ def digests_of_files(attachments: Mapping[str, bytes], job_directory: str) -> di
         elif key.startswith(input_files.LARGE_FILE_PREFIX):
             digests[key.removeprefix(input_files.LARGE_FILE_PREFIX)] = data.decode()
     return digests
+
+
+def digests_of_prefetched(
+    attachments: Mapping[str, bytes], job_directory: str, names: Container[str] | None = None
+) -> dict[str, str]:
+    """Like :func:`digests_of_files`, for the prefetched files; if given, only for these *names*."""
+    return {
+        _recorded_name(name, job_directory): sha256(content).hexdigest()
+        for name, content in prefetched_contents(attachments).items()
+        if names is None or name in names
+    }
 
 
 def _recorded_name(name: str, job_directory: str) -> str:

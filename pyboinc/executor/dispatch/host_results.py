@@ -33,6 +33,7 @@ from pyboinc.executor.remote.results.returned_files import ReturnedFiles
 from pyboinc.executor.remote.results.sent_jobs import SentJob
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.master.batch import MasterBatch
+from pyboinc.slave.calls.call_report import CallReport
 from pyboinc.slave.files_left import describe_loss, may_be_result
 from pyboinc.slave.needed_programs import NeededPrograms
 
@@ -52,6 +53,7 @@ class HostResults:
         self._reasons: dict[int, str | None] = {}  # by sequence
         self._current_programs: dict[str, NeededPrograms] = {}  # by archive
         self._changed_modules: dict[str, list[str]] = {}  # by archive
+        self._changed_prefetched: dict[int, set[str]] = {}  # by sequence, of unfinished jobs
 
     @property
     def _settings(self) -> Settings:
@@ -79,7 +81,17 @@ class HostResults:
             if isinstance(error, UnloadedPickle):
                 self._batch.show_note_once(self._why_not_loaded(job.queue))
             return CallVerdict.RESEND  # its job was made with the settings of an earlier run
+        if self._has_used_changed_file(job.sequence, output.report(position)):
+            return CallVerdict.RESEND
         return job.queue.review(job.sequence, output, position, call, job.is_cached)
+
+    def _has_used_changed_file(self, sequence: int, report: CallReport) -> bool:
+        """Whether an earlier run's job has used a prefetched file that was edited while it ran."""
+        changed = self._changed_prefetched.get(sequence)
+        if not (changed and report.used_prefetched):
+            return False
+        inputs = self._earlier().stored.digests_of_inputs(self._directory.spool.call(sequence))
+        return not changed.isdisjoint(inputs)
 
     def _why_not_loaded(self, queue: CallQueue) -> str:
         has_setting = self._settings.trust_results
@@ -158,6 +170,8 @@ class HostResults:
             )
         if queue.has_new_included_files(job, requirements, call):
             return f"the setting include matches new files: calls of {queue.name}() are recomputed"
+        if not is_finished:
+            self._changed_prefetched.setdefault(sequence, sent.changed_prefetched())
         for warning in queue.earlier_warnings(job.bundle):
             self._batch.warn_once(warning)
         return None

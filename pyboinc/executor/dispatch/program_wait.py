@@ -37,7 +37,7 @@ class ProgramWait:
             self._waited_seconds += _POLL_SECONDS
         if texts and self._waited_seconds >= _MAX_WAIT_SECONDS:
             raise ConfigurationError(
-                f"{texts[0]}, and run the script again; if calls can do without the program, "
-                "name it with optional_programs=[...]; to wait for a host instead, name it "
-                "with programs=[...]"
+                f"{texts[0]}. Then run the script again. For a program that calls can do "
+                "without, give the pool optional_programs=[...]; to wait for a host that has a "
+                "program, give it programs=[...]"
             )

@@ -195,7 +195,8 @@ class RemoteCallQueue(CallQueue):
             logged or _needs_review(job, output, position, is_cached)
         ):
             return CallVerdict.HOLD if awaits_trial else CallVerdict.ACCEPT
-        returned = ReturnedCall(call, job.full_requirements, output, position, job.outline)
+        requirements = job.requirements_given([output.report(position)])
+        returned = ReturnedCall(call, requirements, output, position, job.outline)
         if logged or (is_cached and returned.error):
             self._review.prepare_to_resend(returned)  # its next job may not have been made
             call.has_raised_before |= not logged
@@ -227,7 +228,9 @@ class RemoteCallQueue(CallQueue):
             return None
         stderr = stderr_of_success(details.attempts)
         report = FileReport.read(stderr)
-        requirements = job.full_requirements if any(report) else job.requirements
+        requirements = job.requirements
+        if any(report):
+            requirements = job.requirements_given(output.reports.values())
         # The job's searches may be those of a call that has been sent again with its files.
         verdicts = (self._log.verdict_on(sequence, position) for position in output.reports)
         kept = [] if CallVerdict.RESEND in verdicts else calls

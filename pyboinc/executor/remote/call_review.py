@@ -211,9 +211,7 @@ class CallReview:
         elif report.started_programs and (
             returned.outline or not returned.requirements.starts_program
         ):
-            doubts[Doubt.UNOBSERVED_INPUTS] = notes.unobserved_program(
-                self.function, report.started_programs[0], returned.outline
-            )
+            doubts[Doubt.UNOBSERVED_INPUTS] = notes.unobserved_program(report.started_programs[0])
         if report.started_programs and _has_left_nothing(returned):
             doubts[Doubt.MISSING_OUTPUTS] = notes.no_result(report.started_programs[0])
         if report.unset_variables and (

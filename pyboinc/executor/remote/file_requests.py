@@ -66,9 +66,9 @@ class FileRequests:
         """Whether an *entry* of a work directory looks like an input that a request would get."""
         if has_suspicious_name(entry.name) or self.is_old_output(entry.path, requirements):
             return False
-        if entry.is_symlink() and not self.is_allowed(self.program.name_of(entry.path)):
-            return False
-        return os.path.isfile(entry)
+        if entry.is_symlink():
+            return self.is_allowed(self.program.name_of(entry.path)) and os.path.isfile(entry)
+        return entry.is_file()
 
     def is_old_output(self, path: str, requirements: Requirements) -> bool:
         """Whether an earlier run has left *path*, which the calls will probably write again."""

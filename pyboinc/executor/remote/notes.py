@@ -13,7 +13,6 @@ from pyboinc.backend_api import Hosts
 from pyboinc.executor.remote.patterns.file_patterns import with_any_stem
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.messages.formatting import Alert, Remark, printable_line, shorten_list
-from pyboinc.slave.calls.outline import Outline
 from pyboinc.slave.calls.unsent_variables import COMMAND_LINE
 from pyboinc.slave.system_libraries import is_library
 
@@ -104,6 +103,12 @@ def granted_request(function: RemoteFunction, names: Sequence[str]) -> Remark:
     return Remark(printable_line(text))
 
 
+def prefetched(function: RemoteFunction, names: Sequence[str]) -> Remark:
+    shown = shorten_list([function.program.display_name(name) for name in names])
+    text = f"{function.name}() also takes small files that it may need: {shown}"
+    return Remark(printable_line(text))
+
+
 def granted_variable(function: str, name: str) -> Remark:
     text = f"{function}() has missed {name} on a host, and is sent again with it"
     if name == COMMAND_LINE:
@@ -140,14 +145,19 @@ def refused_files(function: RemoteFunction, paths: Sequence[str]) -> Alert:
     return Alert(printable_line(text))
 
 
-def unobserved_program(function: RemoteFunction, program: str, outline: Outline | None) -> str:
-    cause = "whose reads its host cannot observe"
-    if outline and outline.names and not outline.is_complete:
-        last = function.program.display_name(outline.names[-1])
-        cause = f"whose host knows only the {len(outline.names):,} files up to {last}"
+def outline_ends(function: RemoteFunction, names: Sequence[str]) -> Remark:
+    text = (
+        f"a host of {function.name}() knows only the {len(names):,} files up to "
+        f"{function.program.display_name(names[-1])}; if C code or a program reads others, pass "
+        "their paths to the call, or name them with include=[...]"
+    )
+    return Remark(printable_line(text))
+
+
+def unobserved_program(program: str) -> str:
     return (
-        f"starts {program}, {cause}; if it reads other files than its command names, results may "
-        "be wrong, so name those with include=[...]"
+        f"starts {program}, whose reads its host cannot observe in full; if it reads other files "
+        "than its command names, results may be wrong, so name those with include=[...]"
     )
 
 

@@ -12,13 +12,13 @@ import os
 import re
 from collections import deque
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path, PurePath
 from typing import NamedTuple
 
 from pyboinc.analysis.send_policy import is_pyboinc_file
 from pyboinc.executor.paths_in_text import directory_for, home_directory
+from pyboinc.executor.remote.program.imported_files import visible_entries
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.introspection.user_code import is_shared_folder, is_users_file
 from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES
@@ -113,7 +113,7 @@ class WorkDirectories:
         roots = set(directories)
         pending = deque(sorted(roots))
         while pending:
-            for entry in _visible_entries(pending.popleft()):
+            for entry in visible_entries(pending.popleft()):
                 if not entry.is_dir(follow_symlinks=False):
                     yield entry
                 elif entry.path not in roots and self._is_users_directory(entry.path):
@@ -147,7 +147,7 @@ def name_below(directories: Iterable[str], path: str) -> str | None:
 
 
 def _with_links(directories: set[str]) -> list[str]:
-    entries = (entry for directory in directories for entry in _visible_entries(directory))
+    entries = (entry for directory in directories for entry in visible_entries(directory))
     links = (entry.path for entry in entries if entry.is_symlink() and os.path.isdir(entry))
     return sorted(directories | set(filter(_is_data_directory, links)))
 
@@ -179,10 +179,3 @@ def _is_data_directory(path: str) -> bool:
 
 def _is_above_home(path: str) -> bool:
     return PurePath(path) in PurePath(home_directory()).parents
-
-
-def _visible_entries(directory: str) -> list[os.DirEntry[str]]:
-    with suppress(OSError), os.scandir(directory) as entries:
-        visible = (entry for entry in entries if not entry.name.startswith((".", "__pycache__")))
-        return sorted(visible, key=lambda entry: entry.name)
-    return []

@@ -21,6 +21,7 @@ from .missed_files import MissedFiles
 from .missed_programs import HostLacksPrograms, MissedPrograms
 from .outline import Outline
 from .placeholders import Placeholders
+from .prefetched_files import PrefetchedFiles
 from .shared_directories import SharedDirectories
 from .unsent_files import UNSENT_FILES_ATTACHMENT, UnsentFiles
 from .unsent_variables import UNSENT_VARIABLES_ATTACHMENT, UnsentVariables
@@ -39,6 +40,7 @@ class CallObserver:
         self._program = program
         self._options = options
         self._placeholders = Placeholders(Outline.of(attachments), program.root, program.path_of)
+        self.prefetched = PrefetchedFiles(program, attachments, self._placeholders)
         self.unsent = UnsentFiles(
             program.manifest["local_files"],
             program.directory,
@@ -60,6 +62,7 @@ class CallObserver:
     def install(self) -> None:
         if self._program.is_resumed:
             self._placeholders.remove_leftovers()
+        self.unsent.on_test = self.prefetched.on_lookup
         self.unsent.install()
         self.writes.install()
         self._variables.install()
@@ -90,7 +93,7 @@ class CallObserver:
             yield
         self.writes.end_initializer()
         paths = map(self._program.path_of, self._options.possible_outputs)
-        self.writes.watched = {path: Stamp.of(path) for path in paths}
+        self.writes.watched = {path: Stamp.of(path) for path in (*paths, *self.prefetched.names)}
 
     @contextmanager
     def watching_call(self) -> Iterator[None]:
@@ -144,6 +147,7 @@ class CallObserver:
         report = report._replace(
             missing_inputs=self._missed.names(),
             read_placeholders=self._missed.read_placeholders,
+            used_prefetched=self.prefetched.used(self.unsent.latest_searches),
             outputs_read=self._names(self.writes.read),
             missing_programs=sorted(self._missed_programs.not_found),
             missing_variables=self._variables.missing(),

@@ -41,7 +41,7 @@ class CallReport(NamedTuple):
     optional_files: Sequence[str] = ()
     #: the files that it was stopped for, or that it has named in a command and did not have
     missing_inputs: Sequence[str] = ()
-    #: those of the job's possible outputs that its Python code has read
+    #: those of the job's possible outputs and prefetched files that its Python code has read
     outputs_read: Sequence[str] = ()
     #: the programs that it has started
     started_programs: Sequence[str] = ()
@@ -62,6 +62,8 @@ class CallReport(NamedTuple):
     read_placeholders: Sequence[str] = ()
     #: those of the started programs that could not have missed a requestable file unnoticed
     watched_programs: Sequence[str] = ()
+    #: the prefetched files that its job has used so far
+    used_prefetched: Sequence[str] = ()
 
     def encode(self, max_bytes: float = MAX_REPORT_BYTES) -> bytes:
         """Return the report, shortened to *max_bytes*; empty if nothing is left of it."""

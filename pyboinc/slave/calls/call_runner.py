@@ -22,6 +22,7 @@ from pyboinc.slave.files_left import report_files_left
 from pyboinc.slave.needed_programs import exit_for_missing
 from pyboinc.slave.raised_calls import report_raised_calls
 from pyboinc.slave.random_streams import move_into_closure, restore_states
+from pyboinc.slave.system_libraries import libraries_behind
 from pyboinc.slave.users_programs import require_programs
 
 from . import CALL_RAISED_EVENT, DEFINITIONS_FILE, VARIABLES_FILE
@@ -131,6 +132,7 @@ class _CallRunner:
         write_files(attachments, options.executable, program)
         make_directories(attached_directories(attachments), program)
         write_headers(options.headers, program, observer.writes, observer.unsent)
+        observer.prefetched.write()
 
         self._decoder = CallDecoder(program, installed_classes, definitions, values)
         self._checkpoint_classes = CheckpointDecoder(
@@ -185,9 +187,9 @@ class _CallRunner:
                 with recovery.running(index), observer.watching_call():
                     result = function(*args, **kwargs)
                 is_added = self._output.add_result(index, result)
-            except _HOST_ERRORS:
-                raise
-            except BaseException as error:  # noqa: BLE001  # sent back to the caller, as in any pool
+            except BaseException as error:  # sent back to the caller, as in any pool
+                if self._is_fault_of_host(error):
+                    raise
                 self._add_exception(index, error)
                 is_added = True
             finally:
@@ -201,6 +203,11 @@ class _CallRunner:
                 if watch.end_call() or self._output.must_end_job() or observer.has_read_placeholder:
                     break  # the submitting program puts the remaining calls into new jobs
         return index
+
+    def _is_fault_of_host(self, error: BaseException) -> bool:
+        """A missing system library is reported instead, so that later jobs check for it."""
+        is_reported = self._options.reports and bool(libraries_behind(error))
+        return isinstance(error, _HOST_ERRORS) and not is_reported
 
     def _begin_call(self, instance: CallInstance, key: bytes) -> None:
         slave.set_current(instance)

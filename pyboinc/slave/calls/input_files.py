@@ -23,6 +23,7 @@ from pyboinc.slave.files import (
 from .file_writes import FileWrites
 from .job_options import JobOptions
 from .job_values import JobValues
+from .outline import prefetched_contents
 from .script import ImportedProgram
 from .unsent_files import UnsentFiles
 
@@ -45,7 +46,7 @@ def digests_of_code(
     """
     options = JobOptions.of(attachments)
     headers = [(name, text.encode("latin-1")) for name, text in options.headers.items()]
-    files = [*_attached_files(attachments), *headers]
+    files = [*_attached_files(attachments), *prefetched_contents(attachments).items(), *headers]
     signed = {path_of(name).lower() for name in in_archive} if files else set()
     for name, content in files:
         path = path_of(name).lower()

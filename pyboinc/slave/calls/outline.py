@@ -1,6 +1,7 @@
 """Defines the *outline*: the names of the files that a private host may get, but has not got.
 
 It is part of a job's input, so each round of calls has a current one.  ``placeholders.py`` uses it.
+The smallest files come with it; see ``prefetched_files.py``.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ import json
 from typing import Mapping, NamedTuple, Sequence
 
 _ATTACHMENT = "outline"
+_PREFETCHED_PREFIX = "prefetched "  # begins the name of an attachment that is such a file
 
 
 class Outline(NamedTuple):
@@ -20,11 +22,15 @@ class Outline(NamedTuple):
     empty: Sequence[str] = ()
     #: whether there is no further file in or near the working directory that a host may get
     is_complete: bool = False
+    #: the modification time of each prefetched file, in seconds
+    modified_at: Mapping[str, int] = {}
 
-    def as_attachments(self) -> dict[str, bytes]:
+    def as_attachments(self, prefetched: Mapping[str, bytes]) -> dict[str, bytes]:
+        """Return the attachments for this outline, and for its *prefetched* files."""
         import zlib  # most jobs have no outline
 
-        return {_ATTACHMENT: zlib.compress(json.dumps(self).encode())}
+        contents = {_PREFETCHED_PREFIX + name: content for name, content in prefetched.items()}
+        return {_ATTACHMENT: zlib.compress(json.dumps(self).encode()), **contents}
 
     @classmethod
     def of(cls, attachments: Mapping[str, bytes]) -> Outline | None:
@@ -33,3 +39,9 @@ class Outline(NamedTuple):
         import zlib
 
         return cls(*json.loads(zlib.decompress(attachments[_ATTACHMENT])))
+
+
+def prefetched_contents(attachments: Mapping[str, bytes]) -> dict[str, bytes]:
+    """Return the prefetched files among a job's *attachments*, by name."""
+    keys = (key for key in attachments if key.startswith(_PREFETCHED_PREFIX))
+    return {key[len(_PREFETCHED_PREFIX) :]: attachments[key] for key in keys}

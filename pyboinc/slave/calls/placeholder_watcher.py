@@ -2,6 +2,8 @@
 
 It watches single files rather than directories, and each only until its verdict.  So it follows
 links and renamed directories, and a program's output causes no events.
+
+A prefetched file gets the same verdicts, but reading it does not stop the call.
 """
 
 from __future__ import annotations
@@ -35,6 +37,7 @@ class PlaceholderWatcher:
         self._paths: dict[int, str] = {}  # by watch
         self._undecided: dict[int, int] = {}  # the events so far, by watch
         self._read: set[str] = set()
+        self._prefetched: dict[str, tuple[bytes, Stamp]] = {}  # by path
         self.has_lost_events = False
         self._lock = allocate_lock()
         self._closing, self._to_close = os.pipe()
@@ -43,7 +46,7 @@ class PlaceholderWatcher:
     def add(self, path: str) -> None:
         """Watch *path* if it is a placeholder.  If that fails, remove it and raise ``OSError``."""
         with self._lock:
-            if not is_placeholder(path):
+            if not self._is_unchanged(path):
                 self._count_if_not_overwritten(path)
             elif os.lstat(path).st_mode & READ_MARK:
                 self._read.add(path)
@@ -55,16 +58,26 @@ class PlaceholderWatcher:
                     raise
                 self._paths[watch] = path
 
-    def read(self) -> list[str]:
+    def add_prefetched(self, path: str, content: bytes, stamp: Stamp) -> None:
+        """Like :meth:`add`, for a file that was written with this *content* and *stamp*."""
+        self._prefetched[path] = content, stamp
+        try:
+            self.add(path)
+        except OSError:
+            del self._prefetched[path]
+            raise
+
+    def read(self, prefetched: bool = False) -> list[str]:
+        """Return the paths of the placeholders, or *prefetched* files, that have been read."""
         with self._lock:
             self._take_events()
-            return sorted(self._read)
+            return sorted(path for path in self._read if (path in self._prefetched) == prefetched)
 
     def decide_open_cases(self) -> None:
         with self._lock:
             self._take_events()
             for watch in list(self._paths if self.has_lost_events else self._undecided):
-                if not is_placeholder(self._paths[watch]):
+                if not self._is_unchanged(self._paths[watch]):
                     self._count_if_not_overwritten(self._end_watch(watch))
                 elif self._undecided.pop(watch, 0) & InotifyEvent.OPEN:
                     self._read.add(self._end_watch(watch))
@@ -86,7 +99,7 @@ class PlaceholderWatcher:
         if mask & _READS:
             path = self._end_watch(watch)
             self._read.add(path)
-            if is_placeholder(path):
+            if self._is_unchanged(path):
                 with suppress(OSError):
                     os.chmod(path, os.lstat(path).st_mode | READ_MARK)
         elif mask & InotifyEvent.MODIFY:
@@ -104,12 +117,19 @@ class PlaceholderWatcher:
         self._undecided.pop(watch, None)
         return self._paths.pop(watch)
 
+    def _is_unchanged(self, path: str) -> bool:
+        if path in self._prefetched:
+            return Stamp.of(path) == self._prefetched[path][1]
+        return is_placeholder(path)
+
     def _count_if_not_overwritten(self, path: str) -> None:
+        content = self._prefetched[path][0] if path in self._prefetched else PLACEHOLDER_CONTENT
+        ending = content[-_CHECKED_BYTES:]
         stamp = Stamp.of(path)
         if stamp and stamp.is_regular:  # opening a pipe could wait for ever
             with suppress(OSError), open(path, "rb") as file:
-                file.seek(len(PLACEHOLDER_CONTENT) - _CHECKED_BYTES)
-                if file.read(_CHECKED_BYTES) == PLACEHOLDER_CONTENT[-_CHECKED_BYTES:]:
+                file.seek(len(content) - len(ending))
+                if file.read(len(ending)) == ending:
                     self._read.add(path)
 
     def _wait_for_read(self, on_read: Callable[[], None]) -> None:

@@ -21,7 +21,13 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Callable
 
 from pyboinc import system
-from pyboinc.slave.stamps import PLACEHOLDER_CONTENT, PLACEHOLDER_TIME, READ_MARK, is_placeholder
+from pyboinc.slave.stamps import (
+    PLACEHOLDER_CONTENT,
+    PLACEHOLDER_TIME,
+    READ_MARK,
+    Stamp,
+    is_placeholder,
+)
 
 from .outline import Outline
 
@@ -66,22 +72,27 @@ class Placeholders:
             self.covers_all_files = False
 
     def _create(self, path: str) -> None:
-        watcher = self._watcher = self._watcher or self._start_watcher()
+        watcher = self.start_watching()
         if not os.path.lexists(path):
-            os.makedirs(os.path.dirname(path), exist_ok=True)
-            mode = 0o755 if path in self._executable else 0o644
-            flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
-            with open(os.open(unobserved(path), flags, mode), "wb") as file:
-                file.write(b"" if path in self._empty else PLACEHOLDER_CONTENT)
-            os.utime(path, ns=(PLACEHOLDER_TIME, PLACEHOLDER_TIME))
+            content = b"" if path in self._empty else PLACEHOLDER_CONTENT
+            create_file(path, content, PLACEHOLDER_TIME, path in self._executable)
         watcher.add(unobserved(path))
 
-    def _start_watcher(self) -> PlaceholderWatcher:
-        if not system.CAN_WATCH_FILES:
-            raise OSError("this system has no inotify")
-        from .placeholder_watcher import PlaceholderWatcher
+    def start_watching(self) -> PlaceholderWatcher:
+        """Raise ``OSError`` or ``ImportError`` if this host cannot watch files."""
+        if self._watcher is None:
+            if not system.CAN_WATCH_FILES:
+                raise OSError("this system has no inotify")
+            from .placeholder_watcher import PlaceholderWatcher
 
-        return PlaceholderWatcher(self.on_read)
+            self._watcher = PlaceholderWatcher(self.on_read)
+        return self._watcher
+
+    def watch_prefetched(self, path: str, content: bytes, stamp: Stamp) -> None:
+        """Watch the real file at *path* instead of a placeholder."""
+        self.start_watching().add_prefetched(unobserved(path), content, stamp)
+        if path in self._to_create:
+            self._to_create.remove(path)
 
     def is_at(self, path: str) -> bool:
         return self.are_watched and is_placeholder(path)
@@ -95,13 +106,13 @@ class Placeholders:
                 os.unlink(unobserved(path))
                 self._to_create.append(path)
             elif not is_for_write:  # what a fork misses, only the kernel can report
-                os.close(os.open(unobserved(path), os.O_RDONLY))
+                open_briefly(path)
 
-    def read(self) -> list[str]:
-        """Return the paths of the placeholders that have been read."""
+    def read(self, prefetched: bool = False) -> list[str]:
+        """Return the paths of the placeholders, or *prefetched* files, that have been read."""
         if self._watcher is None or self._process != os.getpid():
             return []
-        return [path[len(os.sep) :] for path in self._watcher.read()]
+        return [path[len(os.sep) :] for path in self._watcher.read(prefetched)]
 
     def end_call(self) -> list[str]:
         """Like :meth:`read`, but add those that the call has opened, and has not overwritten."""
@@ -114,6 +125,26 @@ class Placeholders:
         if self._watcher and self._process == os.getpid():
             self._watcher.close()
             self._watcher = None
+
+
+def create_file(path: str, content: bytes, modified_at: int, is_executable: bool) -> None:
+    """Create a file unobserved.  *modified_at* is in nanoseconds."""
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
+    descriptor = os.open(unobserved(path), flags, 0o755 if is_executable else 0o644)
+    try:
+        with open(descriptor, "wb") as file:
+            file.write(content)
+        os.utime(path, ns=(modified_at, modified_at))
+    except OSError:
+        os.unlink(unobserved(path))  # a program would take a part of it for the user's file
+        raise
+
+
+def open_briefly(path: str) -> None:
+    """Make the kernel report a read of *path*."""
+    with suppress(OSError):  # a call has removed it
+        os.close(os.open(unobserved(path), os.O_RDONLY | os.O_NONBLOCK))
 
 
 def unobserved(path: str) -> str:

@@ -7,10 +7,11 @@ modules to their values in the submitting program.
 
 from __future__ import annotations
 
+import ast
 import os
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import reduce
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import spec_from_file_location
@@ -147,7 +148,7 @@ def add_late_imports(imports: Mapping[str, Sequence[str]]) -> None:
             try:
                 variables[name] = reduce(getattr, attributes, import_or_stand_in(module))
             except Exception as error:  # noqa: BLE001  # a package may raise anything
-                _skip(f"import {module}", error)
+                _skip(f"import {module}", error, [name])
 
 
 class _UserModuleFinder:
@@ -179,16 +180,36 @@ libraries_of_skipped: set[str] = set()
 """The system libraries for lack of which such statements have failed."""
 
 
+_undefined_names: set[str] = set()
+"""The names that they would have defined; ``*`` stands for any."""
+
+
 def may_follow_from_skipped(error: BaseException) -> bool:
-    """Whether a call's *error* may mean that a skipped statement would have defined a name."""
-    return bool(skipped_statements) and isinstance(error, (NameError, AttributeError))
+    """Whether a call's *error* is about a name that a skipped statement would have defined."""
+    if not isinstance(error, (NameError, AttributeError)):
+        return False
+    # Before Python 3.10, only the message has the name.
+    return any(name == "*" or repr(name) in str(error) for name in _undefined_names)
 
 
-def _skip(location: str, error: BaseException) -> None:
+def _skip(location: str, error: BaseException, names: Iterable[str]) -> None:
     libraries = libraries_behind(error)
     libraries_of_skipped.update(libraries)
+    _undefined_names.update(names)
     causes = [f" ({name} is missing)" for name in sorted(libraries) if name not in str(error)]
     skipped_statements.append(f"{location}: {type(error).__name__}: {error}{''.join(causes)}")
+
+
+def _names_defined_by(statement: ast.stmt) -> Iterator[str]:
+    for node in ast.walk(statement):
+        if isinstance(node, ast.alias):  # `import a.b` defines a, and b as its attribute
+            yield from (node.asname or node.name).split(".")
+        elif isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)):
+            yield node.name
+        elif isinstance(node, (ast.Name, ast.Attribute)) and isinstance(node.ctx, ast.Store):
+            yield node.id if isinstance(node, ast.Name) else node.attr
+        elif isinstance(node, ast.Expr) and isinstance(node.value, ast.Call):
+            yield "*"  # such as setup(), which may assign anything
 
 
 def _run_statements(module: ModuleType, path: str) -> bool:
@@ -204,7 +225,8 @@ def _run_statements(module: ModuleType, path: str) -> bool:
         except NoMasterHere:  # raised by Executor() inside a job
             return False  # the rest of the script processes results
         except (Exception, SystemExit) as error:  # noqa: BLE001  # user code may raise anything
-            _skip(f"{os.path.basename(path)}, line {statement.lineno}", error)
+            location = f"{os.path.basename(path)}, line {statement.lineno}"
+            _skip(location, error, _names_defined_by(statement))
     return True
 
 

@@ -105,6 +105,8 @@ class UnsentFiles:
         self._absent_in_call: set[str] = set()
         self.partial_files: set[str] = set()
         """The user's files of which this host has only what its calls have appended."""
+        self.on_test: Callable[[str], None] = lambda path: None
+        """Called with each path that Python code examines without opening it."""
         self.on_absent: Callable[[str], None] = lambda path: None
         """Called with each path that a call looks for in vain."""
         self.is_begun: Callable[[str], bool] = lambda path: False
@@ -191,6 +193,11 @@ class UnsentFiles:
             paths = {*self._needed_paths(), *absent}
         return sorted({*map(self._pattern_of, paths), *self._searches.latest})
 
+    @property
+    def latest_searches(self) -> list[str]:
+        """The patterns for which the last call has searched, as with ``glob``."""
+        return list(self._searches.latest)
+
     def _pattern_of(self, path: str) -> str:
         return file_events.escape_wildcards(relative_name(path, self._directory))
 
@@ -222,6 +229,8 @@ class UnsentFiles:
         @wraps(function)
         def observed(*arguments: Any, **keywords: Any) -> Any:
             if arguments and (path := file_events.path_of(arguments[0], keywords.get("dir_fd"))):
+                if self._is_in_call:
+                    self.on_test(path)
                 self._on_lookup(path, creates=False)
             return function(*arguments, **keywords)
 
@@ -304,7 +313,7 @@ class UnsentFiles:
 
     def _was_listed(self, path: str) -> bool:
         name = relative_name(path, self._directory)
-        return any(matches_glob(pattern, name) for pattern in list(self._searches.latest))
+        return any(matches_glob(pattern, name) for pattern in self.latest_searches)
 
     def _on_failed_lookup(self, path: str) -> None:
         caller = calling_frame()

@@ -164,10 +164,11 @@ def test_call_that_fails_after_a_search_for_a_program_names_that_program(tmp_pat
 
 @pytest.mark.slow
 @pytest.mark.linux
-def test_call_that_lacks_a_system_library_is_sent_again_and_requires_it(tmp_path):
+@pytest.mark.parametrize("error", ["RuntimeError", "ImportError"])
+def test_call_that_lacks_a_system_library_is_sent_again_and_requires_it(tmp_path, error):
     body = f"""if not os.path.exists({str(tmp_path / "was tried")!r}):  # as on a host without it
         open({str(tmp_path / "was tried")!r}, "w").close()
-        raise RuntimeError from OSError("libm.so.6: cannot open shared object file")
+        raise {error} from OSError("libm.so.6: cannot open shared object file")
     return argument"""
     ran = run(script(tmp_path / "job", body, "skip_trial=True", [1]), "fit.py")
     assert ran.stdout == "[1]\n"

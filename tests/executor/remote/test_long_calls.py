@@ -15,6 +15,7 @@ from masters import Workdir
 from served_pools import run
 
 from pyboinc.executor.remote.packing.outlines import MAX_FILES
+from pyboinc.executor.remote.packing.prefetching import MAX_FILE_BYTES
 
 pytestmark = [pytest.mark.slow, pytest.mark.linux]
 
@@ -234,37 +235,95 @@ def test_command_gets_the_matches_of_its_glob_and_the_run_names_what_else_it_lac
     assert "send_env=['COLOUR']" in ran.stderr
 
 
-def test_program_gets_the_files_that_it_reads_and_only_those_outdate_its_result(tmp_path):
+# A small file is prefetched.  A large one costs a second job, with which its like come too.
+SIZES = pytest.mark.parametrize(
+    ("padding", "jobs"), [("", 1), ("\n" * MAX_FILE_BYTES, 2)], ids=["small", "large"]
+)
+
+
+@SIZES
+def test_program_gets_the_files_that_it_reads_and_only_those_outdate_its_result(
+    tmp_path, padding, jobs
+):
     body = """
         # Without its files, the program would spoil its output, and then run for hours.
         os.system('p=db/reads; cat $p.index > found.txt; grep -q ACG found.txt || sleep 600')
         return subprocess.getoutput("p=db/reads; cat $p.names")
     """
-    files = {"db/reads.index": "ACG", "db/reads.names": "first", "db/other.txt": ""}
+    files = {"db/reads.index": "ACG" + padding, "db/reads.names": "first", "db/other.txt": "old"}
     workdir = project(tmp_path, body, files, [[0]])
     ran = run(workdir, "fit.py", **NO_TRIAL)
-    assert (ran.stdout, (workdir / "found.txt").read_text()) == ("['first']\n", "ACG")
+    assert (ran.stdout, (workdir / "found.txt").read_text()) == ("['first']\n", "ACG" + padding)
     assert "may be wrong" not in ran.stderr
-    assert job_count(workdir) == 2  # the second file came with the first
+    assert job_count(workdir) == jobs
 
     (workdir / "db/other.txt").write_text("never read")
     run(workdir, "fit.py", **NO_TRIAL)
-    assert job_count(workdir) == 2
+    assert job_count(workdir) == jobs
     (workdir / "db/reads.index").write_text("ACGT")
     run(workdir, "fit.py", **NO_TRIAL)
     assert (workdir / "found.txt").read_text() == "ACGT"
 
 
-def test_call_gets_all_matches_of_its_glob_at_once_and_may_extend_an_old_log(tmp_path):
+def test_small_files_outdate_a_result_that_has_only_tested_or_listed_them(tmp_path):
+    body = """
+        os.system("true")
+        return os.path.exists("flag.txt"), len(glob.glob("parts/*"))
+    """
+    workdir = project(tmp_path, body, dict.fromkeys(["flag.txt", "parts/a"], "1"), [[0]])
+    ran = run(workdir, "fit.py", **NO_TRIAL)
+    assert (ran.stdout, job_count(workdir)) == ("[(True, 1)]\n", 1)
+    assert "also takes small files that it may need" in ran.stderr
+    (workdir / "parts/a").unlink()
+    assert run(workdir, "fit.py", **NO_TRIAL).stdout == "[(True, 0)]\n"
+
+
+@pytest.mark.parametrize(("edited", "result", "jobs"), [("used", "new", 2), ("unused", "old", 1)])
+def test_resumed_run_checks_the_small_files_of_a_job_that_was_running(
+    tmp_path, edited, result, jobs
+):
+    body = f"""
+        if not os.path.exists({str(tmp_path / "killed")!r}):
+            open({str(tmp_path / "killed")!r}, "w").close()
+            os.kill(int(Path({str(tmp_path / "pid")!r}).read_text()), 9)
+            time.sleep(600)
+        return subprocess.getoutput("n=used; cat $n.txt")
+    """
+    workdir = project(tmp_path / "job", body, {"used.txt": "old", "unused.txt": "old"}, [[0]])
+    source = workdir / "fit.py"
+    record = f"    Path({str(tmp_path / 'pid')!r}).write_text(str(os.getpid()))\n    launcher.MAX"
+    source.write_text(source.read_text().replace("    launcher.MAX", record))
+    run(workdir, "fit.py", code=-signal.SIGKILL, **NO_TRIAL)
+    (workdir / f"{edited}.txt").write_text("new")
+    assert run(workdir, "fit.py", **NO_TRIAL).stdout == f"[{result!r}]\n"
+    assert job_count(workdir) == jobs
+
+
+def test_untried_quick_call_gets_the_file_that_its_c_code_reads(tmp_path):
+    body = """
+        libc = __import__("ctypes").CDLL(None)
+        return libc.open(b"other/table" if argument == 1 else b"table", 0) > 0
+    """
+    workdir = project(tmp_path, body, {"table": "1", "other/table": ""}, [[0, 1, 2]], cut_off=60)
+    source = workdir / "fit.py"
+    no_sample = "    function_trial.SAMPLE_SECONDS = 0\n    launcher.MAX"
+    source.write_text(source.read_text().replace("    launcher.MAX", no_sample))
+    assert run(workdir, "fit.py").stdout == "[True, True, True]\n"
+
+
+@SIZES
+def test_call_gets_all_matches_of_its_glob_at_once_and_may_extend_an_old_log(
+    tmp_path, padding, jobs
+):
     body = """
         numbers = [int(Path(name).read_text()) for name in glob.glob("runs/*/x.txt")]
         os.system("sh -c 'echo done >> solver.log'")
         return sum(numbers)
     """
-    files = {f"runs/{number}/x.txt": str(number) for number in range(4)}
+    files = {f"runs/{number}/x.txt": f"{number}{padding}" for number in range(4)}
     workdir = project(tmp_path, body, {**files, "solver.log": "old"}, [[0]])
     assert run(workdir, "fit.py", **NO_TRIAL).stdout == "[6]\n"
-    assert job_count(workdir) == 2
+    assert job_count(workdir) == jobs
 
 
 def test_program_neither_sees_nor_gets_files_that_must_not_leave(tmp_path):
@@ -305,10 +364,11 @@ def test_run_warns_if_the_home_directory_leaves_a_program_without_an_outline(tmp
 
 
 def test_run_says_where_the_outline_of_a_large_directory_ends(tmp_path):
-    files = {f"data/{number:04}.txt": "" for number in range(MAX_FILES + 1)}
+    files = {f"data/{number:04}.txt": "x" for number in range(MAX_FILES + 1)}
     workdir = project(tmp_path, "return subprocess.getoutput('true')", files, [[0]])
     stderr = run(workdir, "fit.py", **NO_TRIAL).stderr
     assert re.search(r"knows only the 2,000 files up to data/199\d.txt", stderr)
+    assert re.search("also takes small files .* and 97 more", stderr)
 
 
 def test_public_host_gets_an_unread_argument_unless_it_may_be_secret(tmp_path):

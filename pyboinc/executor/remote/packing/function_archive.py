@@ -138,7 +138,8 @@ class FunctionArchive:
         """
         wanted = [*self._names_for(calls), *options.possible_outputs]
         paths = self.needs.select(wanted, options.is_trial).sent
-        files = split_files(paths, other_bytes=0, limit=codec.DEFAULT.bytes)
+        other_bytes = sum(map(len, other_attachments.values()))
+        files = split_files(paths, other_bytes, limit=codec.DEFAULT.bytes)
         guard.check(files.credentials())
 
         directory = self.program.job_directory

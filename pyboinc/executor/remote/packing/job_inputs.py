@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import chain, filterfalse, islice
 
@@ -19,10 +19,11 @@ from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive, PreparedJob
 from pyboinc.executor.remote.packing.outlines import Outlines
-from pyboinc.executor.remote.packing.requirements import Requirements
+from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
 from pyboinc.executor.remote.packing.value_packer import ValuePacker
 from pyboinc.executor.remote.patterns.output_directories import MAX_DIRECTORIES, OutputDirectories
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs
+from pyboinc.executor.remote.program.imported_files import is_directory
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir import JobDirectory
@@ -78,9 +79,18 @@ class JobInputs:
 
         Only some hosts can use it, so those of a quorum or a simulation would not agree.
         """
-        has_unseen_reads = requirements.trial.is_incomplete or requirements.starts_program
+        has_unseen_reads = (
+            requirements.trial.is_incomplete
+            or requirements.starts_program
+            or requirements.reads_in_c_code
+        )
         is_private = requirements.send_rules.grants_requests
         return has_unseen_reads and is_private and self.returns_messages
+
+    def read_ahead(self, requirements: Requirements) -> None:
+        """Read the small files for the jobs that may be sent while a trial runs."""
+        if self.have_outline(replace(requirements, trial=TrialState.RUNNING)):
+            self._outlines.prefetcher.read(requirements)
 
     def for_hosts(
         self,
@@ -93,7 +103,17 @@ class JobInputs:
         seconds = overrun_seconds(self.settings, self.hosts, calls, seconds_per_call)
         attachments = {**overrun_attachments(seconds), **_unsent_variables(archive)}
         if self.have_outline(archive.requirements):
-            attachments |= self._outlines.for_job(archive, calls).as_attachments()
+            attachments |= self._outlines.for_job(archive, calls)
+        job = self._with_possible_outputs(archive, calls, options, attachments)
+        return job.with_notes(self._outlines.take_notes())
+
+    def _with_possible_outputs(
+        self,
+        archive: FunctionArchive,
+        calls: Sequence[RemoteCall],
+        options: JobOptions,
+        attachments: Mapping[str, bytes],
+    ) -> PreparedJob:
         possible_outputs = archive.possible_outputs(calls) or ()
         try:
             with_all_files = options._replace(possible_outputs=possible_outputs)
@@ -210,7 +230,7 @@ class JobInputs:
             self._searched_at = next_moment()
             roots = self.work_directories.for_outputs()
             entries = islice(self.work_directories.walk(roots), MAX_LOCAL_FILES)
-            paths = chain(roots, (entry.path for entry in entries if _is_directory(entry)))
+            paths = chain(roots, (entry.path for entry in entries if is_directory(entry)))
             self._existing = [*islice(filterfalse(self._is_made_by_calls, paths), _MAX_EXISTING)]
         return self._existing
 
@@ -238,10 +258,6 @@ def _unsent_variables(archive: FunctionArchive) -> dict[str, bytes]:
     ):
         names.append(COMMAND_LINE)
     return {UNSENT_VARIABLES_ATTACHMENT: b"".join(sorted(map(hash_of_name, names)))}
-
-
-def _is_directory(entry: os.DirEntry[str]) -> bool:
-    return os.path.isdir(entry) if entry.is_symlink() else entry.is_dir()
 
 
 def overrun_seconds(

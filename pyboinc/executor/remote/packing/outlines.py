@@ -12,9 +12,11 @@ from functools import cache
 from itertools import islice
 from pathlib import PurePath
 
+from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.file_requests import FileRequests
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
+from pyboinc.executor.remote.packing.prefetching import Prefetcher
 from pyboinc.executor.remote.packing.requirements import TrialState
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.returned_paths import RETURNED_PATHS
@@ -44,10 +46,33 @@ class Outlines:
         self._files: dict[str, str] = {}  # names by path
         self._executable: set[str] = set()
         self._empty: set[str] = set()
+        self.prefetcher = Prefetcher(self.requests)
         self._is_complete = False
+        self._is_cut_off = False
         self._searched_at = 0
+        self._notes: dict[Callable[..., str], str] = {}  # the first of each kind; "" once taken
 
-    def for_job(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> Outline:
+    def for_job(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> dict[str, bytes]:
+        """Return the attachments with the outline for *calls*, and with its prefetched files."""
+        outline = self._outline_for(archive, calls)
+        unsent = set(outline.names) - archive.names_sent(calls)
+        unsent.difference_update(archive.possible_outputs(calls))
+        contents, times = self.prefetcher.for_job(unsent)
+        if contents:
+            self._add_note(notes.prefetched, [*contents])
+        return outline._replace(modified_at=times).as_attachments(contents)
+
+    def _add_note(self, kind: Callable[..., str], names: Sequence[str]) -> None:
+        if kind not in self._notes:
+            self._notes[kind] = kind(self.requests.function, names)
+
+    def take_notes(self) -> list[str]:
+        """Return what the user has not been told about the outlines so far."""
+        new = list(filter(None, self._notes.values()))
+        self._notes = dict.fromkeys(self._notes, "")
+        return new
+
+    def _outline_for(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> Outline:
         # A running trial may have begun to write the very files that these calls are to write.
         is_frozen = self._searched_at and archive.requirements.trial is TrialState.RUNNING
         submitted_at = max(call.submitted_at for call in calls)
@@ -70,6 +95,8 @@ class Outlines:
         # Resending a call updates its submission time, although it needs no newer files.
         is_current = submitted_at <= self._searched_at or all(call.extra_paths for call in calls)
         is_complete = self._is_complete and is_current and len(names) <= limit
+        if names and (self._is_cut_off or len(names) > limit):
+            self._add_note(notes.outline_ends, names[:limit])
         del names[limit:]
         executable = sorted(self._executable.intersection(names))
         return Outline(names, executable, sorted(self._empty.intersection(names)), is_complete)
@@ -92,9 +119,12 @@ class Outlines:
                     self._empty.add(name)
                 if len(self._files) == MAX_FILES:
                     break
+        if archive.requirements.trial is not TrialState.RUNNING:
+            self.prefetcher.read(archive.requirements)
         # A script that runs in the home directory has no outline of it.
         is_covered = self.program.working_directory in directories.for_inputs()
-        self._is_complete = is_covered and next(entries, None) is None
+        self._is_cut_off = next(entries, None) is not None
+        self._is_complete = is_covered and not self._is_cut_off
 
     def _is_unsent_input(
         self, entry: os.DirEntry[str], name: str, archive: FunctionArchive

@@ -103,6 +103,8 @@ class Requirements:
     """The installed modules that calls have missed on hosts, each with the state of its files."""
     lists_packages: bool = False
     """Whether the archive lists the installed packages, so that a host notices a missing one."""
+    reads_in_c_code: bool = False
+    """Whether a tried call has read a file unobserved by Python, so that others may miss one."""
     derived: DerivedOutputs = field(default_factory=DerivedOutputs, repr=False)
     """The outputs observed in trials.  Stored separately, because they change after packing."""
 

@@ -15,7 +15,9 @@ import posixpath
 import sys
 from collections import deque
 from collections.abc import Iterator
+from contextlib import suppress
 from importlib.machinery import EXTENSION_SUFFIXES
+from operator import attrgetter
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -115,14 +117,14 @@ class ImportedFiles:
         pending = deque(sorted(roots))
         while pending:  # breadth first, as there may be too many to list
             directory = pending.popleft()
-            names = _visible_entries(directory)
-            if names:
+            entries = visible_entries(directory)
+            if entries:
                 yield self.name_of(directory)
-            for name in names:
-                path = os.path.join(directory, name)
-                if directory == self.job_directory and name in _JOB_DIRECTORY_ENTRIES:
+            for entry in entries:
+                path = entry.path
+                if directory == self.job_directory and entry.name in _JOB_DIRECTORY_ENTRIES:
                     continue
-                if not os.path.isdir(path):
+                if not is_directory(entry):
                     yield self.name_of(path)
                 elif path not in roots and is_users_file(path):
                     pending.append(path)
@@ -159,13 +161,17 @@ class ImportedFiles:
         return posixpath.normpath(posixpath.join(self._mirror, self.name_of(self.path_for(name))))
 
 
-def _visible_entries(directory: str) -> list[str]:
+def visible_entries(directory: str) -> list[os.DirEntry[str]]:
     """List *directory* without hidden files and bytecode; empty if it cannot be read."""
-    try:
-        names = os.listdir(directory)
-    except OSError:
-        return []
-    return sorted(name for name in names if not name.startswith(".") and name != "__pycache__")
+    with suppress(OSError), os.scandir(directory) as entries:
+        visible = [entry for entry in entries if not entry.name.startswith((".", "__pycache__"))]
+        return sorted(visible, key=attrgetter("name"))
+    return []
+
+
+def is_directory(entry: os.DirEntry[str]) -> bool:
+    """Like ``os.path.isdir``, but it needs a system call only for a link."""
+    return os.path.isdir(entry) if entry.is_symlink() else entry.is_dir()
 
 
 def _mirrored_path(job_directory: str) -> str:

@@ -102,6 +102,7 @@ def with_inherited(
         sends_named_files=requirements.sends_named_files or inherited.sends_named_files,
         sends_arguments=requirements.sends_arguments or inherited.sends_arguments,
         reads_outputs=requirements.reads_outputs or inherited.reads_outputs,
+        reads_in_c_code=inherited.reads_in_c_code,
         home="" if shares_home else requirements.home or inherited.home,
         shares_home=shares_home,
     )

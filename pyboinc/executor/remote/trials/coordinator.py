@@ -128,6 +128,7 @@ class TrialCoordinator:
 
     def _start(self, trial: FunctionTrial) -> FunctionArchive:
         self.show_note(notes.trial_started(trial.function.name))
+        self.builder.jobs.read_ahead(self.builder.minimal_requirements())
         task = BackgroundTask(lambda: self._run_and_remember(trial))
         try:
             task.advance(until=trial.should_start_hosts)

@@ -324,6 +324,7 @@ class FunctionTrial:
         if (
             requirements.reads == before.reads
             and requirements.input_patterns == before.input_patterns
+            and requirements.reads_in_c_code == before.reads_in_c_code
         ):
             archive.requirements = requirements
             return archive

@@ -82,6 +82,11 @@ def with_common_inputs(archive: FunctionArchive, tried: Sequence[TriedCalls]) ->
         requirements.with_files(reads | requirements.paths),
         output_folders=sorted({*requirements.output_folders, *(common - files)}),
         input_patterns=sorted(needs.known.input_patterns),
+        reads_in_c_code=requirements.reads_in_c_code
+        or any(
+            trial_files.unobserved_inputs(archive, calls[0], comparison.trials.local)
+            for calls, comparison in tried
+        ),
     )
 
 
