@@ -98,6 +98,8 @@ class JobDirectory(OutcomeDirectories):
         #: by absolute path, the pool's function that has last written a file: on a host, in a local
         #: call or in a trial.  It is kept only with the setting ``outputs``.
         self.writers = TextLog(self.paths.writers)
+        #: by absolute path, the digest or the stamp of each file as a host's call has returned it
+        self.returned_versions = TextLog(self.paths.returned_files)
         #: by absolute path, the sequence of the job whose returned files have created a file or
         #: directory.  Unlike :attr:`writers`, it is set aside with its batch.
         self.creators = TextLog(self.paths.creators)

@@ -15,11 +15,14 @@ class TextLog:
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        self.earlier_change_at = 0.0
+        """When an earlier run has last changed the log.  It is known once a text has been read."""
 
     @cached_property
     def _texts(self) -> dict[str, str]:
         texts = {}
         with disk.wrap_os_errors("read", self._path), suppress(FileNotFoundError):
+            self.earlier_change_at = self._path.stat().st_mtime
             for line in self._path.read_bytes().splitlines():
                 with suppress(ValueError):  # a kill has cut this line short
                     key, text = json.loads(line)

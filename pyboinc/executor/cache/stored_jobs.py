@@ -37,7 +37,6 @@ from pyboinc.executor.local.finished_calls import CallLogs, longest_log
 from pyboinc.executor.local.function_snapshot import IMPORTS_FILE
 from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobdir.spool import SpooledCall
-from pyboinc.jobdir.text_log import TextLog
 from pyboinc.slave.call_format import (
     CALLS_BUDGET,
     WRITTEN,
@@ -288,11 +287,8 @@ class StoredJobs:
 
     def _is_edited(self, path: str) -> bool:
         """Whether the file *path* differs from the last version that a call has returned."""
-        return os.path.isfile(path) and file_digest(path) != self._returned_digests.get(path)
-
-    @cached_property
-    def _returned_digests(self) -> TextLog:
-        return TextLog(self.directory.paths.returned_files)
+        returned = self.directory.returned_versions.get(path)
+        return os.path.isfile(path) and file_digest(path) != returned
 
 
 def _is_open_for_writing(path: str) -> bool:

@@ -10,7 +10,9 @@ Jobs that ran in forks of the program had all the user's files, and pass every c
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Container, Sequence
+from itertools import filterfalse
 
 from pyboinc.backend_api import Job
 from pyboinc.config import Settings
@@ -26,7 +28,7 @@ from pyboinc.executor.remote.function_programs import programs_for_archive
 from pyboinc.executor.remote.package_requests import changed_modules
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
 from pyboinc.executor.remote.refusals import note_withheld
-from pyboinc.executor.remote.results.doubts import ArchiveDoubts
+from pyboinc.executor.remote.results.doubts import ArchiveDoubts, Doubt
 from pyboinc.executor.remote.results.placement_summary import PlacementSummary
 from pyboinc.executor.remote.results.received_file import ReceivedFile
 from pyboinc.executor.remote.results.returned_files import ReturnedFiles
@@ -54,6 +56,7 @@ class HostResults:
         self._current_programs: dict[str, NeededPrograms] = {}  # by archive
         self._changed_modules: dict[str, list[str]] = {}  # by archive
         self._changed_prefetched: dict[int, set[str]] = {}  # by sequence, of unfinished jobs
+        self._has_told_of_unread_file = False
 
     @property
     def _settings(self) -> Settings:
@@ -91,7 +94,25 @@ class HostResults:
         if not (changed and report.used_prefetched):
             return False
         inputs = self._earlier().stored.digests_of_inputs(self._directory.spool.call(sequence))
-        return not changed.isdisjoint(inputs)
+        if name := min(changed.intersection(inputs), default=None):
+            self._batch.show_note_once(f"{name} was changed: calls that used it are recomputed")
+        return name is not None
+
+    def _note_changed_prefetched(self, job: SentJob, is_finished: bool) -> None:
+        if not is_finished:
+            self._changed_prefetched.setdefault(job.sequence, job.changed_prefetched())
+            return
+        doubts = ArchiveDoubts(str(self._directory.state), job.archive)
+        starts_program = job.requirements.starts_program or Doubt.UNLISTED_INPUTS in doubts
+        if not starts_program or self._has_told_of_unread_file:
+            return
+        paths = (os.path.join(job.job_directory, name) for name in job.changed_prefetched())
+        if path := min(filterfalse(self._directory.writers.get, paths), default=None):
+            self._has_told_of_unread_file = True
+            self._batch.show_notes(
+                f"{os.path.relpath(path)} has changed, but no cached call has read it; if a "
+                "program checks its date or size, as make does, run once with PYBOINC_FRESH=1"
+            )
 
     def _why_not_loaded(self, queue: CallQueue) -> str:
         has_setting = self._settings.trust_results
@@ -170,8 +191,7 @@ class HostResults:
             )
         if queue.has_new_included_files(job, requirements, call):
             return f"the setting include matches new files: calls of {queue.name}() are recomputed"
-        if not is_finished:
-            self._changed_prefetched.setdefault(sequence, sent.changed_prefetched())
+        self._note_changed_prefetched(sent, is_finished)
         for warning in queue.earlier_warnings(job.bundle):
             self._batch.warn_once(warning)
         return None

@@ -94,7 +94,9 @@ class ArchiveBuilder:
         self._large_files = directory.large_files
         self._packer = ValuePacker(function, hosts.take_large_files, waiting_calls)
         directories = WorkDirectories(function)
-        self.requests = FileRequests(needs, directories, directory.writers, registrar.guard)
+        self.requests = FileRequests(
+            needs, directories, directory.writers, directory.returned_versions, registrar.guard
+        )
         self.jobs = JobInputs(
             needs, settings, hosts, registrar.guard, directory, self.requests, self._packer
         )

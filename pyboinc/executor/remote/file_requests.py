@@ -16,10 +16,12 @@ import glob
 import os
 import posixpath
 from collections.abc import Collection, Iterable, Iterator, Set
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
 
+from pyboinc.analysis.file_digests import file_digest
 from pyboinc.analysis.imports import top_level_imports
 from pyboinc.analysis.job_files import MAX_MEMBERS, read_beginning
 from pyboinc.analysis.send_policy import has_suspicious_name
@@ -35,18 +37,20 @@ from pyboinc.jobdir.text_log import TextLog
 from pyboinc.master.slave_archives import credentials_in_large_files
 from pyboinc.slave.calls.output_patterns import matches_outputs
 from pyboinc.slave.calls.unsent_files import MAX_LOCAL_FILES
+from pyboinc.slave.stamps import stamp_as_numbers
 
 
 @dataclass
 class FileRequests:
-    """Judges the requests of calls with these *needs*.  *writers* says which function wrote a file.
+    """Judges the requests of calls with these *needs*.  Names are relative to the job directory.
 
-    File names are relative to the job directory.
+    *writers* says which function wrote a file, and *returned_versions* with which content.
     """
 
     needs: Needs
     directories: WorkDirectories
     writers: TextLog
+    returned_versions: TextLog
     guard: CredentialGuard
 
     def __post_init__(self) -> None:
@@ -75,8 +79,18 @@ class FileRequests:
         if path in RETURNED_PATHS:
             return False
         if writer := self.writers.get(path):
-            return writer == self.function.name
+            return writer == self.function.name and not self._was_edited(path)
         return matches_outputs(path, self.program.output_roots, requirements.outputs)
+
+    def _was_edited(self, path: str) -> bool:
+        """Whether the user has changed a returned file, such as an input that a solver updates."""
+        returned = self.returned_versions.get(path)
+        with suppress(OSError):
+            status = os.stat(path)
+            # Hashing each old output would take too long, so only a newer one is compared.
+            if returned and status.st_mtime > self.returned_versions.earlier_change_at:
+                return returned not in (stamp_as_numbers(status), file_digest(path))
+        return False
 
     def is_allowed(self, name: str, new_patterns: Collection[str] = ()) -> bool:
         needs = self.needs

@@ -62,7 +62,7 @@ class CallObserver:
     def install(self) -> None:
         if self._program.is_resumed:
             self._placeholders.remove_leftovers()
-        self.unsent.on_test = self.prefetched.on_lookup
+        self.unsent.on_test = self.prefetched.on_test
         self.unsent.install()
         self.writes.install()
         self._variables.install()

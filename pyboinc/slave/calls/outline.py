@@ -1,7 +1,7 @@
 """Defines the *outline*: the names of the files that a private host may get, but has not got.
 
 It is part of a job's input, so each round of calls has a current one.  ``placeholders.py`` uses it.
-The smallest files come with it; see ``prefetched_files.py``.
+Small files come with it; see ``prefetched_files.py``.
 """
 
 from __future__ import annotations
@@ -24,6 +24,9 @@ class Outline(NamedTuple):
     is_complete: bool = False
     #: the modification time of each prefetched file, in seconds
     modified_at: Mapping[str, int] = {}
+
+    def is_prefetched(self, name: str) -> bool:
+        return name in self.modified_at
 
     def as_attachments(self, prefetched: Mapping[str, bytes]) -> dict[str, bytes]:
         """Return the attachments for this outline, and for its *prefetched* files."""

@@ -67,11 +67,17 @@ class PlaceholderWatcher:
             del self._prefetched[path]
             raise
 
-    def read(self, prefetched: bool = False) -> list[str]:
-        """Return the paths of the placeholders, or *prefetched* files, that have been read."""
+    def read(self) -> list[str]:
+        """Return the paths of the placeholders that have been read."""
+        return sorted(self._all_read().difference(self._prefetched))
+
+    def used_prefetched(self) -> list[str]:
+        return sorted(self._all_read().intersection(self._prefetched))
+
+    def _all_read(self) -> set[str]:
         with self._lock:
             self._take_events()
-            return sorted(path for path in self._read if (path in self._prefetched) == prefetched)
+            return set(self._read)
 
     def decide_open_cases(self) -> None:
         with self._lock:

@@ -108,11 +108,15 @@ class Placeholders:
             elif not is_for_write:  # what a fork misses, only the kernel can report
                 open_briefly(path)
 
-    def read(self, prefetched: bool = False) -> list[str]:
-        """Return the paths of the placeholders, or *prefetched* files, that have been read."""
+    def read(self) -> list[str]:
+        """Return the paths of the placeholders that have been read."""
         if self._watcher is None or self._process != os.getpid():
             return []
-        return [path[len(os.sep) :] for path in self._watcher.read(prefetched)]
+        return [path[len(os.sep) :] for path in self._watcher.read()]
+
+    def used_prefetched(self) -> list[str]:
+        paths = self._watcher.used_prefetched() if self._watcher else []
+        return [path[len(os.sep) :] for path in paths]
 
     def end_call(self) -> list[str]:
         """Like :meth:`read`, but add those that the call has opened, and has not overwritten."""

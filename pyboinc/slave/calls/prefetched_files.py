@@ -56,7 +56,7 @@ class PrefetchedFiles:
         program.given_files[path] = content
         self.names[path] = name
 
-    def on_lookup(self, path: str) -> None:
+    def on_test(self, path: str) -> None:
         """Count a test for *path* as a use.  The kernel also reports that of a fork."""
         if path in self.names:
             open_briefly(path)
@@ -65,5 +65,5 @@ class PrefetchedFiles:
         """Return the names of those that have been used, given the last call's *searches*."""
         for pattern in searches if self.names else ():
             self._searched_for.update(n for n in self.names.values() if matches_glob(pattern, n))
-        read = (self.names[path] for path in self._placeholders.read(prefetched=True))
+        read = (self.names[path] for path in self._placeholders.used_prefetched())
         return sorted(self._searched_for.union(read))

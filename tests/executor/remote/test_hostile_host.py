@@ -261,7 +261,9 @@ def test_file_without_a_pattern_is_sent_on_request_only_to_a_private_host(
 def requests_of(project, is_private=True):
     needs = needs_of(project.program.job_directory, is_private)
     guard = CredentialGuard(sends_jobs=lambda: True)
-    return FileRequests(needs, WorkDirectories(project), writers=None, guard=guard)
+    return FileRequests(
+        needs, WorkDirectories(project), writers=None, returned_versions=None, guard=guard
+    )
 
 
 @pytest.mark.parametrize("is_private", [True, False], ids=["private", "public"])

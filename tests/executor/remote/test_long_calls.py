@@ -226,6 +226,22 @@ def test_edited_file_that_a_solver_updates_in_place_is_computed_again(tmp_path):
         assert (workdir / "a.log").read_text().split() == sorted(lines)
 
 
+def test_solver_gets_its_own_output_if_the_user_has_edited_it(tmp_path):
+    body = "return subprocess.getoutput('f=state; cat $f.txt; echo done > $f.txt')"
+    workdir = project(tmp_path, body, rounds=[[0]])
+    for state in ("first", "second"):
+        (workdir / "state.txt").write_text(state)
+        assert run(workdir, "fit.py", **NO_TRIAL).stdout == f"[{state!r}]\n"
+
+
+def test_setting_keeps_small_files_here_until_a_call_asks_for_them(tmp_path):
+    body = "return subprocess.getoutput('f=data; cat $f.txt')"
+    workdir = project(tmp_path, body, {"data.txt": "asked for", "notes.txt": "private"}, [[0]])
+    ran = run(workdir, "fit.py", PYBOINC_MINIMAL_FILES="1", **NO_TRIAL)
+    assert (ran.stdout, job_count(workdir)) == ("['asked for']\n", 2)
+    assert "also takes small files" not in ran.stderr
+
+
 def test_command_gets_the_matches_of_its_glob_and_the_run_names_what_else_it_lacks(tmp_path):
     body = "return subprocess.getoutput('cat parts/*; ls data $COLOUR')"
     workdir = project(tmp_path, body, {"parts/a.txt": "a", "data/b.txt": ""}, [[0]])
@@ -258,7 +274,7 @@ def test_program_gets_the_files_that_it_reads_and_only_those_outdate_its_result(
     assert job_count(workdir) == jobs
 
     (workdir / "db/other.txt").write_text("never read")
-    run(workdir, "fit.py", **NO_TRIAL)
+    assert "other.txt has changed, but no cached call" in run(workdir, "fit.py", **NO_TRIAL).stderr
     assert job_count(workdir) == jobs
     (workdir / "db/reads.index").write_text("ACGT")
     run(workdir, "fit.py", **NO_TRIAL)

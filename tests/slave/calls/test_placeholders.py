@@ -87,7 +87,7 @@ def test_use_of_a_prefetched_file_is_reported_but_is_no_miss(tmp_path, create, c
     placeholders.watch_prefetched(path, b"data", Stamp.of(path))
     subprocess.run(command, shell=True, cwd=tmp_path, capture_output=True, check=False)
     assert placeholders.end_call() == []
-    assert placeholders.read(prefetched=True) == [path] * is_used
+    assert placeholders.used_prefetched() == [path] * is_used
 
 
 @pytest.mark.linux
@@ -101,7 +101,7 @@ def test_restarted_job_knows_which_prefetched_files_it_has_used(tmp_path, create
             placeholders.watch_prefetched(path, b"data", Stamp.of(path))
         if not is_restarted:
             (tmp_path / "used").read_bytes()
-        assert placeholders.read(prefetched=True) == paths[:1]
+        assert placeholders.used_prefetched() == paths[:1]
 
 
 @pytest.mark.linux

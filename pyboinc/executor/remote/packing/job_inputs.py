@@ -19,6 +19,7 @@ from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive, PreparedJob
 from pyboinc.executor.remote.packing.outlines import Outlines
+from pyboinc.executor.remote.packing.prefetching import Prefetcher
 from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
 from pyboinc.executor.remote.packing.value_packer import ValuePacker
 from pyboinc.executor.remote.patterns.output_directories import MAX_DIRECTORIES, OutputDirectories
@@ -61,7 +62,8 @@ class JobInputs:
         self.function = self.needs.function
         self.program = self.needs.program
         self.work_directories = self.requests.directories
-        self._outlines = Outlines(self.requests, self._is_made_by_calls)
+        self._prefetcher = Prefetcher(self.requests, is_off=self.settings.minimal_files)
+        self._outlines = Outlines(self.requests, self._prefetcher, self._is_made_by_calls)
         self._existing: list[str] = []
         self._searched_at = 0
 
@@ -90,7 +92,7 @@ class JobInputs:
     def read_ahead(self, requirements: Requirements) -> None:
         """Read the small files for the jobs that may be sent while a trial runs."""
         if self.have_outline(replace(requirements, trial=TrialState.RUNNING)):
-            self._outlines.prefetcher.read(requirements)
+            self._prefetcher.read(requirements)
 
     def for_hosts(
         self,

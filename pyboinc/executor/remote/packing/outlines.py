@@ -37,6 +37,7 @@ class Outlines:
     """Makes the outlines for the jobs of the function whose *requests* they lead to."""
 
     requests: FileRequests
+    prefetcher: Prefetcher
     is_made_by_calls: Callable[[str], bool]
 
     def __post_init__(self) -> None:
@@ -46,11 +47,11 @@ class Outlines:
         self._files: dict[str, str] = {}  # names by path
         self._executable: set[str] = set()
         self._empty: set[str] = set()
-        self.prefetcher = Prefetcher(self.requests)
         self._is_complete = False
         self._is_cut_off = False
         self._searched_at = 0
-        self._notes: dict[Callable[..., str], str] = {}  # the first of each kind; "" once taken
+        self._notes: list[str] = []
+        self._kinds_noted: set[Callable[..., str]] = set()
 
     def for_job(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> dict[str, bytes]:
         """Return the attachments with the outline for *calls*, and with its prefetched files."""
@@ -63,13 +64,14 @@ class Outlines:
         return outline._replace(modified_at=times).as_attachments(contents)
 
     def _add_note(self, kind: Callable[..., str], names: Sequence[str]) -> None:
-        if kind not in self._notes:
-            self._notes[kind] = kind(self.requests.function, names)
+        if kind not in self._kinds_noted:
+            self._kinds_noted.add(kind)
+            self._notes.append(kind(self.requests.function, names))
 
     def take_notes(self) -> list[str]:
         """Return what the user has not been told about the outlines so far."""
-        new = list(filter(None, self._notes.values()))
-        self._notes = dict.fromkeys(self._notes, "")
+        new = self._notes
+        self._notes = []
         return new
 
     def _outline_for(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> Outline:

@@ -23,7 +23,7 @@ _MAX_FILES_IN_JOB = 100
 _MAX_BYTES_IN_JOB = 256_000
 
 _MAX_BYTES_IN_RUN = 25_000_000
-"""Each job stores its own copies.  Later jobs get the files that two calls have requested."""
+"""Each job's input has its own copies, which would fill the disk in a run with many jobs."""
 
 _MAX_ENTRIES = 2_000
 
@@ -36,9 +36,10 @@ class SmallFile(NamedTuple):
 
 @dataclass
 class Prefetcher:
-    """Spends the budget of the function whose *requests* it anticipates."""
+    """Spends the budget of the function whose *requests* it anticipates, unless it *is_off*."""
 
     requests: FileRequests
+    is_off: bool
     _files: dict[str, SmallFile] = field(default_factory=dict, init=False)  # by name
     _sent_bytes: int = field(default=0, init=False)
 
@@ -52,8 +53,10 @@ class Prefetcher:
         """
         known = self._files
         self._files = {}
-        room = _MAX_BYTES_IN_JOB if self._sent_bytes < _MAX_BYTES_IN_RUN else 0
-        for name, stamp in self._candidates(requirements) if room else ():
+        if self.is_off or self._sent_bytes >= _MAX_BYTES_IN_RUN:
+            return
+        room = _MAX_BYTES_IN_JOB
+        for name, stamp in self._candidates(requirements):
             if stamp.size <= room and self.requests.is_allowed(name):
                 is_unchanged = name in known and known[name].stamp == stamp
                 self._files[name] = known[name] if is_unchanged else self._read(name, stamp)
@@ -71,7 +74,8 @@ class Prefetcher:
                 stamp is not None
                 and 0 < stamp.size <= MAX_FILE_BYTES
                 and name.isprintable()
-                and not (name in program.sources or is_log_file(name))
+                and not (name in program.sources or name in requirements.paths)
+                and not (is_log_file(name) or name.endswith(".env"))
                 # A host would return a declared output as if a call had written it.
                 and not matches_outputs(entry.path, program.output_roots, requirements.outputs)
                 and self.requests.is_available(entry, requirements)

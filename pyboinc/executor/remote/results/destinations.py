@@ -31,7 +31,6 @@ from pyboinc.executor.remote.results.sent_jobs import SentJob
 from pyboinc.filesystem import disk
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.output_files import has_content
-from pyboinc.jobdir.text_log import TextLog
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.output_files import parts_of
@@ -44,7 +43,7 @@ class Destinations:
 
     def __init__(self, directory: JobDirectory) -> None:
         self._writers = directory.writers
-        self._returned_versions = TextLog(directory.paths.returned_files)
+        self._returned_versions = directory.returned_versions
         self._inputs_of_archives: set[str] = set()
         self._linked_settings = cache(_linked_settings)
 
