@@ -41,6 +41,7 @@ In a pool's job on a host or in a trial's sandbox, also:
     ``unsent_variables``  lookups in ``os.environ``; ``sys.argv``
     ``missed_files``      ``sys.meta_path``, the handler of SIGURG
     ``missed_programs``   ``shutil.which``
+    ``symptoms``          ``os.system``, ``Popen``, ``Logger.callHandlers``; also in a local trial
     ``file_writes``       ``open``, if no trial has seen the calls to their end
     ``program_hider``     ``os.access``, in a sandbox that hides a program
 

@@ -375,7 +375,7 @@ def test_files_are_searched_up_to_a_limit_but_python_whole() -> None:
 def test_allowing_one_place_allows_no_other() -> None:
     findings = [FoundCredential(name, name, "a password") for name in ("a.py", "b.py")]
     # The guard's arguments are the allowed places, and a function that says whether jobs are sent.
-    with pytest.raises(ConfigurationError, match=r"--allow-credentials b.py$"):
+    with pytest.raises(ConfigurationError, match=r"PYBOINC_ALLOW_CREDENTIALS=b.py$"):
         CredentialGuard(["./a.py"], lambda: True).check(findings)
 
 
@@ -440,10 +440,10 @@ def test_pool_sends_no_credential_unless_allowed(tmp_path: Path) -> None:
         "the environment variable MY_API_TOKEN",
         "the program's command line",
     ]
-    assert f"--allow-credentials {names}\n" in refused.stderr
+    assert f"PYBOINC_ALLOW_CREDENTIALS={names}\n" in refused.stderr
     assert SECRET.encode() not in archived_bytes(workdir)
 
-    allowed = run(workdir, *command, f"--allow-credentials={names}", MY_API_TOKEN=SECRET)
+    allowed = run(workdir, *command, PYBOINC_ALLOW_CREDENTIALS=names, MY_API_TOKEN=SECRET)
     assert len(allowed.stdout.split()) == 2
     assert SECRET not in refused.stderr + allowed.stderr + (workdir / ".pyboinc/log").read_text()
 
@@ -498,7 +498,7 @@ def test_subprocess_gets_only_variables_that_are_read_or_named(tmp_path: Path) -
     workdir = Workdir(tmp_path, {"fit.py": POOL_WITH_SUBPROCESSES})
     environ = {"RATE": "5", "SOLVER_MODE": "implicit", "UNRELATED": SECRET}
     refused = run(workdir, "fit.py", code=2, **environ)
-    assert "--send-env" in refused.stderr
+    assert "send_env=[" in refused.stderr
     assert "implicit" not in refused.stderr
 
     ran = run(workdir, "fit.py", "--send-env=SOLVER_*,ABSENT", **environ)

@@ -209,7 +209,7 @@ class CredentialGuard:
             f"a credential is not sent to other computers, where others could read it:\n"
             f"  {places}\n"
             "Keep it out of what the jobs get, or allow it with "
-            f"--allow-credentials {shell_quote(names)}"
+            f"PYBOINC_ALLOW_CREDENTIALS={shell_quote(names)}"
         )
 
 

@@ -116,10 +116,10 @@ def counts_text(counts: Counts, handled: int) -> str:
     return f"{handled:,} of {counts.total:,} handled: {', '.join(parts)}"
 
 
-def rate_text(rate: float | None) -> str:
-    """Return jobs per second, minute or hour, whichever reads best; ``-`` if not known."""
+def rate_text(rate: float | None, noun: str = "jobs") -> str:
+    """Return jobs or calls per second, minute or hour, whichever reads best; ``-`` if not known."""
     if rate is None:
-        return "- jobs/s"
+        return f"- {noun}/s"
     if rate >= 1:
         unit = "s"
         count = rate
@@ -130,4 +130,4 @@ def rate_text(rate: float | None) -> str:
         unit = "h"
         count = rate * 3600
     decimals = 0 if count >= 100 else 1
-    return f"{count:.{decimals}f} jobs/{unit}"
+    return f"{count:.{decimals}f} {noun}/{unit}"

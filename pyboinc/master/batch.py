@@ -125,7 +125,7 @@ class MasterBatch:
             _require_inside_working_directory(self.settings.outputs)
         self.calls.archives.outputs = self.settings.outputs
         self.calls.archives.programs = self.settings.programs
-        self.display = Display(self.settings)
+        self.display = Display(self.settings, counts_calls=is_pool)
         self.directory.large_files.show_progress = self._show_transfer
         self.phase = 0
         """The current phase: 1 during the program's first call of pyboinc_master."""

@@ -29,6 +29,7 @@ from pyboinc.credentials import redact
 from pyboinc.introspection.ipython import is_notebook
 from pyboinc.messages.formatting import (
     Alert,
+    Detail,
     excerpt_line,
     format_size,
     pluralize,
@@ -78,7 +79,9 @@ class Display:
         settings: Settings,
         stream: TextIO | None = None,
         clock: Callable[[], float] = time.monotonic,
+        counts_calls: bool = False,
     ) -> None:
+        self._counts_calls = counts_calls
         self._stream = stream or sys.stderr
         self._clock = clock
         self._color = settings.color
@@ -91,7 +94,7 @@ class Display:
 
     def _reset(self) -> None:
         self._started_at = self._clock()
-        self._meter = _WorkMeter()
+        self._meter = _CallMeter() if self._counts_calls else _WorkMeter()
         self._lines = _LinePacer()
         self._latest = Counts(), 0, 0
         # These times are seconds since the start.
@@ -119,11 +122,11 @@ class Display:
         self._lines.observe(fraction)
         with self._silent_after_errors():
             if bar := self._open_bar():
-                bar.draw(fraction, _bar_text(state), _bar_details(state))
+                bar.draw(fraction, _bar_text(state), _bar_details(state, self._meter.noun))
             # The line for a complete phase is left to close().
             elif not _is_complete(counts, handled) and self._lines.is_due(elapsed, fraction):
                 self._lines.note_line(elapsed, fraction)
-                self._write_line(_line_text(state))
+                self._write_line(_line_text(state, self._meter.noun))
 
     def show_calls_made(self, made: int) -> None:
         self._show_step(f"{made:,} calls made so far", 0)
@@ -157,10 +160,10 @@ class Display:
             self._next_step_at = self._elapsed() + pause
 
     def note(self, text: str) -> None:
-        """Write a permanent line, unless the display is quiet and *text* is no ``Alert``."""
+        """Write a permanent line, unless it is a ``Detail``, or no ``Alert`` in a quiet run."""
         # --verbose prints the log on stderr.  It skips entries marked as "said", so that this line
         # does not appear twice.
-        is_shown = isinstance(text, Alert) or not self._quiet
+        is_shown = isinstance(text, Alert) or not (self._quiet or isinstance(text, Detail))
         log.info("says: %s", text, extra={"said": is_shown})
         if is_shown:
             with self._silent_after_errors():
@@ -238,18 +241,38 @@ class Display:
 class _WorkMeter:
     """Follows how much work a phase has done, and how fast."""
 
+    noun = "jobs"
+
     def __init__(self) -> None:
         self._rate = RateEstimator()
         self._work_done = 0.0
 
     def measure(self, counts: Counts, handled: int, elapsed: float) -> BatchProgress:
-        self._rate.observe(elapsed, handled)
         # Work done is the handled jobs plus the reported progress of running ones.  It dips
         # while a finished job waits for its handler, but the bar must never move backwards.
         self._work_done = max(self._work_done, min(handled + counts.partial, counts.total))
-        # Until results have arrived, use the rate at which running jobs report progress.
-        rate = self._rate.value or counts.pace or None
+        rate = self._measure_rate(counts, handled, elapsed)
         return BatchProgress(counts, handled, rate, elapsed, self._work_done)
+
+    def _measure_rate(self, counts: Counts, handled: int, elapsed: float) -> float | None:
+        self._rate.observe(elapsed, handled)
+        # Until results have arrived, use the rate at which running jobs report progress.
+        return self._rate.value or counts.pace or None
+
+
+class _CallMeter(_WorkMeter):
+    """Follows a pool, whose first results come late and together, after a trial and downloads."""
+
+    noun = "calls"
+    _first_handled = 0
+
+    def _measure_rate(self, counts: Counts, handled: int, elapsed: float) -> float | None:
+        self._first_handled = self._first_handled or handled
+        if handled:
+            self._rate.observe(elapsed, handled)
+        # A rate says nothing until each core has delivered again, nor about the last calls.
+        is_steady = counts.queued and handled - self._first_handled >= counts.running
+        return (self._rate.value if is_steady else None) or counts.pace or None
 
 
 class _LinePacer:
@@ -318,9 +341,11 @@ def _can_redraw(stream: TextIO) -> bool:
         return False
 
 
-def _line_text(state: BatchProgress) -> str:
+def _line_text(state: BatchProgress, noun: str) -> str:
     percent = f"{percent_text(state.work, state.counts.total)}: " if state.counts.partial else ""
-    pace = f", {rate_text(state.rate)}, {span_text(state.time_left)} left" if state.rate else ""
+    pace = ""
+    if state.rate:
+        pace = f", {rate_text(state.rate, noun)}, {span_text(state.time_left)} left"
     return f"{percent}{counts_text(state.counts, state.handled)}{pace}"
 
 
@@ -331,7 +356,7 @@ def _bar_text(state: BatchProgress) -> str:
     return f"{percent_text(state.work, total)}  {state.handled:,} of {total:,} handled  {times}"
 
 
-def _bar_details(state: BatchProgress) -> list[tuple[str, str]]:
+def _bar_details(state: BatchProgress, noun: str) -> list[tuple[str, str]]:
     """Return the counts and the rate, each with its style in rich's notation."""
     counts = state.counts
     return [
@@ -341,5 +366,5 @@ def _bar_details(state: BatchProgress) -> list[tuple[str, str]]:
         *((f"{count:,} {state}", "") for state, count in counts.not_running().items()),
         (pluralize(counts.retries, "retry", "retries"), "yellow" if counts.retries else ""),
         *([(pluralize(counts.backups, "backup"), "")] if counts.backups else []),
-        *([(rate_text(state.rate), "")] if state.rate else []),
+        *([(rate_text(state.rate, noun), "")] if state.rate else []),
     ]

@@ -43,6 +43,12 @@ class Remark(str):
     __slots__ = ()
 
 
+class Detail(Remark):
+    """A remark about PyBOINC's ordinary work, which only the log and ``--verbose`` show."""
+
+    __slots__ = ()
+
+
 def printable(text: str) -> str:
     """Return *text* with escapes for characters that could deceive a reader or a terminal."""
     return _UNUSUAL_CHARACTER_PATTERN.sub(_escape_if_unsafe, text)

@@ -10,6 +10,9 @@ import re
 import sys
 from typing import NamedTuple, Sequence
 
+IMPORT_FAILED = "pyboinc: a call cannot import what it needs on this host: "
+"""Begins a line of a failed job's stderr, which ends with the class of the ``ImportError``."""
+
 _PREFIX = "pyboinc: calls that raised: "
 _LINE_PATTERN = re.compile(f"^{_PREFIX}([0-9]{{1,9}}), first (.*)$", re.MULTILINE)
 _MAX_EXAMPLE_LENGTH = 300

@@ -27,6 +27,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 # Flags of mount(2) and unshare(2), from Linux's mount.h and sched.h.
+_MS_RDONLY = 1
 _MS_REMOUNT = 32
 _MS_BIND = 4096
 _MS_REC = 16384
@@ -88,7 +89,7 @@ def enter_namespace() -> None:
         for name, text in (("setgroups", "deny"), ("uid_map", users), ("gid_map", groups)):
             with open(f"/proc/self/{name}", "w", encoding="ascii") as file:
                 file.write(text)
-    _mount("", "/", _MS_REC | _MS_SLAVE)  # keeps our mounts from spreading to other processes
+    mount("", "/", _MS_REC | _MS_SLAVE)  # keeps our mounts from spreading to other processes
 
 
 def mount_all(directories: Iterable[str], shared: Iterable[str], scratch: str) -> list[Overlay]:
@@ -96,9 +97,9 @@ def mount_all(directories: Iterable[str], shared: Iterable[str], scratch: str) -
 
     *shared* paths and existing mount points inside the directories keep showing the real files.
     """
-    _mount("", _MOUNT_ROOT, file_system="tmpfs")
+    mount("", _MOUNT_ROOT, file_system="tmpfs")
     os.mkdir(SCRATCH_MOUNT)
-    _mount(scratch, SCRATCH_MOUNT, _MS_BIND)
+    mount(scratch, SCRATCH_MOUNT, _MS_BIND)
     paths = [os.path.realpath(directory) for directory in directories]
     for path in sorted({*paths} - {"/"}):  # parents sort before their subdirectories
         if os.stat(path).st_dev in _mounted or os.statvfs(path).f_flag & os.ST_RDONLY:
@@ -112,7 +113,7 @@ def mount_all(directories: Iterable[str], shared: Iterable[str], scratch: str) -
         _mount_overlay(overlay)
         _mount_real_files(overlay, exempt)
         _mounted[os.stat(path).st_dev] = overlay
-    _mount("", os.path.dirname(scratch), file_system="tmpfs")
+    mount("", os.path.dirname(scratch), file_system="tmpfs")
     return list(_mounted.values())
 
 
@@ -137,9 +138,9 @@ def _mount_overlay(overlay: Overlay) -> None:
         os.mkdir(directory)
     os.chmod(upper, stat.S_IMODE(os.stat(path).st_mode))
     os.setxattr(upper, "user.pyboinc", b"")  # overlays need xattrs: fail early without them
-    _mount(path, lower, _MS_BIND | _MS_REC)
+    bind(path, lower)
     options = f"lowerdir={lower}", f"upperdir={upper}", f"workdir={work}", *_OVERLAY_OPTIONS
-    _mount("overlay", path, file_system="overlay", options=",".join(options))
+    mount("overlay", path, file_system="overlay", options=",".join(options))
     # The kernel creates these entries in the work directory without permissions.  Grant some, or
     # the user could not copy or remove them.
     for name in ("", "/incompat", "/incompat/volatile", "/incompat/volatile/dirty"):
@@ -153,7 +154,7 @@ def _mount_real_files(overlay: Overlay, paths: Iterable[str]) -> None:
     for path in sorted(inner_paths, key=lambda path: path.split("/")):
         if last_mounted and path.startswith(f"{last_mounted}/"):
             continue  # the recursive mount of its parent includes it
-        _mount(overlay.lower + path.removeprefix(overlay.path), path, _MS_BIND | _MS_REC)
+        bind(overlay.lower + path.removeprefix(overlay.path), path)
         last_mounted = path
 
 
@@ -197,7 +198,16 @@ def refresh(overlay: Overlay) -> None:
 
     The kernel caches which files an overlay has.  Remounting it drops that cache.
     """
-    _mount("", overlay.path, _MS_REMOUNT)
+    mount("", overlay.path, _MS_REMOUNT)
+
+
+def bind(source: str, target: str) -> None:
+    """Show *source* at *target* too, with any mounts below it."""
+    mount(source, target, _MS_BIND | _MS_REC)
+
+
+def make_read_only(mount_point: str) -> None:
+    mount("", mount_point, _MS_REMOUNT | _MS_BIND | _MS_RDONLY)
 
 
 def unlink_unobserved(path: str) -> None:
@@ -256,7 +266,7 @@ def _call_c_function(name: str, *arguments: Any) -> None:
         raise OSError(number, f"{name}: {os.strerror(number)}")
 
 
-def _mount(
+def mount(
     source: str, target: str, flags: int = 0, file_system: str = "", options: str = ""
 ) -> None:
     texts = map(os.fsencode, (source, target, file_system))

@@ -834,7 +834,7 @@ def test_nested_mount_is_not_overlaid(program: Program) -> None:
 
     def run() -> None:
         overlays.enter_namespace()
-        overlays._mount("", f"{program.folder}/data", 0, "tmpfs")
+        overlays.mount("", f"{program.folder}/data", 0, "tmpfs")
         os.chdir(program.folder)
         write("data/x", "real")
         view = create_private_view(program.folders, [".pyboinc"], str(program.scratch))

@@ -18,6 +18,7 @@ import sys
 import pytest
 from displays import Clock, Terminal, counts, display, run, settings
 
+from pyboinc.backend_api import Counts
 from pyboinc.backend_api.pace import BatchProgress, RateEstimator, counts_text, rate_text, time_left
 from pyboinc.backends import GIVEN_UP
 from pyboinc.master.progress import MAX_CAUSES_SHOWN, SECONDS_BETWEEN_LINES, Display
@@ -38,6 +39,22 @@ def test_progress_lines_are_throttled_by_percent_and_time() -> None:
     run(display(stream, clock), clock, 500, rate=0.2)
     slow = stream.getvalue().splitlines()
     assert len(slow) == pytest.approx(20, abs=1)
+
+
+@pytest.mark.parametrize(
+    ("handled", "total", "ending"),
+    [(4, 99, "0 retries"), (24, 99, "1.0 calls/s, 1 min 15 s left"), (24, 28, "0 retries")],
+    ids=["first results", "steady", "last calls"],
+)
+def test_pool_counts_calls_and_estimates_only_a_steady_rate(handled, total, ending) -> None:
+    stream = io.StringIO()
+    clock = Clock()
+    progress = Display(settings(), stream, clock, counts_calls=True)
+    # The first four results come together, after a long start.
+    for seconds, done in ((0, 0), (200, 4), (20, handled)):
+        clock.now += seconds
+        progress.show(Counts(total=total, done=done, running=4, queued=total - done - 4), done)
+    assert stream.getvalue().splitlines()[-1].endswith(ending)
 
 
 def test_line_shows_counts_rate_and_time_left() -> None:

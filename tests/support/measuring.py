@@ -95,7 +95,9 @@ def begin() -> Path | None:
     if coverage.Coverage.current() is None:
         return None
     install()
-    found = Path(tempfile.mkdtemp(prefix="measured-"))
+    # A job with a host's view of the files must see it too.
+    parent = "/var/tmp" if os.access("/var/tmp", os.W_OK) else None
+    found = Path(tempfile.mkdtemp(prefix="measured-", dir=parent))
     os.environ.update(environment(found))
     return found
 

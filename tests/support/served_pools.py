@@ -13,17 +13,22 @@ SERVED = {"PYBOINC_BACKEND": "local", "PYBOINC_SERVE": "127.0.0.1:0", "PYBOINC_W
 SERVED[MEASURES_SLAVES] = "yes"  # much of a pool's code runs only on hosts
 
 
-def run(workdir: Workdir, *command: str, code: int = 0, **environ: str) -> Run:
-    """Run a script of *workdir* while volunteers do its calls."""
+def run(workdir: Workdir, *command: str, code: int | None = 0, **environ: str) -> Run:
+    """Run a script of *workdir* while volunteers do its calls; *code* None allows any."""
     install_keys(workdir / ".pyboinc/local")
     ran = workdir.run(command=[sys.executable, *command], environ={**SERVED, **environ})
-    assert ran.code == code, ran
+    assert code in (None, ran.code), ran
     return ran
 
 
 def stderr_messages(ran: Run) -> list[str]:
     """Return the run's stderr lines, without the routine start-up and progress messages."""
-    project = "BOINC clients|to attach|a client that|the last state of|trying .* here, to see"
+    project = "BOINC clients|to attach|a client that|the last state of|waiting for a call that"
     project += "|whoever has this key|a job can read"
     usual = re.compile(rf"pyboinc( 0|: ({project}|\d+ of \d+ handled))")
     return [line for line in ran.stderr.splitlines() if not usual.match(line)]
+
+
+def logged(workdir: Workdir) -> str:
+    """Return the log, which also has the details that only ``--verbose`` shows."""
+    return (workdir / ".pyboinc/log").read_text()

@@ -262,7 +262,7 @@ class PackageSender:
             self._say_once(
                 printable_line(
                     f"not sent with {package.name}, because it seems to hold a credential: "
-                    f"{name}; if jobs need it, name it with --allow-credentials"
+                    f"{name}; if jobs need it, name it in PYBOINC_ALLOW_CREDENTIALS"
                 )
             )
             return False

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence
 from contextlib import suppress
 
@@ -19,6 +20,7 @@ from pyboinc.executor.job_sizes import JobSizes, LocalJobSizes
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.local.recording.unwatched_files import FolderListing
 from pyboinc.executor.program_calls import PoolCall
+from pyboinc.executor.remote.host_only_failures import KnownSymptoms
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.refusals import copy_error
 from pyboinc.executor.remote.trials.findings import TrialFindings
@@ -51,6 +53,7 @@ class CallGrouper:
         self.queues: dict[FunctionSnapshot, CallQueue] = {}
         self.functions_of_phase: set[FunctionSnapshot] = set()
         self._findings: dict[Hashable, TrialFindings] = {}
+        self._symptoms: dict[str, KnownSymptoms] = defaultdict(KnownSymptoms)  # by function
         self._listing = None if system.CAN_WATCH_FILES else FolderListing(str(batch.directory.path))
 
     def set_workers(self, workers: int | None) -> None:
@@ -132,6 +135,10 @@ class CallGrouper:
         for function in self.queues.keys() & functions:
             jobs.abandon(self.queues.pop(function))
 
+    @property
+    def has_calls_to_compare(self) -> bool:
+        return any(queue.has_calls_to_compare for queue in self.queues.values())
+
     def cancel_trials(self) -> None:
         for queue in self.queues.values():
             queue.cancel_trials()
@@ -160,8 +167,17 @@ class CallGrouper:
         batch.calls.archives.add_function(function.local_archive)
         jobs = batch.jobs
         if isinstance(function, RemoteFunction):
+            # In a notebook, hosts may be repaired between two pools.
+            is_script = batch.caller.program is not None
+            symptoms = self._symptoms[function.name] if is_script else KnownSymptoms()
             return RemoteCallQueue(
-                function, jobs.earlier, jobs.review_log, batch, batch.unpack, self._findings
+                function,
+                jobs.earlier,
+                jobs.review_log,
+                batch,
+                batch.unpack,
+                self._findings,
+                symptoms,
             )
         return CallQueue(function, jobs.earlier, jobs.review_log)
 

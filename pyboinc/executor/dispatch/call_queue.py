@@ -11,6 +11,7 @@ from typing import Any
 
 from pyboinc.archive.packing import PackedArchive
 from pyboinc.backend_api import Job
+from pyboinc.errors import JobsFailed
 from pyboinc.executor import simulation_hooks
 from pyboinc.executor.cache.earlier_results import EarlierResults
 from pyboinc.executor.cache.result_matcher import ResultMatcher
@@ -123,6 +124,11 @@ class CallQueue:
         """Continue the trials in the background; return whether held calls need a new review."""
         return False
 
+    @property
+    def has_calls_to_compare(self) -> bool:
+        """Whether a call that may have gone wrong on a host has yet to be compared here."""
+        return False
+
     def cancel_trials(self) -> None:
         """Stop any trials that run in the background."""
 
@@ -136,7 +142,13 @@ class CallQueue:
         """
 
     def review(
-        self, sequence: int, output: JobOutput, position: int, call: _OwnCall, is_cached: bool
+        self,
+        sequence: int,
+        output: JobOutput,
+        position: int,
+        call: _OwnCall,
+        is_cached: bool,
+        details: Job | None = None,
     ) -> CallVerdict:
         """Return ``ACCEPT``, ``RESEND`` or ``HOLD`` for the *call* at *position* in a job.
 
@@ -144,6 +156,11 @@ class CallQueue:
         """
         # A local run must not reuse what a run on hosts has rejected.
         return self._log.verdict_on(sequence, position) or CallVerdict.ACCEPT
+
+    def note_failed_import(
+        self, sequence: int, call: _OwnCall, error: JobsFailed, error_class: str
+    ) -> None:
+        """Record that *call* is about to fail with *error*, since its hosts cannot import."""
 
     def examine_job(
         self, sequence: int, details: Job, output: JobOutput, calls: Sequence[_OwnCall]

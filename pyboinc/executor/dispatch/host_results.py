@@ -27,7 +27,7 @@ from pyboinc.executor.remote.call_review import CallVerdict
 from pyboinc.executor.remote.function_programs import programs_for_archive
 from pyboinc.executor.remote.package_requests import changed_modules
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
-from pyboinc.executor.remote.refusals import note_withheld
+from pyboinc.executor.remote.refusals import note_unnoticed
 from pyboinc.executor.remote.results.doubts import ArchiveDoubts, Doubt
 from pyboinc.executor.remote.results.placement_summary import PlacementSummary
 from pyboinc.executor.remote.results.received_file import ReceivedFile
@@ -86,7 +86,7 @@ class HostResults:
             return CallVerdict.RESEND  # its job was made with the settings of an earlier run
         if self._has_used_changed_file(job.sequence, output.report(position)):
             return CallVerdict.RESEND
-        return job.queue.review(job.sequence, output, position, call, job.is_cached)
+        return job.queue.review(job.sequence, output, position, call, job.is_cached, job.details)
 
     def _has_used_changed_file(self, sequence: int, report: CallReport) -> bool:
         """Whether an earlier run's job has used a prefetched file that was edited while it ran."""
@@ -146,7 +146,7 @@ class HostResults:
                 return output._replace(exceptions={**output.exceptions, position: error})
         if only := _only_output_withheld(files, lost):
             text = f"the only output of {job.queue.name}() is left out: {only} {lost[only]}"
-            note_withheld(job.calls[position].future, SlaveError(text))
+            note_unnoticed(job.calls[position].future, SlaveError(text))
         return output
 
     def reason_not_to_reuse(

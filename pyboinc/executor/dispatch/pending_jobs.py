@@ -32,12 +32,13 @@ from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.local.finished_calls import CallLogs
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.executor.remote.call_review import CallVerdict
+from pyboinc.executor.remote.host_only_failures import failed_import_in
 from pyboinc.executor.remote.results.placement_summary import PlacementSummary
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.failures_text import group_by_cause
 from pyboinc.master.next_command import directory_suffix
-from pyboinc.messages.formatting import pluralize
+from pyboinc.messages.formatting import pluralize, printable_line
 
 _MAX_TIMEOUTS = 3
 """How often a local job with a single call may time out before the call fails."""
@@ -413,8 +414,13 @@ class PendingJobs:
                 self._private.keep_files_of(sequence)
                 cause = group_by_cause([failure])[0].text
                 replay = f"{failure.replay}{directory_suffix(self._directory.path)}"
-                text = f"{job.queue.name}() failed: {cause} (try it here: {replay})"
-                call.future.set_exception(JobsFailed(text, (failure,)))
+                error_class = failed_import_in(failure.stderr)
+                verb = f"cannot import what it needs on {failure.host}" if error_class else "failed"
+                text = f"{job.queue.name}() {printable_line(verb)}: {cause} (try it here: {replay})"
+                error = JobsFailed(text, (failure,))
+                if error_class:
+                    job.queue.note_failed_import(sequence, call, error, error_class)
+                call.future.set_exception(error)
 
     def cancel_timed_out_jobs(self) -> None:
         """Cancel local jobs that keep reaching their time limit, as further retries would too."""

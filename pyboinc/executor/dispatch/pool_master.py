@@ -43,7 +43,7 @@ _FOLLOW_SECONDS = 0.1
 _TRIAL_POLL_SECONDS = 0.05
 
 _LONG_CHECK_SECONDS = 3.0
-"""If a spot check takes longer than this, the user is told what the pool is waiting for."""
+"""If a spot check or a trial takes longer, the user is told what the pool is waiting for."""
 
 
 class PoolMaster:
@@ -63,6 +63,7 @@ class PoolMaster:
         self._stalls = StallWatch(handled=0)
         self._program_wait = ProgramWait()
         self._followed_jobs_at = 0.0
+        self._waited_for_trial = 0.0
         self._has_abandoned_calls = False  # in the current phase
         self._use_batch(PoolBatch(path, arguments, caller, self))
 
@@ -189,7 +190,8 @@ class PoolMaster:
                 batch.cancel_uncalled_once()
             if batch.count_outstanding():
                 return True
-            if batch.jobs.are_waiting_for_trial:
+            may_compare = self._grouper.has_calls_to_compare and not batch.has_ctrl_c()
+            if batch.jobs.are_waiting_for_trial or may_compare:
                 self._wait_for_trial()
                 continue
             with self._allowing_forks():
@@ -269,6 +271,9 @@ class PoolMaster:
         self._jobs.take_back_calls(sizes.seconds_until_split(len(self._jobs)))
 
     def _wait_for_trial(self) -> None:
+        self._waited_for_trial += _TRIAL_POLL_SECONDS
+        if self._waited_for_trial > _LONG_CHECK_SECONDS:
+            self.batch.show_note_once("waiting for a call that runs on this computer, as a check")
         with self._allowing_forks():
             time.sleep(_TRIAL_POLL_SECONDS)
         self.batch.wait(0)

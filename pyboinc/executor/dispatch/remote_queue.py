@@ -11,7 +11,7 @@ from contextlib import suppress
 from pyboinc.archive.packing import PackedArchive
 from pyboinc.backend_api import Job
 from pyboinc.backend_api.attempts import stderr_of_success
-from pyboinc.errors import ConfigurationError, EncodeError, SlaveError
+from pyboinc.errors import ConfigurationError, EncodeError, JobsFailed, SlaveError
 from pyboinc.executor.cache.earlier_results import EarlierResults
 from pyboinc.executor.dispatch.call_queue import MAX_INPUT_BYTES, CallQueue
 from pyboinc.executor.dispatch.provisional_jobs import find_missing
@@ -22,6 +22,7 @@ from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.archive_selector import ArchiveSelector
 from pyboinc.executor.remote.call_review import CallReview, CallVerdict, ReturnedCall
+from pyboinc.executor.remote.host_only_failures import HostOnlyFailures, KnownSymptoms, longest_time
 from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
@@ -38,6 +39,8 @@ from pyboinc.executor.remote.trials.output_trials import OutputTrials
 from pyboinc.executor.value_store import LARGE_VALUE_BYTES
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.master.batch import MasterBatch
+from pyboinc.slave.calls.call_report import CallReport
+from pyboinc.slave.calls.symptoms import RAISED, Symptom
 from pyboinc.slave.file_report import FileReport
 
 _WEIGHT_OF_SHARED_FILES = MAX_INPUT_BYTES // 32
@@ -47,7 +50,8 @@ _WEIGHT_OF_SHARED_FILES = MAX_INPUT_BYTES // 32
 class RemoteCallQueue(CallQueue):
     """A queue whose jobs in *batch* are sent to other computers.
 
-    All pools of a run share the *findings* of their trials.  *unpack* decodes a job's output.
+    All pools of a run share the *findings* of their trials, and the function's *symptoms*.
+    *unpack* decodes a job's output.
     """
 
     jobs_need_copy = False
@@ -60,6 +64,7 @@ class RemoteCallQueue(CallQueue):
         batch: MasterBatch,
         unpack: Unpack,
         findings: dict[Hashable, TrialFindings],
+        symptoms: KnownSymptoms,
     ) -> None:
         super().__init__(function, earlier, log)
         self._program = function.program
@@ -88,6 +93,7 @@ class RemoteCallQueue(CallQueue):
         self._follow_ups = FollowUpTrials(
             self._review, comparer, outputs, self._archives.archive_for, batch.show_note_once
         )
+        self._failures = HostOnlyFailures(comparer, symptoms, batch.show_note_once)
 
     # Making jobs.
 
@@ -138,12 +144,19 @@ class RemoteCallQueue(CallQueue):
 
     def advance_trials(self, has_running_jobs: Callable[[], bool]) -> bool:
         has_news = self._follow_ups.advance()
+        if self._follow_ups.task is None:  # without private files, two runs could clash
+            has_news |= self._failures.advance()
         has_news |= self._archives.advance_trial(self._batch.warn_once)
         return has_news | self._review.stop_waiting(has_running_jobs)
 
     def cancel_trials(self) -> None:
         self._archives.cancel_trial()
         self._follow_ups.cancel()
+        self._failures.cancel()
+
+    @property
+    def has_calls_to_compare(self) -> bool:
+        return self._failures.is_busy
 
     @property
     def has_running_trial(self) -> bool:
@@ -184,8 +197,16 @@ class RemoteCallQueue(CallQueue):
     # Results.
 
     def review(
-        self, sequence: int, output: JobOutput, position: int, call: RemoteCall, is_cached: bool
+        self,
+        sequence: int,
+        output: JobOutput,
+        position: int,
+        call: RemoteCall,
+        is_cached: bool,
+        details: Job | None = None,
     ) -> CallVerdict:
+        has_result = position < len(output.results) and position not in output.exceptions
+        self._failures.raised.has_any_result |= has_result
         job = self._log.sent_job(sequence)
         if job is None:  # an earlier run has made the call on this computer
             return super().review(sequence, output, position, call, is_cached)
@@ -207,11 +228,14 @@ class RemoteCallQueue(CallQueue):
             self._log.set_verdict(sequence, position, CallVerdict.RESEND)
             raise
         if verdict is CallVerdict.ACCEPT:
+            verdict = self._failures.decide(returned, details, job.archive)
+        if verdict is CallVerdict.ACCEPT:
             self._review.warn_of_doubts(returned, job.archive)
-        if verdict is CallVerdict.RESEND or (
-            verdict is CallVerdict.ACCEPT and returned.error is None
-        ):
+        if verdict is CallVerdict.RESEND:
             self._log.set_verdict(sequence, position, verdict)
+        elif verdict is CallVerdict.ACCEPT and returned.error is None:
+            for_next_run = CallVerdict.RESEND if self._failures.has_failed(returned) else verdict
+            self._log.set_verdict(sequence, position, for_next_run)
         return verdict
 
     def _verdict_on(self, returned: ReturnedCall, awaits_trial: bool) -> CallVerdict:
@@ -219,6 +243,18 @@ class RemoteCallQueue(CallQueue):
             return CallVerdict.RESEND
         verdict = self._review.decide(returned, awaits_trial)
         return self._follow_ups.decide(returned) if verdict is CallVerdict.FOLLOW_UP else verdict
+
+    def note_failed_import(
+        self, sequence: int, call: RemoteCall, error: JobsFailed, error_class: str
+    ) -> None:
+        if job := self._log.sent_job(sequence):
+            (failure,) = error.failures
+            symptom = Symptom(RAISED, error_class, seconds=longest_time(failure.attempts))
+            output = JobOutput(
+                [None], {0: error}, reports={0: CallReport(symptoms=[symptom.encode()])}
+            )
+            returned = ReturnedCall(call, job.requirements, output, 0)
+            self._failures.decide(returned, Job(failure.index, host=failure.host), job.archive)
 
     def examine_job(
         self, sequence: int, details: Job, output: JobOutput, calls: Sequence[RemoteCall]

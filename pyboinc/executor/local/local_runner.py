@@ -36,6 +36,7 @@ from pyboinc.executor.local.private_files.private_view import PrivateView
 from pyboinc.executor.local.recording.call_recorder import CallRecorder
 from pyboinc.executor.local.recording.worker_variables import WorkerVariables
 from pyboinc.executor.local.trial_options import TrialOptions
+from pyboinc.executor.local.trial_symptoms import TrialSymptoms
 from pyboinc.executor.local.trial_writes import MAX_COPIED_BYTES, TrialWrites
 from pyboinc.executor.own_files import Change
 from pyboinc.executor.pickles import copier, dumps, load_saved_pickle, loads, seal
@@ -440,11 +441,13 @@ class TrialRunner(LocalRunner):
     logs_calls = False
 
     _writes: TrialWrites
+    _symptoms: TrialSymptoms
 
     def directories_to_overlay(self) -> Sequence[str]:
         return TrialOptions.load(self.state_directory).directories
 
     def run_job(self, job: slave.Instance, view: PrivateView | None, instance: str) -> int:
+        self._symptoms = TrialSymptoms(job.slot)
         signal.signal(signal.SIGALRM, self._interrupt)
         seconds = TrialOptions.load(self.state_directory).seconds
         signal.alarm(seconds)
@@ -456,7 +459,11 @@ class TrialRunner(LocalRunner):
         write_dependency_hashes(plain_function, self.initializer, job.slot)
         self._writes = TrialWrites(os.path.join(job.slot, "originals"), self._unrecorded)
         self._writes.install()
+        self._symptoms.watch.install()
         return super().run_job(job, view, instance)
+
+    def _on_error(self, error: BaseException) -> None:
+        self._symptoms.watch.on_exception(error)
 
     def _unrecorded(self) -> AbstractContextManager[None]:
         return self.process.recorder.paused() if self.process.recorder else nullcontext()
@@ -472,7 +479,7 @@ class TrialRunner(LocalRunner):
         return super()._take_changes(view) + undone
 
     def _interrupt(self, *_: object) -> None:
-        self.was_interrupted = True
+        self.was_interrupted = self._symptoms.is_stopped = True
         raise _TrialTimeout
 
 

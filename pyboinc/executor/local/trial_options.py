@@ -21,6 +21,9 @@ BESIDE_LOCAL = "PYBOINC_TRIAL_BESIDE_LOCAL"
 HIDDEN_PROGRAM = "PYBOINC_SLOT_HIDDEN_PROGRAM"
 """The environment variable with the name of a program that a sandbox is to lack."""
 
+VISIBLE_PATHS = "PYBOINC_TRIAL_VISIBLE_PATHS"
+"""The variable that gives a sandbox a host's view of the files; a JSON list of the exceptions."""
+
 IMPORT_ONLY = "PYBOINC_TRIAL_IMPORT_ONLY"
 """The environment variable that makes a sandbox exit before it runs any call."""
 

@@ -9,7 +9,8 @@ The host observes what a call does, and this computer decides afterwards.  For e
    ``in/0.csv`` and ``in/99.csv`` give ``in/[0-9]*.csv``.
 3. ``archive_builder`` and ``packing`` make the archive that all jobs share, and each job's input.
 4. A host runs the calls (``slave/calls``), and returns their results, files and reports.
-5. ``call_review`` accepts each call, or has it sent again with what it has missed.
+5. ``call_review`` accepts each call, or has it sent again with what it has missed.  If it may
+   have gone wrong for any other reason, ``host_only_failures`` compares it with a run here.
 6. ``results`` puts the returned files in place, and shows what the call has printed.
 
 Steps 2 and 5 produce an ``observation``.  ``needs`` holds the sum of them all, which step 3 reads.

@@ -8,23 +8,39 @@ from __future__ import annotations
 import glob
 import os
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 
 from pyboinc.backend_api import Hosts
+from pyboinc.credentials import redact
+from pyboinc.errors import JobsFailed
 from pyboinc.executor.remote.patterns.file_patterns import with_any_stem
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
-from pyboinc.messages.formatting import Alert, Remark, printable_line, shorten_list
+from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.master.next_command import directory_suffix
+from pyboinc.messages.formatting import (
+    Alert,
+    Detail,
+    Remark,
+    excerpt_line,
+    printable_line,
+    shorten_list,
+    span_text,
+)
+from pyboinc.slave.calls.symptoms import LOGGED_ERROR, PROGRAM_FAILED, RAISED, Symptom
+from pyboinc.slave.calls.unsent_files import PASS_PATH
 from pyboinc.slave.calls.unsent_variables import COMMAND_LINE
 from pyboinc.slave.system_libraries import is_library
 
 _MAX_PATTERNS_SHOWN = 5
+_MAX_MESSAGE_LENGTH = 10_000
 
 
-def trial_started(function: str) -> Remark:
-    return Remark(f"trying {function}() here, to see what it needs (to skip that: skip_trial=True)")
+def trial_started(function: str) -> Detail:
+    return Detail(f"trying {function}() here, to see what it needs (to skip that: skip_trial=True)")
 
 
-def trial_continues(function: str) -> Remark:
-    return Remark(f"hosts start {function}() now, and its results wait for the end of the trial")
+def trial_continues(function: str) -> Detail:
+    return Detail(f"hosts start {function}() now, and its results wait for the end of the trial")
 
 
 def trial_skipped(function: str, missing_programs: Sequence[str]) -> Remark:
@@ -96,9 +112,12 @@ def include_pattern(function: RemoteFunction, name: str) -> str:
 def granted_request(function: RemoteFunction, names: Sequence[str]) -> Remark:
     shown = shorten_list([function.program.display_name(name) for name in names])
     patterns = sorted({include_pattern(function, name) for name in names})
+    advice = f"give the pool include={patterns[:_MAX_PATTERNS_SHOWN]!r}"
+    if any(function.program.path_for(name) in RETURNED_PATHS for name in names):
+        advice = PASS_PATH  # `include` refuses a pattern that matches nothing yet
     text = (
         f"{function.name}() has missed {shown} on a host, and is sent again with such files; to "
-        f"spare that wait, give the pool include={patterns[:_MAX_PATTERNS_SHOWN]!r}"
+        f"spare that wait, {advice}"
     )
     return Remark(printable_line(text))
 
@@ -216,3 +235,51 @@ def nothing_written(function: RemoteFunction, name: str) -> str:
         "put it into your project and start it by a relative path; `pyboinc output JOB` shows what "
         "it has printed"
     )
+
+
+def symptom(found: Symptom, host: str, error: BaseException | None) -> str:
+    """Describe what has happened on the *host*.  A log record's text is for its handlers alone."""
+    place = f", at {found.place}" if found.place else ""
+    if isinstance(error, JobsFailed):
+        cause = excerpt_line(redact(error.failures[0].cause))
+        text = f"cannot import what it needs on {host}: {cause}"
+    elif found.kind == RAISED:
+        message = f": {error_text}" if (error_text := _message_of(error)) else ""
+        text = f"has raised {found.name} on {host}{place}{message}"
+    elif found.kind == LOGGED_ERROR:
+        text = f"has logged an error on {host}{place}"
+    elif found.kind == PROGRAM_FAILED:
+        text = f"has started a program that failed on {host}{place}: {found.details}"
+    else:
+        text = f"has ended after {span_text(found.seconds or 0)} on {host}, far sooner than here"
+    return printable_line(text)
+
+
+def _message_of(error: BaseException | None) -> str:
+    try:
+        return excerpt_line(redact(str(error)[:_MAX_MESSAGE_LENGTH]))
+    except Exception:  # noqa: BLE001  # the user's __str__ may raise anything
+        return ""
+
+
+def trying_symptom(function: str, description: str) -> Detail:
+    return Detail(f"running a call of {function}() here too, since it {description}")
+
+
+def host_only_failure(function: RemoteFunction, description: str, job: int | None) -> str:
+    suffix = directory_suffix(Path(function.program.job_directory))
+    command = f"; for what it has printed: pyboinc output {job}{suffix}" if job is not None else ""
+    return f"a call of {function.name}() works on this computer, but it {description}{command}"
+
+
+def uncompared(description: str, reason: str) -> str:
+    return (
+        f"{description}, and is not known to do the same here, since {reason}; to check that, run "
+        "the script without other computers"
+    )
+
+
+OTHERS_MAY_HAVE_GIVEN_UP = (
+    "has given up on a host, and may have done so in other calls; once hosts have what it needs, "
+    "run once with PYBOINC_FRESH=1"
+)

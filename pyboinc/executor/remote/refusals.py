@@ -15,7 +15,8 @@ There are three kinds of error:
   Otherwise the refusal counts as *overlooked*, and the pool raises it again at shutdown.
 * A job that has failed on its hosts.  It is overlooked if the script has checked none of the
   failed futures.  The script may still do so after the shutdown, so nothing is raised there.
-* A call's only output that was withheld.  Its future has a result, so this is always overlooked.
+* A call's only output that was withheld, or a failure that ``host_only_failures.py`` has found.
+  If its future has a result, this is always overlooked; otherwise :class:`CallExceptions` decides.
 
 An error that is still overlooked when the script ends determines its exit code, unless the script
 chooses one itself.
@@ -24,7 +25,7 @@ chooses one itself.
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from copy import copy
 from types import TracebackType
@@ -32,6 +33,7 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from pyboinc.errors import ConfigurationError, EncodeError, JobsFailed, PyboincError, SlaveError
+from pyboinc.executor.exceptions import SlaveTraceback
 from pyboinc.executor.script_exit import SCRIPT_EXIT
 from pyboinc.master.exits import has_shown_error
 from pyboinc.messages.formatting import printable
@@ -40,14 +42,24 @@ from pyboinc.system.exit_code import replace_exit_code
 
 _Error = TypeVar("_Error", bound=BaseException)
 
-_seen_failures: WeakSet[JobsFailed] = WeakSet()
+REFUSALS = ConfigurationError, EncodeError, SlaveError
+
+_seen_failures: WeakSet[PyboincError] = WeakSet()
 _passed_on: WeakSet[BaseException] = WeakSet()
 
 
 def note_seen(outcome: object) -> None:
     """Record that the script has received a call's *outcome* as a value, as in a callback."""
+    if token := _token_of(outcome):
+        _seen_failures.add(token)
+
+
+def _token_of(outcome: object) -> PyboincError | None:
+    """A built-in exception has no weak references, so its traceback from the host stands for it."""
     if isinstance(outcome, JobsFailed):
-        _seen_failures.add(outcome)
+        return outcome
+    cause = outcome.__cause__ if isinstance(outcome, BaseException) else None
+    return cause if isinstance(cause, SlaveTraceback) else None
 
 
 def note_passed_on(error: BaseException) -> None:
@@ -56,10 +68,12 @@ def note_passed_on(error: BaseException) -> None:
         _passed_on.add(error)
 
 
-def note_withheld(future: Future[Any], error: PyboincError) -> None:
-    """Record that none of the files of a call is in place, although its *future* succeeds."""
+def note_unnoticed(
+    future: Future[Any], error: PyboincError, is_overlooked: Callable[[], bool] = lambda: True
+) -> None:
+    """Record an *error* of a call that its *future* does not raise, so no script can know it."""
     if isinstance(future, _WatchedFuture):
-        future.refusals.withheld = future.refusals.withheld or error
+        future.refusals.add_unnoticed(error, is_overlooked)
 
 
 def peek_exception(future: Future[Any]) -> BaseException | None:
@@ -86,10 +100,44 @@ class _WatchedFuture(Future[Any]):
         self.was_exception_read = True
         return super().exception
 
-    def was_checked(self) -> bool:
-        error = peek_exception(self)
-        was_raised = error is not None and error.__traceback__ is not None
-        return self.was_exception_read or was_raised or error in _seen_failures
+
+def _was_checked(future: Future[Any], error: BaseException | None) -> bool:
+    """Whether the script has learnt that the call of *future* has ended in this *error*."""
+    if error is None:
+        return False
+    was_read = isinstance(future, _WatchedFuture) and future.was_exception_read
+    was_seen = _token_of(error) in _seen_failures
+    return was_read or was_seen or error.__traceback__ is not None
+
+
+class CallExceptions:
+    """Tracks whether the script overlooks the exceptions of one function's calls.
+
+    It does if it asks for none of them.  As with refusals, it also does if it catches several and
+    carries on, although no call has succeeded.
+    """
+
+    def __init__(self) -> None:
+        self.has_any_result = False
+        self._unchecked: list[tuple[Future[Any], BaseException | None]] = []
+        self._checked_count = 0
+        self._pruned_at_length = 0
+
+    def add(self, future: Future[Any], error: BaseException | None) -> None:
+        self._unchecked.append((future, error))
+        if len(self._unchecked) > 2 * self._pruned_at_length:
+            self._prune()
+
+    def _prune(self) -> None:
+        """Forget the exceptions that were raised in the script, which keep its frames alive."""
+        unchecked = [pair for pair in self._unchecked if not _was_checked(*pair)]
+        self._checked_count += len(self._unchecked) - len(unchecked)
+        self._unchecked = unchecked
+        self._pruned_at_length = len(unchecked)
+
+    def are_overlooked(self) -> bool:
+        self._prune()
+        return not self._checked_count or (self._checked_count > 1 and not self.has_any_result)
 
 
 class Refusals:
@@ -99,7 +147,7 @@ class Refusals:
         SCRIPT_EXIT.find_script()
         self.first: BaseException | None = None
         """The first refusal."""
-        self.withheld: BaseException | None = None
+        self._unnoticed: dict[Callable[[], bool], BaseException] = {}  # by whether it is overlooked
         # Each refusal with its original traceback, by id.  A changed traceback means it was raised.
         self._refusals: dict[int, tuple[BaseException, TracebackType | None]] = {}
         self._checked_at_shutdown = 0
@@ -114,7 +162,7 @@ class Refusals:
             self.note_error(future, peek_exception(future))
 
     def note_error(self, future: _WatchedFuture, error: BaseException | None) -> None:
-        if isinstance(error, ConfigurationError | EncodeError | SlaveError):
+        if isinstance(error, REFUSALS):
             self.add(error)
         elif isinstance(error, JobsFailed):
             self._failed.append(future)
@@ -122,6 +170,14 @@ class Refusals:
     def add(self, refusal: BaseException) -> None:
         self.first = self.first or refusal
         self._refusals.setdefault(id(refusal), (refusal, refusal.__traceback__))
+
+    def add_unnoticed(self, error: BaseException, is_overlooked: Callable[[], bool]) -> None:
+        self._unnoticed.setdefault(is_overlooked, error)
+
+    @property
+    def unnoticed(self) -> BaseException | None:
+        errors = list(self._unnoticed.items())
+        return next((error for is_overlooked, error in errors if is_overlooked()), None)
 
     def _overlooked_refusal(self) -> BaseException | None:
         refusals = list(self._refusals.values())
@@ -142,10 +198,12 @@ class Refusals:
     def overlooked(self) -> BaseException | None:
         """Return the error of a refused or failed call, if the program has overlooked these."""
         if self.first:
-            return self._overlooked_refusal() or self.withheld
-        if self._failed and not any(future.was_checked() for future in self._failed):
-            return peek_exception(self._failed[0])
-        return self.withheld
+            return self._overlooked_refusal() or self.unnoticed
+        if self._failed and not any(
+            _was_checked(future, peek_exception(future)) for future in self._failed
+        ):
+            return self.unnoticed or peek_exception(self._failed[0])
+        return self.unnoticed
 
 
 def copy_error(error: _Error) -> _Error:
@@ -166,8 +224,8 @@ def report_at_exit(groups: Sequence[Refusals], may_set_exit_code: bool) -> bool:
     if error is None or has_shown_error():
         return False
     say(f"pyboinc: calls have failed: {printable(str(error))}")
-    # A script cannot know of a withheld file, so its 0 says nothing about that.
-    is_knowable = all(overlooked is not group.withheld for group in groups)
+    # A script cannot know of an unnoticed error, so its 0 says nothing about that.
+    is_knowable = all(overlooked is not group.unnoticed for group in groups)
     if not (overlooked and may_set_exit_code) or SCRIPT_EXIT.has_chosen_code(is_knowable):
         return False
     code = getattr(overlooked, "exit_code", 1)

@@ -54,6 +54,7 @@ from pyboinc.server.batch.output_checker import OutputChecker
 from pyboinc.server.batch.unsent import UnsentQueue
 from pyboinc.server.batch.uploads import Uploads
 from pyboinc.slave.needed_programs import read_missing
+from pyboinc.slave.raised_calls import IMPORT_FAILED
 from pyboinc.validation.job_formats import format_of
 from pyboinc.validation.output_rules import Undecided, ValidatorProtocol
 
@@ -214,32 +215,37 @@ class BatchJobs:
             return None
         return self.outputs.register(result_name)
 
-    def report(self, job_id: int, report: Report, same_user: bool = False) -> None:
+    def report(
+        self, job_id: int, report: Report, same_user: bool = False, is_last_host: bool = False
+    ) -> None:
         """Process a host's report that an instance has ended.
 
         *same_user* says that the reporting host has the same account as the host that the instance
-        was sent to.  The report is then accepted even if these are different hosts.
+        was sent to.  The report is then accepted even if these are different hosts.  *is_last_host*
+        says that every suitable host in sight has now tried the job.
         """
         job = self.job(job_id)
         workunit, results, _ = rules.report(
             job.workunit, job.results, report, self.now(), same_user=same_user
         )
-        if self._is_hopeless(job, results, report.instance):
+        if self._is_hopeless(job, results, report.instance, is_last_host):
             error_mask = workunit.error_mask | ErrorMask.TOO_MANY_ERROR_RESULTS
             workunit = workunit.copy(error_mask=error_mask)
         self.apply(job, workunit, results)
 
-    def _is_hopeless(self, job: StoredJob, results: Results, instance: int) -> bool:
-        """Whether *instance* has failed as further ones would: at a limit, or for a program."""
+    def _is_hopeless(
+        self, job: StoredJob, results: Results, instance: int, is_last_host: bool
+    ) -> bool:
+        """Whether *instance* has failed as further ones would: at a limit, or for software."""
         ended = results[instance]
         if job.workunit.finished:
             return False
-        if (
-            ended.is_error
-            and is_emulated(ended.host)
-            and read_missing(job.executions[instance].stderr)
-        ):
-            return True  # all emulated hosts are this computer
+        stderr = job.executions[instance].stderr if ended.is_error else ""
+        # All emulated hosts are this computer.
+        if is_emulated(ended.host) and (read_missing(stderr) or IMPORT_FAILED in stderr):
+            return True
+        if is_last_host and IMPORT_FAILED in stderr:
+            return not any(row.server_state == ServerState.IN_PROGRESS for row in results)
         if not job.was_stopped(ended):
             return False
         counted = results[self.store.disregarded_counts(job.workunit.id).results :]

@@ -78,6 +78,9 @@ class Eligibility:
             tried.add(host.name)
         return host.name not in tried or not self._expects_other_host(job, tried)
 
+    def has_no_untried_host(self, job: StoredJob) -> bool:
+        return not self._expects_other_host(job, self._hosts_that_tried(job))
+
     def _would_wait_again(self, host: Host, job: StoredJob) -> bool:
         """Whether *job* was taken back from *host*, which still has no free core."""
         activity = self._hosts.get(host.name)

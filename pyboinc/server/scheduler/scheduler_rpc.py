@@ -195,7 +195,8 @@ class Scheduler:
             state = ClientState(task.client_state) if is_known else ClientState.COMPUTE_ERROR
             report = Report.error(result.instance, task.exit_status, state, host.name)
         # find_result_of() has checked the account, so accept the report from any of its hosts.
-        self._jobs.report(result.workunit, report, same_user=True)
+        is_last_host = _has_failed(task) and self._dispatcher.eligibility.has_no_untried_host(job)
+        self._jobs.report(result.workunit, report, same_user=True, is_last_host=is_last_host)
 
     def _store_execution(
         self, host: Host, job: StoredJob, instance: int, task: FinishedTask

@@ -72,8 +72,8 @@ _HELD_JOBS = {
     WaitCause.NOT_STARTED: "where BOINC has not started any; see its event log there",
 }
 
-_NOT_ANNOUNCED = (WaitCause.NO_HOSTS, WaitCause.QUORUM, WaitCause.BUSY)
-"""The user is told of the first two when they arise, and the last is the normal state."""
+_NOT_ANNOUNCED = (WaitCause.QUORUM, WaitCause.BUSY)
+"""The user is told of the first when it arises, and the other is the normal state."""
 
 
 class WaitExplainer:

@@ -46,6 +46,9 @@ LIBRARY_DIRECTORY = f"{EXECUTOR_DIRECTORY}/library"
 FUNCTION_VERSION_FILE = f"{EXECUTOR_DIRECTORY}/edition"
 """Hashes of everything that the function depends on, which identify its version."""
 
+JOB_BEGUN_EVENT = "pyboinc.job_begun"
+"""The event that gives a trial's sandbox its slot, before any of the user's code has run."""
+
 CALL_RAISED_EVENT = "pyboinc.call_raised"
 """The audit event that passes a call's exception to ``pyboinc replay --pdb``."""
 

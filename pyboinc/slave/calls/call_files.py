@@ -178,7 +178,7 @@ class DeclaredFiles(CallFiles):
         if size > self.max_bytes:
             raise EncodeError(
                 f"the files of this call have {size:,} bytes, more than max_output allows; write "
-                f"less, or give --max-output {2 * size // 10**6 + 1}MB"
+                f'less, or give the pool max_output="{2 * size // 10**6 + 1}MB"'
             )
         if len(paths) > MAX_FILES:
             raise EncodeError(

@@ -22,7 +22,7 @@ from .missed_programs import HostLacksPrograms, MissedPrograms
 from .outline import Outline
 from .placeholders import Placeholders
 from .prefetched_files import PrefetchedFiles
-from .shared_directories import SharedDirectories
+from .shared_directories import SharedDirectories, require_paths
 from .unsent_files import UNSENT_FILES_ATTACHMENT, UnsentFiles
 from .unsent_variables import UNSENT_VARIABLES_ATTACHMENT, UnsentVariables
 
@@ -98,6 +98,7 @@ class CallObserver:
     @contextmanager
     def watching_call(self) -> Iterator[None]:
         """Raise ``SlaveError`` if the call in the ``with`` block has missed an input."""
+        require_paths(self._options.required_paths)
         self._placeholders.create()
         self._programs.clear()
         self._named_in_commands.clear()

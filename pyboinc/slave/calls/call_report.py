@@ -64,6 +64,8 @@ class CallReport(NamedTuple):
     watched_programs: Sequence[str] = ()
     #: the prefetched files that its job has used so far
     used_prefetched: Sequence[str] = ()
+    #: the signs that it may have gone wrong; see ``symptoms.py``
+    symptoms: Sequence[str] = ()
 
     def encode(self, max_bytes: float = MAX_REPORT_BYTES) -> bytes:
         """Return the report, shortened to *max_bytes*; empty if nothing is left of it."""

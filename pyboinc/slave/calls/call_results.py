@@ -321,5 +321,5 @@ def _format_traceback(error: BaseException, program: ImportedProgram) -> str:
     text = program.paths.make_relative(text)
     advice = remedy(error, program.directory, os.getcwd(), from_executor=True)
     if may_follow_from_skipped(error):
-        advice = "these lines failed on this computer: " + "; ".join(skipped_statements)
+        advice = "these lines failed on its host: " + "; ".join(skipped_statements)
     return f"{text.rstrip()} ({advice})\n" if advice else text

@@ -13,19 +13,19 @@ import sys
 from contextlib import closing
 from typing import Any, Callable, Mapping, Sequence
 
-from pyboinc import slave
+from pyboinc import process_hooks, slave
 from pyboinc.errors import SlaveError
 from pyboinc.slave import job_environment
 from pyboinc.slave.call_format import Call, calls_and_attachments, split_keys
 from pyboinc.slave.files import read_bytes
 from pyboinc.slave.files_left import report_files_left
 from pyboinc.slave.needed_programs import exit_for_missing
-from pyboinc.slave.raised_calls import report_raised_calls
+from pyboinc.slave.raised_calls import IMPORT_FAILED, report_raised_calls
 from pyboinc.slave.random_streams import move_into_closure, restore_states
 from pyboinc.slave.system_libraries import libraries_behind
 from pyboinc.slave.users_programs import require_programs
 
-from . import CALL_RAISED_EVENT, DEFINITIONS_FILE, VARIABLES_FILE
+from . import CALL_RAISED_EVENT, DEFINITIONS_FILE, JOB_BEGUN_EVENT, VARIABLES_FILE
 from .by_value import VariableReader
 from .call_decoder import CallDecoder, CheckpointDecoder
 from .call_files import DeclaredFiles, attached_directories, attached_limit
@@ -42,7 +42,8 @@ from .job_values import JobValues, UnsignedInput
 from .missed_programs import HostLacksPrograms, remove_shims
 from .overrun_watch import OverrunWatch
 from .recovery import Recovery, SavedCall, prepare_slot
-from .script import ImportedProgram
+from .script import ImportedProgram, as_import_error
+from .symptoms import CallSymptoms
 from .worker_name import name_as_worker
 from .written_files import AllWrittenFiles
 
@@ -61,6 +62,7 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     *archive* is the directory of the unpacked archive.
     """
     slot = os.path.abspath(job.slot)
+    process_hooks.publish(JOB_BEGUN_EVENT, (slot,))
     if not job_environment.is_set_up():  # the app version is from an earlier release
         job_environment.set_up(slot)
     program = ImportedProgram(archive, os.path.abspath(f"{job.slot}/{slave.FILES_DIRECTORY}"))
@@ -72,6 +74,9 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
         return _run_program(job, job_input, program, slot)
     except HostLacksPrograms as error:  # only now is stderr no longer captured
         exit_for_missing(error.args)
+    except ImportError as error:
+        os.write(2, f"\n{IMPORT_FAILED}{type(error).__name__}\n".encode())
+        raise
 
 
 def _run_program(
@@ -143,6 +148,10 @@ class _CallRunner:
         max_output = min(job.max_output, attached_limit(attachments))
         self._results = CallResults(program, installed_classes, max_output)
         self._output = CallsOutput(self._results, self._files)
+        self._symptoms = CallSymptoms(program.module_names, program.root, program.is_resumed)
+        self._reports_symptoms = options.reports and not options.is_trial
+        if self._reports_symptoms:
+            self._symptoms.watch.install()
 
     def _load(self, member: str) -> Any:
         """Unpickle an archive *member*, and assign the global variables that it contains."""
@@ -215,10 +224,14 @@ class _CallRunner:
             self._random_streams.begin(key)  # reseeds the program's random generators
         self._observer.writes.begin_call()
         self._messages.begin_call()
+        self._symptoms.begin_call()
 
     def _add_exception(self, index: int, error: BaseException) -> None:
         _fail_if_disk_is_full(error, self._job.slot)
+        if self._reports_symptoms:
+            error = as_import_error(error)
         sys.audit(CALL_RAISED_EVENT, error)
+        self._symptoms.watch.on_exception(error)
         self._output.add_exception(index, error)
         if isinstance(error, SlaveError) and self._options.stops_at_miss:
             self._to_be_resent.add(index)
@@ -226,6 +239,9 @@ class _CallRunner:
     def _add_report(self, index: int, report: CallReport) -> None:
         left = self._files.left_by_call if self._options.is_trial else {}
         report = self._observer.add_to(report._replace(unreturned_files=left))
+        if self._reports_symptoms:
+            symptoms = self._symptoms.end_call(is_timed=index in self._options.timed)
+            report = report._replace(symptoms=symptoms)
         self._output.add_report(index, report)
         if report.missing_programs:
             self._to_be_resent.add(index)

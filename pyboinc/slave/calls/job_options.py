@@ -34,6 +34,8 @@ class JobOptions(NamedTuple):
     loggers: Mapping[str, Sequence[int]] = {}
     #: absolute paths that commands get untranslated, and that a host must therefore have
     shared_directories: Sequence[str] = ()
+    #: absolute paths without which a call cannot begin, because its C code opens them
+    required_paths: Sequence[str] = ()
     #: for a private host, the directories in which its files need no pattern
     work_directories: Sequence[str] = ()
     #: the files in the job's input that may be an earlier run's outputs, rather than inputs
@@ -46,6 +48,8 @@ class JobOptions(NamedTuple):
     is_trial_incomplete: bool = False
     #: the programs without which a call that succeeds is taken to be right
     optional_programs: Sequence[str] = ()
+    #: the positions of the calls that report their duration, because they were slow in a trial
+    timed: Sequence[int] = ()
     has_quorum: bool = False
     is_trial: bool = False
 

@@ -180,6 +180,9 @@ libraries_of_skipped: set[str] = set()
 """The system libraries for lack of which such statements have failed."""
 
 
+_failed_imports: list[str] = []
+"""Those of them that could not import something."""
+
 _undefined_names: set[str] = set()
 """The names that they would have defined; ``*`` stands for any."""
 
@@ -192,12 +195,22 @@ def may_follow_from_skipped(error: BaseException) -> bool:
     return any(name == "*" or repr(name) in str(error) for name in _undefined_names)
 
 
+def as_import_error(error: BaseException) -> BaseException:
+    """Return an ``ImportError`` if a call's *error* follows from a failed import, else itself."""
+    if not (_failed_imports and may_follow_from_skipped(error)):
+        return error
+    cause = ImportError(f"its host could not import what it uses: {_failed_imports[0]}")
+    return cause.with_traceback(error.__traceback__)
+
+
 def _skip(location: str, error: BaseException, names: Iterable[str]) -> None:
     libraries = libraries_behind(error)
     libraries_of_skipped.update(libraries)
     _undefined_names.update(names)
     causes = [f" ({name} is missing)" for name in sorted(libraries) if name not in str(error)]
     skipped_statements.append(f"{location}: {type(error).__name__}: {error}{''.join(causes)}")
+    if isinstance(error, ImportError) or libraries:
+        _failed_imports.append(skipped_statements[-1])
 
 
 def _names_defined_by(statement: ast.stmt) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Fails a call whose command line names a directory that is missing on the host.
+"""Fails a call whose command line or C code names a directory that is missing on the host.
 
 In ``os.system("solver /mnt/data/mesh.dat")``, the path is not translated for the host, so it works
 only if the host mounts the same disk.  Without this check, the command could fail unnoticed.
@@ -58,3 +58,11 @@ def _missing_directories_error(directories: Sequence[str]) -> SlaveError:
         f"the call has given a program paths in {', '.join(directories)}, which its host "
         f"does not have; {PATH_ADVICE}"
     )
+
+
+def require_paths(paths: Sequence[str]) -> None:
+    """Raise ``SlaveError`` before a call begins, unless this host has the *paths* that it uses."""
+    if missing := [path for path in paths if not os.path.exists(path)]:
+        raise SlaveError(
+            f"the call uses {', '.join(missing)}, which its host does not have; {PATH_ADVICE}"
+        )

@@ -37,6 +37,8 @@ UNSENT_FILES_ATTACHMENT = "unsent files"
 MAX_LOCAL_FILES = 100_000
 """The most names of the user's files that an archive lists."""
 
+PASS_PATH = "pass each call the paths of its files, as arguments"
+
 _HASH_BYTES = 8
 _AUDITED_LOOKUPS = file_events.OPEN, file_events.DATABASE, file_events.LIST
 _REMOVALS = file_events.REMOVE, file_events.RENAME, file_events.REMOVE_TREE
@@ -63,10 +65,12 @@ def split_hashes(hashes: bytes) -> set[bytes]:
     return {hashes[start : start + _HASH_BYTES] for start in range(0, len(hashes), _HASH_BYTES)}
 
 
-def describe_unsent_file(name: str) -> str:
+def describe_unsent_file(name: str, was_returned: bool = False) -> str:
+    """A file that *was_returned* by an earlier call may not exist when ``include`` is matched."""
+    include = f"give the pool include=[{os.path.dirname(name) or name!r}]"
     return (
         f"the call looked for {name}, which exists on your computer but was not sent: "
-        f"give the pool include=[{os.path.dirname(name) or name!r}]"
+        f"{PASS_PATH if was_returned else include}"
     )
 
 
@@ -210,7 +214,7 @@ class UnsentFiles:
                 f"the call has removed {name}, but it would stay on your computer: remove old "
                 "files in the main program"
             )
-        return describe_unsent_file(name)
+        return describe_unsent_file(name, self.was_returned(path))
 
     def report(self) -> FileReport:
         removed = [relative_name(path, self._directory) for path in self._removed]

@@ -110,7 +110,7 @@ class AllWrittenFiles(CallFiles):
                 self._take(index, path, path in self._writes.offsets)
             else:
                 megabytes = 2 * sum(sizes.values()) // 10**6 + 1
-                problems[path] = f"is too large to return; give --max-output {megabytes}MB"
+                problems[path] = f'is too large to return; give the pool max_output="{megabytes}MB"'
         left = {path: problem for path, problem in problems.items() if problem is not None}
         self.left_by_call = {self._name_of(path): left[path] for path in left}
         self._leave_on_host(left)

@@ -7,14 +7,15 @@ traits tried one by one.
 A *contact* is an observation that the job has used something that a trait affects, such as opening
 a socket.  ``portability_causes.py`` finds out which contacts cause a finding.
 
-``FOREIGN_TRAITS`` are those that must never change an output.  Four more are tried only where they
+``FOREIGN_TRAITS`` are those that must never change an output.  Five more are tried only where they
 matter:
 
 * ``LAST_BITS`` (math functions round differently), for jobs with a quorum;
 * ``BLAS_KERNEL`` (linear algebra does so), for those of them that load a BLAS library;
 * ``CORES``, for jobs that ask for the number of cores (``other_cores.py``);
 * ``ALL_FILES``, for jobs that look for a file that is not sent, or start a program that might
-  (``missed_files.py``).
+  (``missed_files.py``);
+* ``ONLY_SENT_FILES``, for one job of each slave (``unsent_paths.py``).
 
 A *suspect* is a trait that gets a scenario of its own, which `examine` runs.  `NotObserved` means
 that an experiment did not go as planned, and so proves nothing.
@@ -28,7 +29,7 @@ from contextlib import suppress
 from pyboinc.messages.formatting import pluralize
 from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
-from pyboinc_simulator.checks import missed_files, other_cores, portability_causes
+from pyboinc_simulator.checks import missed_files, other_cores, portability_causes, unsent_paths
 from pyboinc_simulator.checks.experiments import Experiments, NotObserved
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.job_experiments import (
@@ -46,7 +47,7 @@ from pyboinc_simulator.probes.probe import FOREIGN_TRAITS, ROUNDING_TRAITS, Prob
 NAME = "portability"
 
 
-TRAITS = *FOREIGN_TRAITS, Trait.CORES, *ROUNDING_TRAITS, Trait.ALL_FILES
+TRAITS = *FOREIGN_TRAITS, Trait.CORES, *ROUNDING_TRAITS, Trait.ALL_FILES, Trait.ONLY_SENT_FILES
 
 _TRAITS_WITHOUT_CONTACTS = Trait.TIME_ZONE, Trait.HASH_SEED
 """The traits whose use by a job can't be observed."""
@@ -77,6 +78,9 @@ def run(experiments: Experiments, result: CheckResult) -> None:
             suspects = [trait for trait in suspects if trait != Trait.HASH_SEED]
             suspects += _rounding_traits(jobs, job, result)
             has_tried_kernel |= Trait.BLAS_KERNEL in suspects
+        is_first_of_slave = any(job == first for first, *_ in jobs.sample())
+        if is_first_of_slave and Trait.NO_FILES not in (*suspects, *reported):
+            suspects.append(Trait.ONLY_SENT_FILES)
         for trait in (*_traits_to_add(jobs, job, compared), *suspects):
             finding = None if trait in reported else examine(experiments, _scenario(job, trait))
             if finding is not None:
@@ -180,6 +184,8 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     trait = next((trait for trait in probe.traits if trait in TRAITS), Trait.NO_FILES)
     if trait == Trait.ALL_FILES:
         return missed_files.examine(jobs, scenario, NAME)
+    if trait == Trait.ONLY_SENT_FILES:
+        return unsent_paths.examine(jobs, scenario, NAME)
     if trait == Trait.BLAS_KERNEL and (reason := _why_kernel_is_untested(jobs, job, probe)):
         raise NotObserved(reason)
     compared = (

@@ -3,7 +3,7 @@
 A *trait* is one such difference, for example another default encoding or no network (see
 ``probe.py``).  Each trait is imitated by patching Python's functions or with an audit hook
 (``sys.addaudithook``).  It affects only operations that the user's code causes, and records the
-line at which that happened.  What a C library does on its own is not affected.
+line at which that happened.  Only ONLY_SENT_FILES affects what a C library does on its own.
 
 The :class:`Observer` keeps those records.  Its ``location()`` is the line of the user's code that
 is running, and is empty if none is.  Its ``refuse()`` records an operation and raises an error.
@@ -38,9 +38,10 @@ from pyboinc.messages.formatting import excerpt_line
 from pyboinc.slave.job_environment import COMMANDS, COMMANDS_DIRECTORY
 from pyboinc.slave.large_files import listed_in
 from pyboinc.slave.needed_programs import NeededPrograms
+from pyboinc.worker.host_view import hide_users_files
 from pyboinc_simulator.probes import seed_lines, windows
 from pyboinc_simulator.probes.observer import Observer
-from pyboinc_simulator.probes.probe import SlaveStep, Trait
+from pyboinc_simulator.probes.probe import ProbeOrder, SlaveStep, Trait
 
 PROCESS_EVENTS = "subprocess.Popen", "os.system", "os.posix_spawn"
 
@@ -145,15 +146,34 @@ def before_file_access(observer: Observer, on_path: Callable[[str, bool], None])
     observer.add_hook(_ACCESS_EVENTS, on_event)
 
 
+def _own_paths(order: ProbeOrder) -> list[str]:
+    directory = order.program_directory
+    # A job may resolve the link to a large file.
+    large = (os.path.realpath(os.path.join(directory, file.name)) for file in listed_in(directory))
+    return [order.slot, directory, order.home, order.temporary_directory, *large]
+
+
+def enter_hosts_view(order: ProbeOrder) -> bool:
+    """Imitate the trait ONLY_SENT_FILES; return False if this system cannot.  Call this first."""
+    probe_directory = os.path.dirname(order.observations_file)
+    return hide_users_files([probe_directory, *_own_paths(order), *(order.only_files or ())])
+
+
+def watch_commands(observer: Observer) -> None:
+    """Record that the job has a host's view, and the commands in which it may name a path."""
+
+    def on_event(_: str, arguments: tuple[Any, ...]) -> None:
+        observer.record_once(Trait.ONLY_SENT_FILES, str(arguments[:2]))  # without the environment
+
+    observer.record(Trait.ONLY_SENT_FILES)
+    observer.add_hook(PROCESS_EVENTS, on_event)
+
+
 def _hide_users_files(observer: Observer) -> None:
     """Make the user's files appear missing, unless they were sent with the job."""
-    order = observer.order
     # Everything on sys.path stays visible: modules that are installed in place, as by `pip install
     # -e`, count as installed packages.
-    visible = [order.slot, order.program_directory, *filter(None, sys.path)]
-    visible += [order.home, order.temporary_directory]
-    for file in listed_in(order.program_directory):  # a job may resolve the link to a large file
-        visible.append(os.path.realpath(os.path.join(order.program_directory, file.name)))
+    visible = [*_own_paths(observer.order), *filter(None, sys.path)]
 
     def on_path(path: str, creates: bool) -> None:
         is_ancestor = any(

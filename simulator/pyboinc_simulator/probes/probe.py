@@ -19,6 +19,8 @@ class Trait(StrEnum):
     WINDOWS = "Windows"
     NO_NETWORK = "no network"
     NO_FILES = "none of your files"
+    ONLY_SENT_FILES = "only the files that are sent"
+    """Like NO_FILES, but the kernel hides them, so C code and subprocesses miss them too."""
     NO_PROGRAMS = "none of your programs"
     LAST_BITS = "other last bits"
     """Math functions such as ``exp`` round their last bit differently."""
@@ -209,7 +211,10 @@ class Probe(NamedTuple):
     only_lines: tuple[str, ...] | None = None
     """If set, the traits affect only these lines of the user's code, given as ``file:line``."""
     only_files: tuple[str, ...] | None = None
-    """If set, the trait ALL_FILES supplies only these files and folders."""
+    """If set, the trait ALL_FILES supplies only these files and folders.
+
+    With the trait ONLY_SENT_FILES, these absolute paths stay visible.
+    """
 
 
 MAIN_LOOP = "main loop"

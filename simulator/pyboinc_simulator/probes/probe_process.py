@@ -39,12 +39,14 @@ from pyboinc_simulator.probes.probe import (
     JobRepair,
     ProbeOrder,
     SlaveStep,
+    Trait,
 )
 from pyboinc_simulator.probes.repairs import JobRepairer
 from pyboinc_simulator.probes.unsent_files import FileSupplier
 
 
 def main(order: ProbeOrder) -> int:
+    has_hosts_view = Trait.ONLY_SENT_FILES in order.traits and foreign_host.enter_hosts_view(order)
     processes.take_stdin_as_lifeline(order.parent)
     job_environment.set_up(order.slot, order.temporary_directory)
     slave_setup.install()
@@ -61,6 +63,8 @@ def main(order: ProbeOrder) -> int:
     for trait in order.traits:
         if trait in foreign_host.INSTALLERS:
             foreign_host.INSTALLERS[trait](observer)
+    if has_hosts_view:
+        foreign_host.watch_commands(observer)
     foreign_host.watch_processes(observer)
     clocks.install(observer, next((trait for trait in order.traits if trait in CLOCK_TRAITS), None))
     repairer = JobRepairer(observer, JobRepair(*order.repair or JobRepair()))

@@ -92,4 +92,4 @@ def test_files_in_arguments_are_sent_even_if_that_of_the_first_call_is_missing(t
 @pytest.mark.unmeasured
 def test_summary_lists_files_in_arguments_even_if_no_call_reads_them(tmp_path):
     stderr = run(program(tmp_path, "path.stem", "abc"), "fit.py").stderr
-    assert stderr.count("the files that it names") == 1
+    assert stderr.count("the files that each call names") == 1

@@ -161,7 +161,7 @@ def test_large_scratch_file_neither_comes_home_nor_fails_the_calls(tmp_path):
     [
         (
             "Path(f'{argument}.bin').write_bytes(bytes(3_000_000))",
-            "its file 0.bin is too large to return; give --max-output 7MB",
+            'its file 0.bin is too large to return; give the pool max_output="7MB"',
         ),
         (
             "Path('a.txt').write_text(Path('a.txt').read_text().upper())",
@@ -415,7 +415,7 @@ def test_inputs_that_are_too_large_for_each_host_go_only_to_the_calls_that_miss_
         (workdir / f"{number}.in").write_text(str(number))
     ran = run(workdir, "fit.py")
     assert ran.stdout == "['0', '1', '2']\n"
-    assert "what it reads of [0-9]*.in" in ran.stderr
+    assert "what each call reads of [0-9]*.in" in ran.stderr
     assert "here too" not in ran.stderr
 
 

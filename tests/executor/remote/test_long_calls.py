@@ -43,6 +43,8 @@ if __name__ == "__main__":
     from pyboinc.executor.remote.trials import function_trial, launcher
     function_trial.PROBE_SECONDS = 1
     launcher.MAX_TRIAL_SECONDS = {cut_off}
+    from pyboinc.executor.remote import host_only_failures
+    host_only_failures.FAR_SOONER = float("inf")  # these calls are meant to end sooner on a host
     from pyboinc.executor.dispatch.pool_master import PoolMaster
 
     def on_all_jobs_finished(master, wait=PoolMaster._wait_for_trial):
@@ -444,7 +446,7 @@ def test_run_that_is_killed_during_the_trial_repeats_only_the_trial(tmp_path):
     """
     workdir = project(tmp_path, body, rounds=[[5]], cut_off=60)
     run(workdir, "fit.py", code=-signal.SIGKILL, BOINC_KILL="1")
-    ran = run(workdir, "fit.py", BOINC_KILL="")
+    ran = run(workdir, "fit.py", BOINC_KILL="", PYBOINC_VERBOSE="1")
     assert "trying call() here" in ran.stderr
     assert ran.stdout == "[5]\n"
     assert job_count(workdir) == 1

@@ -7,7 +7,7 @@ import os
 import pytest
 from masters import Workdir
 from pool_files import script
-from served_pools import run
+from served_pools import logged, run
 
 from pyboinc.executor.variable_pickler import encode_users_path
 from pyboinc.slave.portable_paths import decode_path
@@ -75,7 +75,7 @@ def test_command_line_may_have_paths_in_the_home_directory(home, has_tilde):
     workdir = script(home / "job", "return os.system(argument)", "", commands)
     ran = run(workdir, "fit.py", HOME=str(home))
     assert ran.stdout == "[0, 0, 0]\n"
-    assert "brings back ../out/[0-9]*.txt" in ran.stderr
+    assert "brings back ../out/[0-9]*.txt" in logged(workdir)
     assert (home / "out/1.txt").read_text() == "input 1"
 
 
@@ -91,7 +91,8 @@ def test_only_result_in_a_hidden_directory_needs_a_variable(home):
     assert "writes ~/.fit/a.txt, but hidden" in refusal_of(workdir, HOME=str(home))
 
     workdir = script(home / "job", f"{body}\nOUT = Path.home() / '.fit'", "", [0])
-    assert "brings back ../.fit/a.txt" in run(workdir, "fit.py", HOME=str(home)).stderr
+    run(workdir, "fit.py", HOME=str(home))
+    assert "brings back ../.fit/a.txt" in logged(workdir)
 
 
 COPIES = """text = Path(DATA + f"{argument}.txt").read_text()

@@ -17,6 +17,7 @@ from pyboinc.slave.files import PROGRAMS_MEMBER
 from pyboinc.slave.gpus import SMALL_CARD_LINE
 from pyboinc.slave.memory_use import limit_line
 from pyboinc.slave.needed_programs import NeededPrograms, missing_line
+from pyboinc.slave.raised_calls import IMPORT_FAILED
 
 XTB = NeededPrograms(required=("xtb",))
 LACKS_XTB = missing_line(["xtb"])
@@ -162,10 +163,25 @@ def test_report_of_a_need_that_the_job_does_not_have_is_an_error(bench, stderr):
     assert bench.project.declined.describe("boinc-1") == ""
 
 
-def test_job_fails_at_once_on_an_emulated_host(bench):
+def test_failed_import_is_tried_once_on_each_host(bench):
+    use_archive(bench, {})
+    bench.create()
+    stderr = f"{IMPORT_FAILED}ImportError\nImportError: no solver"
+    first = bench.client(0)
+    first.ask()
+    second = bench.client(1)
+    second.ask()
+    assert decline(bench, first, stderr) == 0
+    assert (ask_after(bench, 1, second), bench.jobs.tally.failed) == (1, 0)
+    assert decline(bench, second, stderr) == 0
+    assert bench.jobs.tally.failed == 1
+
+
+@pytest.mark.parametrize("stderr", [LACKS_XTB, f"{IMPORT_FAILED}ImportError"])
+def test_job_fails_at_once_on_an_emulated_host(bench, stderr):
     bench.create()
     job, _ = bench.jobs.unsent.take()
-    bench.jobs.send(job, 0, "host-1", InstanceExecution(stderr=LACKS_XTB))
+    bench.jobs.send(job, 0, "host-1", InstanceExecution(stderr=stderr))
     bench.jobs.report(job.workunit.id, Report.error(0, 1))
     assert (bench.jobs.tally.failed, bench.jobs.tally.retries) == (1, 0)
 

@@ -14,6 +14,7 @@ from pyboinc_simulator.probes.unsent_files import MAX_BYTES
 from quick_simulations import quick_simulations
 
 from pyboinc.codec import dumps
+from pyboinc.system.covers import can_cover
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -163,3 +164,17 @@ def test_file_without_which_a_job_fails_is_named(tmp_path: Path) -> None:
     scenario = "--scenario=job 0 runs on a host with all of your files"
     finding = simulate(master, "--select=portability", scenario)["findings"][-1]
     assert "depends on template, which" in finding["cause"]
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+@pytest.mark.parametrize("code", ["subprocess.getoutput('cat PATH')", "len('PATH')"])
+def test_absolute_path_is_named_only_if_a_subprocess_needs_it(tmp_path: Path, code: str) -> None:
+    if not can_cover():
+        pytest.skip("this system has no user namespaces")
+    path = tmp_path / "disk/survey.txt"
+    path.parent.mkdir()
+    path.write_text("data")
+    findings = findings_of(tmp_path, make_program(f"output = {code}".replace("PATH", str(path))))
+    cause = f"it uses {path}, which hosts have only if they share your disk"
+    assert [finding["cause"] for finding in findings] == [cause] * ("cat" in code)

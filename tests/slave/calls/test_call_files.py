@@ -128,7 +128,7 @@ def test_file_that_is_only_opened_to_append_is_returned(tmp_path, collector):
 
 
 def test_declared_file_with_ten_times_the_limit_names_the_setting(tmp_path):
-    with pytest.raises(EncodeError, match=r"10,000 bytes.* --max-output 1MB"):
+    with pytest.raises(EncodeError, match=r'10,000 bytes.* max_output="1MB"'):
         Host(tmp_path, DeclaredFiles).call(0, {"a.txt": bytes(10_000)})
 
 

@@ -27,6 +27,7 @@ def test_error_follows_only_if_it_names_what_the_statement_defines(
     tmp_path, monkeypatch, statement, expression, follows
 ):
     monkeypatch.setattr(script, "skipped_statements", [])
+    monkeypatch.setattr(script, "_failed_imports", [])
     monkeypatch.setattr(script, "_undefined_names", set())
     (tmp_path / "fit.py").write_text(statement)
     module = ModuleType("fit")

@@ -134,6 +134,7 @@ class JobInputs:
         options = self._options(archive)._replace(
             headers=self._headers_for(calls),
             shared_directories=tuple(self.needs.outputs.shared_directories),
+            required_paths=tuple(self.needs.outputs.required_paths),
             starts_program=requirements.starts_program
             or (requirements.trial.is_incomplete and self.has_quorum),
             is_trial_incomplete=requirements.trial.is_incomplete,
@@ -150,7 +151,8 @@ class JobInputs:
             if not requirements.trial.is_incomplete:
                 options = options._replace(known_outputs=tuple(self.needs.outputs.patterns))
         if self.returns_messages:
-            options = options._replace(reports=True, loggers=self.function.loggers)
+            timed = tuple(index for index, call in enumerate(calls) if call.seconds_here)
+            options = options._replace(reports=True, loggers=self.function.loggers, timed=timed)
         return options
 
     def _stable_patterns(self, archive: FunctionArchive) -> list[str] | None:

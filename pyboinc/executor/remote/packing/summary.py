@@ -48,11 +48,13 @@ def summarize(
     function = needs.function
     variables = _describe_sent_variables(function, requirements)
     sections = {
-        "files": _describe_files(function, requirements, sizes),
+        "files": [
+            *_describe_files(function, requirements, sizes),
+            *_describe_per_call_files(needs, requirements),
+        ],
         "variables": [name + description for name, description in variables.items()],
         "arguments": [redact(shell_quote(*manifest["arguments"]))],
         "environment": list(manifest["environment"]),
-        "each call": _describe_per_call_files(needs, requirements),
         "they need": [*function.packages(requirements.paths), *_describe_programs(requirements)],
     }
     without_values = {
@@ -95,10 +97,10 @@ def _describe_per_call_files(needs: Needs, requirements: Requirements) -> list[s
     entries = []
     has_file_arguments = any(map(os.path.isabs, list(function.encoder.use_counts)))
     if requirements.sends_named_files or has_file_arguments:
-        entries.append("the files that it names")
+        entries.append("the files that each call names")
     if needs.known.has_too_many_inputs:
         patterns = map(function.program.display_name, requirements.input_patterns)
-        entries += [f"what it reads of {pattern}" for pattern in patterns]
+        entries += [f"what each call reads of {pattern}" for pattern in patterns]
     return entries
 
 

@@ -82,6 +82,8 @@ class RemoteCall(PoolCall):
     submitted_at: int = field(default_factory=next_moment)
     extra_paths: frozenset[str] = frozenset()
     """Further files and directories that go with it, which ``Needs.add`` collects."""
+    seconds_here: float = 0.0
+    """For how long it has run in a trial of its own, if it was slow there."""
 
     def with_paths(self, paths: Iterable[str]) -> RemoteCall:
         """Return a copy for a trial, whose further *paths* do not go to hosts."""

@@ -32,6 +32,7 @@ class Doubt(Enum):
     """A program may have missed a file that no outline has, such as a hidden one.  No warning."""
     UNSET_VARIABLES = "unset"
     ABSENT_PROGRAMS = "programs"
+    SYMPTOM = "symptom"
 
 
 class ArchiveDoubts:

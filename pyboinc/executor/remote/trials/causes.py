@@ -32,8 +32,8 @@ _MAX_PATHS_SHOWN = 20
 
 _SUBPROCESS_ADVICE = (
     "It starts a program or copies the environment, which is not sent: hosts get only the "
-    "variables that you name with --send-env; if it starts further programs, name those with "
-    "programs=[...]"
+    "variables that you name with send_env=[...]; if it starts further programs, name those "
+    "with programs=[...]"
 )
 _UNOBSERVED_FILES_ADVICE = (
     "This system cannot see which files C code or a subprocess opens: name any that it "

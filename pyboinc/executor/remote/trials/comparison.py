@@ -137,22 +137,36 @@ class CallComparer:
 
     def run_locally(self, calls: Sequence[RemoteCall], beside: EarlySandbox | None = None) -> Trial:
         """Run *calls* in a fork of this process, with the sandbox *beside* running in parallel."""
-        named = self.function.named_directories.outermost()
-        run = partial(self.launcher.run_in_fork, [call.local_call for call in calls], named)
         may_overlap = _may_overlap(self.settings, self.hosts)
-        trial = run(beside.start_or_restart) if beside and may_overlap else run()
+        trial = self._fork(
+            calls, beside.start_or_restart if beside and may_overlap else lambda: None
+        )
         if self._move_conflicting_output(trial):
             return self.run_locally(calls)
-        trial, seen = trial_files.observe_local_run(self.needs, trial, self._requests.is_allowed)
-        self.needs.add(seen)
-        for path in seen.written_by_trials if self.settings.outputs else ():
-            self.writers.set(path, self.function.name)
+        trial = self._observe(trial)
         self._record_duration(trial)
+        if len(calls) == 1 and trial.seconds >= SAMPLE_SECONDS:
+            calls[0].seconds_here = trial.seconds
         # Retry without the sandbox, in case its C code locked a file that both trials use.
         has_raised = trial.output.exceptions and not trial.was_cut_short
         if beside and beside.starts and has_raised and not beside.raises_like(trial):
             beside.discard()
             return self.run_locally(calls)
+        return trial
+
+    def run_once(self, calls: Sequence[RemoteCall]) -> Trial:
+        """Like :meth:`run_locally`, but leave the files that hosts have returned in their place."""
+        return self._observe(self._fork(calls, lambda: None))
+
+    def _fork(self, calls: Sequence[RemoteCall], meanwhile: Callable[[], object]) -> Trial:
+        named = self.function.named_directories.outermost()
+        return self.launcher.run_in_fork([call.local_call for call in calls], named, meanwhile)
+
+    def _observe(self, trial: Trial) -> Trial:
+        trial, seen = trial_files.observe_local_run(self.needs, trial, self._requests.is_allowed)
+        self.needs.add(seen)
+        for path in seen.written_by_trials if self.settings.outputs else ():
+            self.writers.set(path, self.function.name)
         return trial
 
     def _record_duration(self, trial: Trial) -> None:
@@ -273,7 +287,7 @@ class CallComparer:
     ) -> bool:
         """Whether the *missing* files may have affected the outcome in the sandbox."""
         are_alike = trials.are_alike(self.program.job_directory)
-        if are_alike and not any(self._file_differences(archive, trials)):
+        if are_alike and not any(self.file_differences(archive.requirements, trials)):
             return False
         if archive.requirements.send_rules.sends_guesses:
             return True
@@ -383,10 +397,10 @@ class CallComparer:
         self, archive: FunctionArchive, trials: TrialPair, calls: Sequence[RemoteCall]
     ) -> str | None:
         """Describe the files that only the local trial writes; warn about those that differ."""
-        missing, different = self._file_differences(archive, trials)
+        missing, different = self.file_differences(archive.requirements, trials)
         if missing or different:  # those that differ between local runs too do not count
             again = self.run_locally(calls[:1])
-            missing, different = self._file_differences(archive, trials, again)
+            missing, different = self.file_differences(archive.requirements, trials, again)
         notes = []
         if missing:
             text = _MISSING_OUTPUTS.format(files=shorten_list(missing))
@@ -405,8 +419,8 @@ class CallComparer:
         archive.add_notes(notes)
         return None
 
-    def _file_differences(
-        self, archive: FunctionArchive, trials: TrialPair, again: Trial | None = None
+    def file_differences(
+        self, requirements: Requirements, trials: TrialPair, again: Trial | None = None
     ) -> FileDifferences:
         """Compare the files that the first call wrote locally and in the sandbox.
 
@@ -417,7 +431,7 @@ class CallComparer:
         are_complete = local.results and remote.results and not trials.local.was_cut_short
         if not are_complete or 0 in local.exceptions or 0 in remote.exceptions:
             return FileDifferences([], [])
-        written = partial(trial_files.written_locally, self.function, archive.requirements)
+        written = partial(trial_files.written_locally, self.function, requirements)
         expected = written(trials.local)
         if again is not None:
             repeated = written(again)
@@ -432,7 +446,7 @@ class CallComparer:
         # A local trial sees a file under its real path, and a host under that of a link to it.
         returned |= {os.path.realpath(path): returned[path] for path in list(returned)}
         missing, different = FileDifferences.between(expected, returned, program.working_directory)
-        if archive.requirements.outputs:
+        if requirements.outputs:
             return FileDifferences(missing, different)
         return FileDifferences(
             [*filter(may_be_result, missing)], [*filter(may_be_result, different)]

@@ -9,8 +9,8 @@ time limit.  For public hosts it has none, since nothing else can vouch for thei
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
-from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial
 from weakref import WeakSet
@@ -106,7 +106,7 @@ class FollowUpTrials:
     def _run(self, archive: FunctionArchive, returned: ReturnedCall) -> None:
         needed_pattern = self.review.needs_pattern(returned)
         try:
-            with nullcontext() if _has_time_limit(archive) else time_limit(None):
+            with time_limit(math.inf, may_exceed_trial=not _has_time_limit(archive)):
                 has_new_inputs = self._try_call(archive, returned)
         except (ConfigurationError, EncodeError, OutOfMemory):  # the host's own result stands
             has_new_inputs = False

@@ -54,6 +54,7 @@ from pyboinc.executor.remote.trials.launcher import (
 from pyboinc.executor.remote.trials.output_trials import OutputTrials
 from pyboinc.executor.remote.trials.program_trials import programs_named_in, try_without_programs
 from pyboinc.executor.remote.trials.trial_files import MissingFiles
+from pyboinc.executor.remote.trials.unsent_paths import UnsentPaths
 from pyboinc.reuse.record import ReadKind
 
 MAX_WAIT_SECONDS = 10
@@ -95,6 +96,7 @@ class FunctionTrial:
         self.late_files = self.function.late_files
         self.hosts = self.builder.hosts
         self.launcher = self.comparer.launcher
+        self._paths = UnsentPaths(self.comparer)
 
     def should_start_hosts(self) -> bool:
         """Whether hosts have waited long enough.  A trial of quick calls ends soon in any case."""
@@ -201,7 +203,7 @@ class FunctionTrial:
             )
         self.builder.save_replaced_names(archive, replaced)
         archive.add_notes(trial_notes.about(self.comparer, archive, tried, len(self.other_calls)))
-        archive.add_notes(hints)
+        archive.add_notes([*hints, *self._paths.notes])
         return archive
 
     def _try_first_call(self) -> tuple[FunctionArchive, CallComparison]:
@@ -210,6 +212,7 @@ class FunctionTrial:
         definitions = self.definitions
         guess = partial(self.builder.pack, self.inherited or self.builder.minimal_requirements())
         supplied = MissingFiles.none()
+        requirements = self.builder.minimal_requirements()
 
         def attempt(requirements: Requirements) -> tuple[FunctionArchive, CallComparison]:
             nonlocal supplied
@@ -219,14 +222,20 @@ class FunctionTrial:
             supplied = supplied.joined(comparison.supplied)
             return archive, comparison._replace(supplied=supplied)
 
-        with self.comparer.early_sandbox(calls, guess) as early:
-            local = self._run_first_call(early)
-            if local.output.results:  # empty if the call was killed
-                definitions.allow_classes_in(local.output.results[0])
+        def attempt_candidates() -> tuple[FunctionArchive, CallComparison]:
+            nonlocal requirements, supplied
+            supplied = MissingFiles.none()
             for requirements in self._candidates(local):
                 archive, comparison = attempt(requirements)
                 if not comparison.problem:
                     break
+            return archive, comparison
+
+        with self.comparer.early_sandbox(calls, guess) as early:
+            local = self._run_first_call(early)
+            if local.output.results:  # empty if the call was killed
+                definitions.allow_classes_in(local.output.results[0])
+            archive, comparison = self._paths.compare(calls, attempt_candidates)
             # The program may have changed variables of installed packages.  Send those that differ.
             while comparison.problem and definitions.add_package_settings(
                 comparison.trials.differing_package_settings()
@@ -282,7 +291,8 @@ class FunctionTrial:
             local = self._run_locally(calls, None if first_run.was_cut_short else early)
             if is_only_for_files and (local.was_cut_short or not self._has_news(archive, calls)):
                 return self._untested(archive, calls, local)
-            comparison = self.comparer.compare(archive, local, with_common, early)
+            compare = partial(self.comparer.compare, archive, local, with_common, early)
+            _, comparison = self._paths.compare(with_common, lambda: (archive, compare()))
         self.needs.add(comparison.observation_of(calls))
         return TriedCalls(calls, comparison)
 

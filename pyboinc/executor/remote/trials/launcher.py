@@ -7,6 +7,7 @@ user call the former "here" and the latter "there".
 
 from __future__ import annotations
 
+import json
 import math
 import os
 import re
@@ -39,7 +40,8 @@ from pyboinc.executor.local.dependency_hashes import (
 )
 from pyboinc.executor.local.job_server import SCRATCH_DIRECTORY
 from pyboinc.executor.local.local_runner import MAX_TRIAL_SECONDS
-from pyboinc.executor.local.trial_options import BESIDE_LOCAL, TrialOptions
+from pyboinc.executor.local.trial_options import BESIDE_LOCAL, VISIBLE_PATHS, TrialOptions
+from pyboinc.executor.local.trial_symptoms import read_symptoms
 from pyboinc.executor.program_calls import PoolCall, encode_job_input
 from pyboinc.executor.remote.program.definition_registry import LoadedClassRegistry
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
@@ -53,6 +55,7 @@ from pyboinc.executor.remote.trials.path_records import (
     FOUND_BY_IMPORTS,
     FOUND_PROGRAMS,
     HIDDEN_PATHS,
+    HOSTS_VIEW,
     STARTED_PROGRAMS,
 )
 from pyboinc.filesystem import disk
@@ -108,6 +111,10 @@ class Trial(NamedTuple):
     found_by_imports: Sequence[str] = ()
     imported_variables: Sequence[str] = ()
     """The variables to which the import in a GPU job's sandbox has given the program's value."""
+    had_hosts_view: bool = False
+    """Whether the kernel has hidden the user's files from a sandbox."""
+    symptoms: Container[str] = ()
+    """The identities of those that the calls of a local trial have had."""
 
     @classmethod
     def empty(cls) -> Trial:
@@ -303,13 +310,13 @@ class OutOfMemory(PyboincError):
     """This computer is too small for a trial, which says nothing against the hosts."""
 
 
-_time_limit: ContextVar[int | None] = ContextVar("time limit", default=sys.maxsize)
+_time_limit: ContextVar[float] = ContextVar("time limit")
 
 
 @contextmanager
-def time_limit(seconds: int | None) -> Iterator[None]:
-    """Shorten the time limit of the current task's runs to *seconds*, or lift it with None."""
-    token = _time_limit.set(seconds)
+def time_limit(seconds: float, may_exceed_trial: bool = False) -> Iterator[None]:
+    """Give the current task's runs a time limit of *seconds*, which may be infinite."""
+    token = _time_limit.set(seconds if may_exceed_trial else min(seconds, MAX_TRIAL_SECONDS))
     try:
         yield
     finally:
@@ -317,8 +324,7 @@ def time_limit(seconds: int | None) -> Iterator[None]:
 
 
 def _seconds_allowed() -> float:
-    seconds = _time_limit.get()
-    return math.inf if seconds is None else min(seconds, MAX_TRIAL_SECONDS)
+    return _time_limit.get(MAX_TRIAL_SECONDS)
 
 
 @dataclass
@@ -385,6 +391,8 @@ class TrialLauncher:
     """Whether any local run has taken longer than a sample may."""
     stops_sandbox: bool = field(default=False, init=False)
     """Whether a sandbox gets no more time than the local run, which has no result to compare."""
+    visible_paths: Sequence[str] | None = field(default=None, init=False)
+    """If set, sandboxes get a host's view of the files, with these exceptions."""
     on_slow_run: Callable[[float], None] | None = field(default=None, init=False)
     """Regularly receives for how many seconds a slow local run has lasted."""
 
@@ -458,6 +466,9 @@ class TrialLauncher:
         preload = sandbox if is_sandboxed else []
         isolation = choose_isolation(self.settings.isolation)
         variables = {**simulation_hooks.trial_variables, **variables}
+        # An early sandbox starts before the comparison for which it is meant.
+        if is_sandboxed and (self.visible_paths is not None or BESIDE_LOCAL in variables):
+            variables[VISIBLE_PATHS] = json.dumps(list(self.visible_paths or ()))
         memory = self._limits.memory
         if BESIDE_LOCAL not in variables:  # two large calls at once might not fit
             memory = local_memory(memory)
@@ -519,6 +530,8 @@ class TrialLauncher:
             found_programs=FOUND_PROGRAMS.read(slot),
             found_by_imports=FOUND_BY_IMPORTS.read(slot),
             imported_variables=read_imported_variables(slot),
+            had_hosts_view=bool(HOSTS_VIEW.read(slot)),
+            symptoms=read_symptoms(slot),
         )
         # The interruption fails the whole job if it comes during the pool's initializer.
         was_interrupted = not running.is_sandboxed and ended.elapsed >= _seconds_allowed()

@@ -48,3 +48,6 @@ FOUND_PROGRAMS = PathRecord("found_programs")
 
 FOUND_BY_IMPORTS = PathRecord("found_by_imports")
 """Those that the imports have found.  Hiding one from the calls would show nothing."""
+
+HOSTS_VIEW = PathRecord("hosts_view")
+"""The slot itself, if the kernel has hidden the user's other files."""

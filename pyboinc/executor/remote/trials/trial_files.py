@@ -310,6 +310,12 @@ def names_read(trial: Trial) -> set[str]:
     }
 
 
+def names_found(trial: Trial) -> set[str]:
+    """Like :func:`names_read`, without those that were missing."""
+    states = (of_kind(record.reads, ReadKind.PATH) for record in trial.output.records)
+    return {name for each in states for name in each if not each[name].startswith(MISSING)}
+
+
 def observe_local_run(
     needs: Needs, trial: Trial, can_be_requested: Callable[[str], bool]
 ) -> tuple[Trial, Observation]:

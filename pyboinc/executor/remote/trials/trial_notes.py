@@ -14,7 +14,7 @@ from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.comparison import CallComparer, TriedCalls
 from pyboinc.executor.remote.trials.launcher import Trial, TrialPair
 from pyboinc.executor.returned_paths import RETURNED_PATHS
-from pyboinc.messages.formatting import Alert, Remark, shorten_list
+from pyboinc.messages.formatting import Alert, Detail, Remark, shorten_list
 from pyboinc.slave.calls.shared_directories import PATH_ADVICE
 
 _MAX_PATTERNS_SHOWN = 8
@@ -34,7 +34,7 @@ def about(
     knows_all_outputs = requirements.returns_any_file and not requirements.trial.is_incomplete
     if knows_all_outputs and archive.needs.outputs.patterns:
         patterns = [*map(function.program.display_name, archive.needs.outputs.patterns)]
-        yield Remark(f"{function.name}() brings back {shorten_list(patterns, _MAX_PATTERNS_SHOWN)}")
+        yield Detail(f"{function.name}() brings back {shorten_list(patterns, _MAX_PATTERNS_SHOWN)}")
     has_untried_calls = call_count > sum(len(each.calls) for each in tried)
     if requirements.trial.is_incomplete:  # with an outline, each host says what it has observed
         may_miss_files = not comparer.builder.jobs.have_outline(requirements)
@@ -96,7 +96,7 @@ def _about_first_call(comparer: CallComparer, trials: TrialPair) -> Iterator[str
     if lacks_gpu:
         yield from _about_missing_gpu(comparer.function, sandboxed)
     if local.was_cut_short or not (sandboxed.output.results or lacks_gpu):
-        yield Remark(f"a call of {name}() takes long, so only its beginning was tried here")
+        yield Detail(f"a call of {name}() takes long, so only its beginning was tried here")
         if settings := trials.differing_process_settings():
             yield Alert(
                 f"{shorten_list(settings)} has another value on hosts, so the results of {name}() "

@@ -1,9 +1,11 @@
 """Hides the user's files from a local trial job, so that it runs as it would on a host.
 
-The fork server of that job imports this module, which subscribes to audit events.  The job can then
-open only those of the user's files that were sent with it.  The module also records hashes of the
-variables that the function uses.  If the result differs from that of the same call in the user's
-program, they help to explain why.
+The fork server of that job imports this module, which subscribes to audit events.  The job's Python
+code can then open only those of the user's files that were sent with it.  With a host's view
+(``worker/host_view.py``), that holds for C code and subprocesses too.
+
+The module also records hashes of the variables that the function uses.  If the result differs from
+that of the same call in the user's program, they help to explain why.
 
 A job that runs in parallel with the local trial must not interfere with it.  So it exits rather
 than start a program, listen on a port, or use a file that the local trial may be writing.
@@ -12,6 +14,7 @@ than start a program, listen on a port, or use a file that the local trial may b
 from __future__ import annotations
 
 import errno
+import json
 import os
 import time
 from typing import Any
@@ -19,7 +22,12 @@ from typing import Any
 from pyboinc import file_events, process_hooks
 from pyboinc.archive.declared_programs import name_on_path
 from pyboinc.executor.local.dependency_hashes import write_dependency_hashes
-from pyboinc.executor.local.trial_options import BESIDE_LOCAL, HIDDEN_PROGRAM, IMPORT_ONLY
+from pyboinc.executor.local.trial_options import (
+    BESIDE_LOCAL,
+    HIDDEN_PROGRAM,
+    IMPORT_ONLY,
+    VISIBLE_PATHS,
+)
 from pyboinc.executor.paths_in_text import paths_in
 from pyboinc.executor.remote.program.replaced_functions import (
     ImportListing,
@@ -33,13 +41,17 @@ from pyboinc.executor.remote.trials.path_records import (
     FOUND_BY_IMPORTS,
     FOUND_PROGRAMS,
     HIDDEN_PATHS,
+    HOSTS_VIEW,
     STARTED_PROGRAMS,
 )
 from pyboinc.executor.remote.trials.program_hider import ProgramHider
 from pyboinc.introspection.user_code import is_shared_folder, is_users_file
+from pyboinc.slave.calls import JOB_BEGUN_EVENT
 from pyboinc.slave.calls.missed_programs import PROGRAM_FOUND
 from pyboinc.slave.calls.shared_directories import command_in
+from pyboinc.slave.large_files import LARGE_FILES_DIRECTORY
 from pyboinc.slave_detection import IN_SLOT
+from pyboinc.worker.host_view import hide_users_files
 
 _HIDDEN_OPERATIONS = (
     file_events.OPEN,
@@ -58,16 +70,28 @@ _CHANGING_OPERATIONS = (
 )
 _UNOBSERVABLE_EVENTS = ("subprocess.Popen", "os.system", "os.posix_spawn", "os.exec", "socket.bind")
 _START_TIME = time.time()
+_PAUSE = process_hooks.ThreadPause()
 _IS_BESIDE_LOCAL = os.environ.pop(BESIDE_LOCAL, None) is not None
 _IS_IMPORT_ONLY = os.environ.pop(IMPORT_ONLY, None) is not None
 _HIDDEN_PROGRAM = os.environ.pop(HIDDEN_PROGRAM, "")
+_VISIBLE_PATHS = os.environ.pop(VISIBLE_PATHS, None)
 
 _import_listing: ImportListing = {}
 
 
+def _on_job_begun(_: str, arguments: tuple[Any, ...]) -> None:
+    (slot,) = arguments
+    if _VISIBLE_PATHS is not None:
+        own, temporary = _own_directories(slot)
+        kept = own, temporary, os.path.join(own, LARGE_FILES_DIRECTORY), *json.loads(_VISIBLE_PATHS)
+        with _PAUSE:
+            if hide_users_files(kept):
+                HOSTS_VIEW.add(slot, slot)
+
+
 def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
     slot = os.environ.get(IN_SLOT)  # the job's directory; not set outside a job
-    if not slot:
+    if not slot or _PAUSE.depth:
         return
     # The slave raises this event once it has loaded the function.
     if event == "pyboinc.function":
@@ -139,6 +163,7 @@ def _is_missing_on_hosts(path: str) -> bool:
     return os.path.isdir(parent) and not is_shared_folder(parent)
 
 
+process_hooks.subscribe(_on_job_begun, JOB_BEGUN_EVENT)
 process_hooks.subscribe(_audit_hook, "pyboinc.function", "pyboinc.variables", "pyboinc.imported")
 process_hooks.subscribe(
     _audit_hook, PROGRAM_FOUND, *_UNOBSERVABLE_EVENTS, *file_events.AUDIT_EVENTS

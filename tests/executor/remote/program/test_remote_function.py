@@ -359,7 +359,7 @@ def test_calls_can_read_and_write_files_on_hosts(tmp_path: Path) -> None:
         "10 20",
         "0 1 2",
     ]
-    assert "pyboinc: solved() brings back input.txt, report.txt" in ran.stderr
+    assert "solved() brings back input.txt, report.txt" in (tmp_path / ".pyboinc/log").read_text()
     assert "data/[0-9]*.txt (3 files, 3 bytes)" in ran.stderr
 
 
@@ -520,8 +520,9 @@ def test_slow_first_call_is_stopped_and_sent_to_hosts(tmp_path: Path) -> None:
         Workdir(tmp_path, {"fit.py": SLOW_CALLS, "table.txt": "7", "polars.py": ""}), "fit.py"
     )
     assert ran.stdout == "7 8\n"
+    log = (tmp_path / ".pyboinc/log").read_text()
     for name in ("wait", "wait_in_c"):
-        assert f"a call of {name}() takes long, so only its beginning was tried" in ran.stderr
+        assert f"a call of {name}() takes long, so only its beginning was tried" in log
     assert "table.txt (1 bytes)" in ran.stderr
 
 

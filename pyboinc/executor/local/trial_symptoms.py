@@ -1,0 +1,43 @@
+"""Records the symptoms of a local trial's calls in its slot, where they outlast a kill.
+
+A host names the innermost line of the user's code.  It may draw the line between that and packages
+elsewhere than this computer does, so each symptom is recorded with every line of its stack.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from pyboinc.slave.calls.symptoms import Stack, Symptom, SymptomWatch, place_of
+
+_FILE = "symptoms"
+
+
+class TrialSymptoms:
+    """Create this before the trial's file accesses are recorded."""
+
+    def __init__(self, slot: str) -> None:
+        path = os.path.join(slot, _FILE)
+        # A write-only file would be taken for one of the program's logs, and be captured.
+        self._descriptor = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600)
+        self._recorded: set[str] = set()
+        self.watch = SymptomWatch(self._add)
+        self.is_stopped = False
+        """Set this when the trial is interrupted, which causes symptoms of its own."""
+
+    def _add(self, symptom: Symptom, stack: Stack) -> None:
+        places = "", *(place_of(frame, line) for frame, line in stack)
+        new = {symptom._replace(place=place).identity for place in places} - self._recorded
+        if new and not self.is_stopped:
+            self._recorded |= new
+            with suppress(OSError):  # the call has closed all descriptors
+                os.write(self._descriptor, os.fsencode("".join(f"{each}\0" for each in new)))
+
+
+def read_symptoms(slot: str) -> set[str]:
+    """Return the identities of the symptoms that the trial in *slot* has had."""
+    with suppress(FileNotFoundError):
+        return set(os.fsdecode(Path(slot, _FILE).read_bytes()).split("\0")[:-1])
+    return set()

@@ -1,0 +1,217 @@
+"""Keeps a call that goes wrong only on hosts from passing quietly, whatever the cause.
+
+A host reports each call's symptoms (``slave/calls/symptoms.py``).  For each kind, one call runs on
+this computer too (``trials/symptom_trials.py``).  If the symptom proves to be a *host-only*
+failure, the run says so and does not end with 0, and the next run computes such calls again.
+
+An exception is delivered at once, and is compared only if the script overlooks it.  A result is
+held until its symptoms are judged, so that its files are not in the way of the local run.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
+
+from pyboinc.backend_api import Attempt, Job
+from pyboinc.errors import JobsFailed, SlaveError
+from pyboinc.executor.remote import notes
+from pyboinc.executor.remote.call_review import CallVerdict, ReturnedCall
+from pyboinc.executor.remote.refusals import REFUSALS, CallExceptions, note_unnoticed
+from pyboinc.executor.remote.results.doubts import Doubt
+from pyboinc.executor.remote.trials.background import BackgroundTask
+from pyboinc.executor.remote.trials.comparison import CallComparer
+from pyboinc.executor.remote.trials.symptom_trials import (
+    Recurrence,
+    SymptomVerdict,
+    reason_not_to_try,
+    try_symptom,
+    unknown,
+)
+from pyboinc.messages.formatting import Alert
+from pyboinc.slave.calls.symptoms import ENDED, PROGRAM_FAILED, RAISED, Symptom
+from pyboinc.slave.raised_calls import IMPORT_FAILED
+
+FAR_SOONER = 4
+"""A call that ends so many times sooner on a host than in a trial may have given up."""
+
+_MAX_TRIALS = 3
+_MAX_EXCEPTIONS_SHOWN = 10
+
+_GRACE_SECONDS = 1.0
+"""A script that waits for a call asks for its exception within this time."""
+
+
+@dataclass
+class KnownSymptoms:
+    """What a run has found out about one function's symptoms, by identity, in all its pools."""
+
+    shown: set[str] = field(default_factory=set)
+    verdicts: dict[str, SymptomVerdict] = field(default_factory=dict)
+
+
+class _Case(NamedTuple):
+    """The first call that has had a *symptom*, in the *job* that has used *archive*."""
+
+    returned: ReturnedCall
+    symptom: Symptom
+    job: Job | None
+    archive: str
+    due_at: float = 0.0
+
+
+@dataclass
+class HostOnlyFailures:
+    """Judges the symptoms of the calls of *comparer*'s function.  *show* shows a message."""
+
+    comparer: CallComparer
+    known: KnownSymptoms
+    show: Callable[[str], None]
+    raised: CallExceptions = field(default_factory=CallExceptions, init=False)
+    _cases: dict[str, _Case] = field(default_factory=dict, init=False)  # those without a verdict
+    _running: tuple[_Case, BackgroundTask[SymptomVerdict]] | None = field(default=None, init=False)
+
+    def __post_init__(self) -> None:
+        self.function = self.comparer.function
+
+    def decide(self, returned: ReturnedCall, job: Job | None, archive: str) -> CallVerdict:
+        """Return ``ACCEPT``, or else ``HOLD``; in that case, ask again once there is news."""
+        verdict = CallVerdict.ACCEPT
+        for symptom in self._symptoms_of(returned, job):
+            case = _Case(returned, symptom, job, archive)
+            if symptom.kind == RAISED:
+                if not isinstance(returned.error, JobsFailed):  # its first error has been shown
+                    self._show_if_new(case)
+                self.raised.add(returned.call.future, returned.error)
+                case = case._replace(due_at=time.monotonic() + _GRACE_SECONDS)
+            if symptom.identity in self.known.verdicts:
+                self._act_on(case)
+            else:
+                self._cases.setdefault(symptom.identity, case)
+                verdict = verdict if symptom.kind == RAISED else CallVerdict.HOLD
+        return verdict
+
+    def has_failed(self, returned: ReturnedCall) -> bool:
+        """Whether an accepted call has a symptom that has proved to be a host-only failure."""
+        verdicts = (self.known.verdicts.get(each.identity) for each in self._symptoms_of(returned))
+        return any(verdict and verdict.recurrence is Recurrence.HOST_ONLY for verdict in verdicts)
+
+    def _symptoms_of(self, returned: ReturnedCall, job: Job | None = None) -> list[Symptom]:
+        if self.comparer.hosts.are_simulated or returned.call.is_spot_check:
+            return []
+        reported = list(
+            filter(None, map(Symptom.decode, returned.report.symptoms[: _MAX_TRIALS * 2]))
+        )
+        if returned.error is None:
+            return [symptom for symptom in reported if self._is_suspicious(returned, symptom)]
+        if isinstance(returned.error, REFUSALS):
+            return []
+        raised = [symptom for symptom in reported if symptom.kind == RAISED]
+        # The hosts of a quorum report nothing that could vary.
+        seconds = longest_time(job.attempts) if job else None
+        return raised[:1] or [Symptom(RAISED, type(returned.error).__name__, seconds=seconds)]
+
+    def _is_suspicious(self, returned: ReturnedCall, symptom: Symptom) -> bool:
+        report = returned.report
+        if symptom.kind == PROGRAM_FAILED:  # the review has judged the lack of a program
+            return not (report.absent_programs or report.missing_programs)
+        if symptom.kind != ENDED:
+            return symptom.kind != RAISED
+        if symptom.seconds is None or self.comparer.settings.gpus:
+            return False
+        return returned.call.seconds_here > FAR_SOONER * symptom.seconds
+
+    def _show_if_new(self, case: _Case) -> None:
+        shown = self.known.shown
+        if case.symptom.identity not in shown and len(shown) < _MAX_EXCEPTIONS_SHOWN:
+            shown.add(case.symptom.identity)
+            self.show(Alert(f"{self.function.name}() {self._describe(case)}"))
+
+    def _describe(self, case: _Case) -> str:
+        host = case.job.host if case.job else ""
+        return notes.symptom(case.symptom, host or "a host", case.returned.error)
+
+    # Local runs.
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a local run is going on or is still to come."""
+        return any(map(self._needs_verdict, self._cases.values()))
+
+    def _needs_verdict(self, case: _Case) -> bool:
+        return case.symptom.kind != RAISED or self.raised.are_overlooked()
+
+    def advance(self) -> bool:
+        """Start or continue a local run; return whether a symptom has just got its verdict."""
+        if self._running and not self._needs_verdict(self._running[0]):
+            self._stop()
+        if self._running is None:
+            due = (case for case in self._cases.values() if case.due_at <= time.monotonic())
+            if (case := next(filter(self._needs_verdict, due), None)) is None:
+                return False
+            self._running = case, BackgroundTask(partial(self._judge, case))
+        case, task = self._running
+        task.advance()
+        if task.is_done:
+            self._running = None
+            self._record(case, task.result())
+        return task.is_done
+
+    def _judge(self, case: _Case) -> SymptomVerdict:
+        reason = reason_not_to_try(self.comparer, case.returned, case.symptom)
+        if reason or len(self.known.verdicts) >= _MAX_TRIALS:
+            return unknown(reason or "enough other calls have been tried")
+        self.show(notes.trying_symptom(self.function.name, self._describe(case)))
+        return try_symptom(self.comparer, case.returned, case.symptom)
+
+    def _record(self, case: _Case, verdict: SymptomVerdict) -> None:
+        del self._cases[case.symptom.identity]
+        self.known.verdicts[case.symptom.identity] = verdict
+        if verdict.recurrence is Recurrence.HOST_ONLY:
+            self.show(Alert(str(self._error_for(case))))
+        self._act_on(case)
+
+    def _act_on(self, case: _Case) -> None:
+        recurrence, reason = self.known.verdicts[case.symptom.identity]
+        has_raised = case.symptom.kind == RAISED
+        doubt = ""
+        if recurrence is Recurrence.HOST_ONLY:
+            condition = [self.raised.are_overlooked] if has_raised else []
+            note_unnoticed(case.returned.call.future, self._error_for(case), *condition)
+            if case.symptom.kind == ENDED:  # only the tried calls can show that symptom
+                doubt = notes.OTHERS_MAY_HAVE_GIVEN_UP
+        elif recurrence is Recurrence.UNKNOWN:
+            doubt = notes.uncompared(self._describe(case), reason)
+        if doubt and has_raised:  # exceptions are never reused
+            self.show(Alert(f"{self.function.name}() {notes.uncompared('has raised', reason)}"))
+        elif doubt:
+            for warning in self.comparer.reports.store(case.archive, {Doubt.SYMPTOM: doubt}):
+                self.show(warning)
+
+    def _error_for(self, case: _Case) -> SlaveError:
+        index = case.job.index if case.job else None
+        return SlaveError(notes.host_only_failure(self.function, self._describe(case), index))
+
+    def _stop(self) -> None:
+        if self._running:
+            self._running[1].cancel()
+            self._running = None
+
+    def cancel(self) -> None:
+        self._stop()
+        self._cases.clear()
+
+
+def longest_time(attempts: Iterable[Attempt]) -> float | None:
+    """Return an upper bound for the duration of a job's calls; None if there is none."""
+    return float(max((attempt.elapsed for attempt in attempts), default=0)) or None
+
+
+def failed_import_in(stderr: str) -> str:
+    """Return the class of the ``ImportError`` that has ended a job; "" if none has."""
+    match = re.search(f"^{IMPORT_FAILED}(\\w{{1,100}})", stderr, re.MULTILINE)
+    return match[1] if match else ""

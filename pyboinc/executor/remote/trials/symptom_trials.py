@@ -1,0 +1,159 @@
+"""Runs a call on this computer, to see whether it goes wrong here as it has on a host.
+
+The first row that applies gives the :class:`Recurrence`:
+
+=====================================================================  ============
+On this computer, the call                                             The symptom
+=====================================================================  ============
+has the same symptom, at the same line                                 is harmless
+cannot run, or finds its own files of the host in its way              is unknown
+is still running, after three times its time on the host               is host-only
+is still running, after less than that; or the host's has only ended   is unknown
+has ended, and the host's has raised                                   is host-only
+has ended, and has left the same result, files and printed output      is harmless
+has ended otherwise                                                    is host-only
+=====================================================================  ============
+
+What varies between two local runs, such as a time in a result, is not compared.
+"""
+
+from __future__ import annotations
+
+import math
+from enum import Enum, auto
+from typing import NamedTuple
+
+from pyboinc.codec.agreement import close_to
+from pyboinc.errors import ConfigurationError, EncodeError
+from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.remote.call_review import ReturnedCall
+from pyboinc.executor.remote.trials import trial_files
+from pyboinc.executor.remote.trials.comparison import CallComparer
+from pyboinc.executor.remote.trials.launcher import OutOfMemory, Trial, TrialPair, time_limit
+from pyboinc.messages.formatting import span_text
+from pyboinc.slave.calls.symptoms import ENDED, RAISED, Symptom
+from pyboinc.slave.host_paths import restore
+
+MIN_SECONDS = 20
+MAX_SECONDS = 120
+"""The bounds of a local run's time limit."""
+
+_SLOWDOWN = 3
+"""This computer may be slower than the host, by this factor."""
+
+_CERTAINLY_SOONER = 10
+"""A call that has merely ended so many times sooner is not just on a faster host."""
+
+_ROUNDING = close_to(1e-5, 1e-9)
+
+
+class Recurrence(Enum):
+    HARMLESS = auto()
+    HOST_ONLY = auto()
+    UNKNOWN = auto()
+
+
+class SymptomVerdict(NamedTuple):
+    recurrence: Recurrence
+    reason: str = ""
+    """Why it is unknown."""
+
+
+_HARMLESS = SymptomVerdict(Recurrence.HARMLESS)
+_HOST_ONLY = SymptomVerdict(Recurrence.HOST_ONLY)
+
+
+def unknown(reason: str) -> SymptomVerdict:
+    return SymptomVerdict(Recurrence.UNKNOWN, reason)
+
+
+def reason_not_to_try(comparer: CallComparer, returned: ReturnedCall, symptom: Symptom) -> str:
+    if comparer.builder.skips_trial:
+        return "the trial is skipped"
+    if comparer.launcher.lacks_gpu:
+        return "this computer has no GPU"
+    if returned.requirements.trial.is_incomplete and (symptom.seconds or 0) > MAX_SECONDS:
+        return "that would take too long"
+    return ""
+
+
+def try_symptom(comparer: CallComparer, returned: ReturnedCall, symptom: Symptom) -> SymptomVerdict:
+    """Run the *returned* call here, for a bounded time, and judge its *symptom*."""
+    needed = _SLOWDOWN * (math.inf if symptom.seconds is None else symptom.seconds)
+    if symptom.kind == ENDED:
+        needed = 2 * returned.call.seconds_here
+    seconds = math.ceil(min(max(needed, MIN_SECONDS), MAX_SECONDS))
+    try:
+        with time_limit(seconds, may_exceed_trial=True):
+            local = comparer.run_once([returned.call])
+            if symptom.identity in local.symptoms:
+                return _HARMLESS
+            if not local.output.results:
+                return unknown("its process has not come to its end")
+            if _is_in_own_way(comparer, returned, local):
+                return unknown("its files are here already")
+            if local.was_cut_short:
+                is_past_symptom = seconds >= needed and symptom.kind != ENDED
+                return (
+                    _HOST_ONLY
+                    if is_past_symptom
+                    else unknown(f"it takes over {span_text(seconds)}")
+                )
+            return _judge_ended(comparer, returned, symptom, local)
+    except (ConfigurationError, EncodeError, OutOfMemory):
+        return unknown("it cannot run here now")
+
+
+def _is_in_own_way(comparer: CallComparer, returned: ReturnedCall, local: Trial) -> bool:
+    """Whether a *local* run has met an output that the host's call has begun without."""
+    program = comparer.program
+    written = {program.recorded_name(program.path_for(name)) for name in returned.files}
+    found = trial_files.names_found(local) - returned.requirements.paths.keys()
+    return isinstance(local.output.exceptions.get(0), FileExistsError) or bool(written & found)
+
+
+def _judge_ended(
+    comparer: CallComparer, returned: ReturnedCall, symptom: Symptom, local: Trial
+) -> SymptomVerdict:
+    if symptom.kind == RAISED:
+        return _HOST_ONLY
+    if local.output.exceptions:
+        return unknown(f"it raises {type(local.output.exceptions[0]).__name__} here")
+    if symptom.kind == ENDED and local.seconds < _CERTAINLY_SOONER * (symptom.seconds or 0):
+        return _HARMLESS
+    if not _has_left_otherwise(comparer, returned, local, local):
+        return _HARMLESS
+    again = comparer.run_once([returned.call])
+    if again.was_cut_short or not again.has_only_results:
+        return unknown("it does not end in the same way each time")
+    return _HOST_ONLY if _has_left_otherwise(comparer, returned, local, again) else _HARMLESS
+
+
+def _has_left_otherwise(
+    comparer: CallComparer, returned: ReturnedCall, local: Trial, again: Trial
+) -> bool:
+    """Whether the host's call differs in something on which two local runs agree."""
+    result = returned.output.results[returned.position]
+    files = returned.output.returned_files.get(returned.position, ())
+    output = JobOutput([result], returned_files={0: files}, reports={0: returned.report})
+    trials = TrialPair("", local, Trial.empty()._replace(output=output))
+    if any(comparer.file_differences(returned.requirements, trials, again)):
+        return True
+    here = local.output.results[0]
+    if (here is None) != (result is None):
+        return True
+    if here is None:
+        printed = local.output.records[0].printed[0]
+        there = restore(returned.report.stdout, comparer.program.job_directory)
+        return not files and printed == again.output.records[0].printed[0] != there
+    is_repeatable = TrialPair("", local, again).describe_difference() is None
+    return (
+        is_repeatable and trials.describe_difference() is not None and not _are_close(here, result)
+    )
+
+
+def _are_close(first: object, second: object) -> bool:
+    try:
+        return _ROUNDING(first, second)
+    except Exception:  # noqa: BLE001  # the user's objects may raise anything
+        return False

@@ -1,0 +1,118 @@
+"""Finds the absolute paths that a call's C code or programs use, and that hosts do not get.
+
+A trial's sandbox begins with a host's view of the files.  Hosts may share the user's disk, though.
+So calls that differ with that view are tried again without it, and only those runs can stop them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+
+from pyboinc.errors import ConfigurationError
+from pyboinc.executor.named_directories import own_directories_of
+from pyboinc.executor.remote.observation import Observation
+from pyboinc.executor.remote.packing.function_archive import FunctionArchive
+from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
+from pyboinc.executor.remote.program.remote_function import RemoteCall
+from pyboinc.executor.remote.trials.comparison import CallComparer, CallComparison
+from pyboinc.executor.remote.trials.launcher import Trial
+from pyboinc.messages.formatting import Alert, Detail, printable_line, shorten_list
+from pyboinc.slave.calls.shared_directories import PATH_ADVICE
+from pyboinc.slave.files_left import is_hidden
+from pyboinc.worker.host_view import suspects_in
+
+Attempt = Callable[[], tuple[FunctionArchive, CallComparison]]
+
+
+@dataclass
+class UnsentPaths:
+    """Runs the comparisons of one trial, and collects the ``notes`` about such paths."""
+
+    comparer: CallComparer
+    notes: list[str] = field(default_factory=list, init=False)
+    _has_failed: bool = field(default=False, init=False)
+
+    def compare(
+        self, calls: Sequence[RemoteCall], attempt: Attempt
+    ) -> tuple[FunctionArchive, CallComparison]:
+        """Return what *attempt* returns with a host's view if *calls* pass, and else without."""
+        # A simulation has a check of its own for this.
+        if self._has_failed or self.comparer.hosts.are_simulated:
+            return attempt()
+        try:
+            with self._hosts_view():
+                archive, comparison = attempt()
+            if not (comparison.problem and comparison.trials.remote.had_hosts_view):
+                return archive, comparison
+            evidence = [comparison.problem, *_messages_of(comparison.trials.remote)]
+        except ConfigurationError as error:  # the whole job has failed, as in the initializer
+            evidence = [str(error)]
+        self._has_failed = True
+        archive, comparison = attempt()
+        # The paths in commands are listed and checked in any case.
+        if not (comparison.problem or own_directories_of(comparison.trials.remote.command_paths)):
+            self._explain(archive, comparison.trials.local, calls, evidence)
+        return archive, comparison
+
+    @contextmanager
+    def _hosts_view(self, visible: Sequence[str] = ()) -> Iterator[None]:
+        launcher = self.comparer.launcher
+        launcher.visible_paths = visible
+        try:
+            yield
+        finally:
+            launcher.visible_paths = None
+
+    def _explain(
+        self, archive: FunctionArchive, local: Trial, calls: Sequence[RemoteCall], texts: list[str]
+    ) -> None:
+        function = archive.function
+        sources = function.program.sources.values()
+        spelled_out = suspects_in(source.decode(errors="replace") for source in sources)
+        for suspects in filter(None, [suspects_in(texts), spelled_out]):
+            if self._passes_with(sorted(set(suspects.values())), archive, local, calls):
+                self.notes.append(_uses_paths(function.name, list(suspects)))
+                if not archive.requirements.starts_program:  # a host's own copy may have its data
+                    self._require(set(suspects.values()), set(spelled_out.values()))
+                return
+        self.notes.append(
+            Detail(f"{function.name}() may use a file that is not sent, but no trial shows which")
+        )
+
+    def _passes_with(
+        self,
+        visible: list[str],
+        archive: FunctionArchive,
+        local: Trial,
+        calls: Sequence[RemoteCall],
+    ) -> bool:
+        with suppress(ConfigurationError), self._hosts_view(visible):
+            return not self.comparer.compare(archive, local, calls).problem
+        return False
+
+    def _require(self, paths: set[str], spelled_out: set[str]) -> None:
+        """Let hosts check for a path, if the experiment has shown that this very one is needed."""
+        if len(paths) == 1 and paths <= spelled_out and not is_hidden(min(paths)):
+            self.comparer.needs.add(Observation(outputs=DerivedOutputs(required_paths=paths)))
+
+
+def _messages_of(sandbox: Trial) -> Iterator[str]:
+    yield sandbox.stderr
+    for report in sandbox.output.reports.values():
+        yield from (
+            report.stderr,
+            report.stdout,
+            *(str(each.get("msg")) for each in report.records),
+        )
+    yield from (str(error.__cause__) for error in sandbox.output.exceptions.values())
+
+
+def _uses_paths(function: str, paths: Sequence[str]) -> Alert:
+    noun = "path" if len(paths) == 1 else "paths"
+    text = (
+        f"{function}() uses the {noun} {shorten_list(paths)}, which hosts have only if they share "
+        f"your disk; otherwise {PATH_ADVICE}"
+    )
+    return Alert(printable_line(text))
