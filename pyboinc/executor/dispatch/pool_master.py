@@ -273,7 +273,9 @@ class PoolMaster:
     def _wait_for_trial(self) -> None:
         self._waited_for_trial += _TRIAL_POLL_SECONDS
         if self._waited_for_trial > _LONG_CHECK_SECONDS:
-            self.batch.show_note_once("waiting for a call that runs on this computer, as a check")
+            self.batch.show_note_once(
+                "waiting for a call that runs here too, to compare it with a host's"
+            )
         with self._allowing_forks():
             time.sleep(_TRIAL_POLL_SECONDS)
         self.batch.wait(0)

@@ -447,9 +447,9 @@ class TrialRunner(LocalRunner):
         return TrialOptions.load(self.state_directory).directories
 
     def run_job(self, job: slave.Instance, view: PrivateView | None, instance: str) -> int:
-        self._symptoms = TrialSymptoms(job.slot)
+        _, seconds, awaited_symptom = TrialOptions.load(self.state_directory)
+        self._symptoms = TrialSymptoms(job.slot, awaited_symptom)
         signal.signal(signal.SIGALRM, self._interrupt)
-        seconds = TrialOptions.load(self.state_directory).seconds
         signal.alarm(seconds)
         if seconds:
             start_new_thread(_kill_subprocesses_after, (seconds + _KILL_DELAY_SECONDS,))

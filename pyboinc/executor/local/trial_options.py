@@ -33,6 +33,8 @@ class TrialOptions(NamedTuple):
     """The directories that get overlays."""
     seconds: int
     """After this time, the trial is interrupted; 0 for never."""
+    awaited_symptom: str = ""
+    """The identity of a symptom at which it is interrupted too."""
 
     def save(self, state_directory: str) -> None:
         path = _path_in(state_directory)

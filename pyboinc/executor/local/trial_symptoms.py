@@ -7,18 +7,24 @@ elsewhere than this computer does, so each symptom is recorded with every line o
 from __future__ import annotations
 
 import os
+import signal
 from contextlib import suppress
 from pathlib import Path
 
-from pyboinc.slave.calls.symptoms import Stack, Symptom, SymptomWatch, place_of
+from pyboinc.slave.calls.symptoms import RAISED, Stack, Symptom, SymptomWatch, place_of
 
 _FILE = "symptoms"
 
 
 class TrialSymptoms:
-    """Create this before the trial's file accesses are recorded."""
+    """Create this before the trial's file accesses are recorded.
 
-    def __init__(self, slot: str) -> None:
+    The trial is interrupted as soon as it has the symptom whose identity is *awaited*.
+    """
+
+    def __init__(self, slot: str, awaited: str) -> None:
+        self._awaited = awaited
+        self._pid = os.getpid()
         path = os.path.join(slot, _FILE)
         # A write-only file would be taken for one of the program's logs, and be captured.
         self._descriptor = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600)
@@ -34,6 +40,8 @@ class TrialSymptoms:
             self._recorded |= new
             with suppress(OSError):  # the call has closed all descriptors
                 os.write(self._descriptor, os.fsencode("".join(f"{each}\0" for each in new)))
+            if self._awaited in new and symptom.kind != RAISED:
+                os.kill(self._pid, signal.SIGALRM)
 
 
 def read_symptoms(slot: str) -> set[str]:

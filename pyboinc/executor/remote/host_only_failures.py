@@ -26,6 +26,7 @@ from pyboinc.executor.remote.results.doubts import Doubt
 from pyboinc.executor.remote.trials.background import BackgroundTask
 from pyboinc.executor.remote.trials.comparison import CallComparer
 from pyboinc.executor.remote.trials.symptom_trials import (
+    HARMLESS,
     Recurrence,
     SymptomVerdict,
     reason_not_to_try,
@@ -33,7 +34,7 @@ from pyboinc.executor.remote.trials.symptom_trials import (
     unknown,
 )
 from pyboinc.messages.formatting import Alert
-from pyboinc.slave.calls.symptoms import ENDED, PROGRAM_FAILED, RAISED, Symptom
+from pyboinc.slave.calls.symptoms import ENDED, MAX_IN_CALL, PROGRAM_FAILED, RAISED, Symptom
 from pyboinc.slave.raised_calls import IMPORT_FAILED
 
 FAR_SOONER = 4
@@ -52,6 +53,7 @@ class KnownSymptoms:
 
     shown: set[str] = field(default_factory=set)
     verdicts: dict[str, SymptomVerdict] = field(default_factory=dict)
+    local_runs: int = 0
 
 
 class _Case(NamedTuple):
@@ -88,6 +90,8 @@ class HostOnlyFailures:
                     self._show_if_new(case)
                 self.raised.add(returned.call.future, returned.error)
                 case = case._replace(due_at=time.monotonic() + _GRACE_SECONDS)
+            if symptom.identity in self.comparer.launcher.local_symptoms:
+                self.known.verdicts.setdefault(symptom.identity, HARMLESS)
             if symptom.identity in self.known.verdicts:
                 self._act_on(case)
             else:
@@ -104,7 +108,7 @@ class HostOnlyFailures:
         if self.comparer.hosts.are_simulated or returned.call.is_spot_check:
             return []
         reported = list(
-            filter(None, map(Symptom.decode, returned.report.symptoms[: _MAX_TRIALS * 2]))
+            filter(None, map(Symptom.decode, returned.report.symptoms[: MAX_IN_CALL + 1]))
         )
         if returned.error is None:
             return [symptom for symptom in reported if self._is_suspicious(returned, symptom)]
@@ -143,7 +147,7 @@ class HostOnlyFailures:
         return any(map(self._needs_verdict, self._cases.values()))
 
     def _needs_verdict(self, case: _Case) -> bool:
-        return case.symptom.kind != RAISED or self.raised.are_overlooked()
+        return case.symptom.kind != RAISED or self.raised.are_suspicious()
 
     def advance(self) -> bool:
         """Start or continue a local run; return whether a symptom has just got its verdict."""
@@ -162,9 +166,12 @@ class HostOnlyFailures:
         return task.is_done
 
     def _judge(self, case: _Case) -> SymptomVerdict:
+        if case.symptom.identity in self.comparer.launcher.local_symptoms:
+            return HARMLESS
         reason = reason_not_to_try(self.comparer, case.returned, case.symptom)
-        if reason or len(self.known.verdicts) >= _MAX_TRIALS:
+        if reason or self.known.local_runs >= _MAX_TRIALS:
             return unknown(reason or "enough other calls have been tried")
+        self.known.local_runs += 1
         self.show(notes.trying_symptom(self.function.name, self._describe(case)))
         return try_symptom(self.comparer, case.returned, case.symptom)
 

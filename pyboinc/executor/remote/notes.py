@@ -280,6 +280,6 @@ def uncompared(description: str, reason: str) -> str:
 
 
 OTHERS_MAY_HAVE_GIVEN_UP = (
-    "has given up on a host, and may have done so in other calls; once hosts have what it needs, "
+    "may have ended early on hosts in other calls too; once hosts have what it needs, "
     "run once with PYBOINC_FRESH=1"
 )

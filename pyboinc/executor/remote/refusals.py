@@ -111,11 +111,7 @@ def _was_checked(future: Future[Any], error: BaseException | None) -> bool:
 
 
 class CallExceptions:
-    """Tracks whether the script overlooks the exceptions of one function's calls.
-
-    It does if it asks for none of them.  As with refusals, it also does if it catches several and
-    carries on, although no call has succeeded.
-    """
+    """Tracks what the script does about the exceptions of one function's calls."""
 
     def __init__(self) -> None:
         self.has_any_result = False
@@ -136,8 +132,13 @@ class CallExceptions:
         self._pruned_at_length = len(unchecked)
 
     def are_overlooked(self) -> bool:
+        """Whether the script has asked for none of them."""
         self._prune()
-        return not self._checked_count or (self._checked_count > 1 and not self.has_any_result)
+        return not self._checked_count
+
+    def are_suspicious(self) -> bool:
+        """Whether they are overlooked, or the script goes on although no call succeeds."""
+        return self.are_overlooked() or (self._checked_count > 1 and not self.has_any_result)
 
 
 class Refusals:
@@ -229,6 +230,7 @@ def report_at_exit(groups: Sequence[Refusals], may_set_exit_code: bool) -> bool:
     if not (overlooked and may_set_exit_code) or SCRIPT_EXIT.has_chosen_code(is_knowable):
         return False
     code = getattr(overlooked, "exit_code", 1)
-    say(f"pyboinc: the script has gone on without their results, so the exit code is {code}")
+    what = "has gone on without their results" if is_knowable else "has not noticed that"
+    say(f"pyboinc: the script {what}, so the exit code is {code}")
     replace_exit_code(code)
     return True

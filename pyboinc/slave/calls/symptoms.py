@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sys
 import time
 from traceback import walk_tb
@@ -25,8 +26,10 @@ PROGRAM_FAILED = "program"
 ENDED = "ended"
 """The call has returned, which is a symptom only if it had run much longer in a trial."""
 
-_MAX_IN_CALL = 4
+MAX_IN_CALL = 4
 _MAX_TEXT_LENGTH = 200
+
+_VERSION = re.compile(r"[\d.]*(\.exe)?$")  # a host may know python3.11 as python
 
 Stack = Sequence[Tuple[FrameType, int]]
 """Frames with their line numbers, innermost first."""
@@ -34,14 +37,14 @@ Stack = Sequence[Tuple[FrameType, int]]
 
 class Symptom(NamedTuple):
     kind: str
-    #: the class of an exception
+    #: the class of the exception that was raised or was being handled; or a program and its status
     name: str = ""
     #: the innermost line of the user's code, as in "fit.py, line 7"
     place: str = ""
     #: the program that has failed, with its exit status
     details: str = ""
-    #: how long the job's initializer and calls had run by then; None if that is unknown.  Earlier
-    #: calls may have filled a cache, so they count, except where a short time is the symptom.
+    #: how long the job's initializer and calls had run when the call ended; None if unknown.
+    #: Earlier calls may have filled a cache, so they count, unless a short time is the symptom.
     seconds: float | None = None
 
     @property
@@ -71,6 +74,14 @@ def place_of(frame: FrameType, line: int) -> str:
     return f"{os.path.basename(frame.f_code.co_filename)}, line {line}"[-_MAX_TEXT_LENGTH:]
 
 
+def _program_in(command: Any) -> str:
+    """Any part of a shell's command line may have failed, so that is not named."""
+    if isinstance(command, (str, bytes)) and len(command.split()) > 1:
+        return "a command"
+    first = command if isinstance(command, (str, bytes, os.PathLike)) else [*command, ""][0]
+    return os.path.basename(os.fsdecode(first))[:100]
+
+
 class SymptomWatch:
     """Passes each symptom to *report*, with the stack at which it has occurred.
 
@@ -95,7 +106,9 @@ class SymptomWatch:
 
     def _call_handlers(self, real: Callable[..., Any], logger: Any, record: Any) -> Any:
         if record.levelno >= sys.modules["logging"].ERROR:
-            self._report_here(Symptom(LOGGED_ERROR))
+            handled = sys.exc_info()[0]
+            name = handled.__name__[:_MAX_TEXT_LENGTH] if handled else ""
+            self._report_here(Symptom(LOGGED_ERROR, name))
         return real(logger, record)
 
     def _system(self, real: Callable[..., int], command: Any) -> int:
@@ -117,10 +130,11 @@ class SymptomWatch:
 
     def _on_exit(self, command: Any, status: int | None) -> None:
         if status:
-            first = command if isinstance(command, (str, bytes, os.PathLike)) else [*command, ""][0]
-            program = os.path.basename([*os.fsdecode(first).split(), ""][0])
-            details = f"{program:.100} ended with status {status}"
-            self._report_here(Symptom(PROGRAM_FAILED, details=details))
+            program = _program_in(command)
+            name = f"{_VERSION.sub('', program)} {status}"
+            self._report_here(
+                Symptom(PROGRAM_FAILED, name, details=f"{program} ended with status {status}")
+            )
 
     def _report_here(self, symptom: Symptom) -> None:
         frames = process_hooks.walk_stack(sys._getframe())
@@ -149,10 +163,10 @@ class CallSymptoms:
 
     def end_call(self, is_timed: bool) -> list[str]:
         """Return the encoded symptoms.  A call that has raised has only that one."""
+        symptoms = [self._timed(symptom) for symptom in self._found.values()]
         if is_timed:
             earlier_calls = self._call_began_at - self._first_call_began_at
-            self._found[ENDED] = self._timed(Symptom(ENDED), earlier_calls)
-        symptoms = list(self._found.values())
+            symptoms.append(self._timed(Symptom(ENDED), earlier_calls))
         raised = [symptom for symptom in symptoms if symptom.kind == RAISED]
         return [symptom.encode() for symptom in raised or symptoms]
 
@@ -160,9 +174,9 @@ class CallSymptoms:
         # A library that only tries a program, such as git, is prepared for its failure.
         if symptom.kind == PROGRAM_FAILED and not is_called_by_user(self._root):
             return
-        if len(self._found) < _MAX_IN_CALL or symptom.kind == RAISED:
+        if len(self._found) < MAX_IN_CALL or symptom.kind == RAISED:
             symptom = symptom._replace(place=self._users_place(stack))
-            self._found.setdefault(symptom.identity, self._timed(symptom))
+            self._found.setdefault(symptom.identity, symptom)
 
     def _timed(self, symptom: Symptom, earlier_calls: float = 0.0) -> Symptom:
         if self._began_at is None:

@@ -22,6 +22,7 @@ from pyboinc.slave.calls.symptoms import RAISED, Symptom
 
 SCRIPT = """
 import logging, os, subprocess, sys, time
+from contextlib import suppress
 from pathlib import Path
 from pyboinc import Pool
 
@@ -41,6 +42,8 @@ if __name__ == "__main__":
     {tuning}
     with Pool() as pool:
         results = [pool.apply_async(call, [number]) for number in {numbers}]
+        for result in results:
+            {for_each}
         pool.close()
         pool.join()
     {ending}
@@ -49,9 +52,11 @@ READS_RESULTS = "print([result.get() for result in results])"
 FAULT = "a call of call() works on this computer, but it "
 
 
-def script(path, body, ending="pass", numbers=(0, 1), tuning="pass", top=""):
+def script(path, body, ending="pass", numbers=(0, 1), tuning="pass", top="", for_each="pass"):
     body = indent(dedent(body), "    ")
-    source = SCRIPT.format(body=body, ending=ending, numbers=numbers, tuning=tuning, top=top)
+    source = SCRIPT.format(
+        body=body, ending=ending, numbers=numbers, tuning=tuning, top=top, for_each=for_each
+    )
     return Workdir(path, {"fit.py": source})
 
 
@@ -70,7 +75,7 @@ def test_overlooked_exception_of_a_host_fails_even_a_script_that_exits_with_0(tm
     assert ran.returncode == 1, ran.stderr
     first = ran.stderr.splitlines()[0]
     assert first.startswith("pyboinc: call() has raised RuntimeError on host-")
-    assert first.endswith("at fit.py, line 13: no licence")
+    assert first.endswith("at fit.py, line 14: no licence")
     assert f"{FAULT}has raised RuntimeError" in ran.stderr
 
 
@@ -125,7 +130,10 @@ def test_next_run_computes_again_what_has_gone_wrong_on_a_host(tmp_path):
 @pytest.mark.parametrize(
     "body",
     [
-        pytest.param("subprocess.run(['false']); return time.time()", id="it recurs"),
+        pytest.param(
+            "if number: subprocess.run(['false']); lacks_something() or time.sleep(600)",
+            id="it recurs, which ends the run here",
+        ),
         pytest.param(
             "if lacks_something(): logging.error('no cache')\nreturn time.time()",
             id="only what varies differs",
@@ -138,6 +146,34 @@ def test_harmless_symptom_is_not_mentioned(tmp_path, body):
     assert not [line for line in stderr_messages(ran) if "call() has" in line or FAULT in line]
     assert "running a call of call() here too, since it has" in logged(workdir)
     assert "may use a file that is not sent" not in logged(workdir)
+
+
+@pytest.mark.slow
+def test_symptom_of_the_trial_needs_no_further_run(tmp_path):
+    workdir = script(tmp_path, "logging.error('no data')", READS_RESULTS)
+    assert FAULT not in run(workdir, "fit.py").stderr
+    assert "here too" not in logged(workdir)
+
+
+@pytest.mark.slow
+def test_other_error_at_the_same_line_is_another_symptom(tmp_path):
+    body = """
+        try:
+            return int("x") if not lacks_something() else {}["table"]
+        except Exception as error:
+            logging.error("%s", error)
+            return type(error).__name__
+    """
+    stderr = run(script(tmp_path, body, READS_RESULTS), "fit.py", code=None).stderr
+    assert f"{FAULT}has logged an error" in stderr
+
+
+@pytest.mark.slow
+def test_script_that_catches_every_exception_is_warned_and_keeps_its_exit_code(tmp_path):
+    body = "if lacks_something(): raise RuntimeError('no licence')"
+    catches = "with suppress(RuntimeError): result.get()"
+    ran = run_to_exit(script(tmp_path, body, for_each=catches))
+    assert (ran.returncode, FAULT in ran.stderr) == (0, True), ran.stderr
 
 
 @pytest.mark.slow
@@ -178,15 +214,15 @@ def test_import_that_fails_in_the_script_is_no_name_error(tmp_path):
     workdir = script(tmp_path, "return lacks_something() and solver", ending, top=top)
     stderr = run(workdir, "fit.py", code=None).stderr
     assert "has raised ImportError on host-" in stderr
-    assert "could not import what it uses: fit.py, line 7: ModuleNotFoundError" in stderr
+    assert "could not import what it uses: fit.py, line 8: ModuleNotFoundError" in stderr
 
 
 @pytest.mark.parametrize(
-    ("caught", "has_any_result", "are_overlooked"),
+    ("caught", "has_any_result", "are_suspicious"),
     [(0, False, True), (0, True, True), (1, False, False), (3, True, False), (3, False, True)],
 )
-def test_script_overlooks_exceptions_that_it_ignores_or_that_all_calls_raise(
-    caught, has_any_result, are_overlooked
+def test_exceptions_are_suspicious_if_they_are_ignored_or_all_calls_raise(
+    caught, has_any_result, are_suspicious
 ):
     raised = CallExceptions()
     raised.has_any_result = has_any_result
@@ -196,7 +232,8 @@ def test_script_overlooks_exceptions_that_it_ignores_or_that_all_calls_raise(
         raised.add(future, future.exception())
         with suppress(ValueError):
             assert number >= caught or future.result()
-    assert raised.are_overlooked() == are_overlooked
+    assert raised.are_suspicious() == are_suspicious
+    assert raised.are_overlooked() == (not caught)
 
 
 @pytest.mark.parametrize(

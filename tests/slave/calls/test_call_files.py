@@ -133,7 +133,7 @@ def test_declared_file_with_ten_times_the_limit_names_the_setting(tmp_path):
 
 
 LEFT_BEHIND = {
-    "too large": ("big.bin", bytes(10_000), {}, "too large to return; give --max-output"),
+    "too large": ("big.bin", bytes(10_000), {}, "too large to return; give the pool max_output="),
     "code": ("model.py", b"", {}, "give it another name"),
     "varying under a quorum": ("b.txt", b"", {"only": ["a.txt"]}, "as a quorum needs"),
 }

@@ -119,6 +119,8 @@ class CallComparer:
         self.jobs = builder.jobs
         self.reports = builder.reports
         self.writers = builder.writers
+        self.unsent_directories: set[str] = set()
+        """Those that the calls use by their absolute paths, where hosts may be writing too."""
         self._requests = builder.requests
         self._archives = builder.archives
 
@@ -138,8 +140,10 @@ class CallComparer:
     def run_locally(self, calls: Sequence[RemoteCall], beside: EarlySandbox | None = None) -> Trial:
         """Run *calls* in a fork of this process, with the sandbox *beside* running in parallel."""
         may_overlap = _may_overlap(self.settings, self.hosts)
-        trial = self._fork(
-            calls, beside.start_or_restart if beside and may_overlap else lambda: None
+        trial = self.launcher.run_in_fork(
+            [call.local_call for call in calls],
+            self.function.named_directories.outermost(),
+            beside.start_or_restart if beside and may_overlap else lambda: None,
         )
         if self._move_conflicting_output(trial):
             return self.run_locally(calls)
@@ -154,13 +158,11 @@ class CallComparer:
             return self.run_locally(calls)
         return trial
 
-    def run_once(self, calls: Sequence[RemoteCall]) -> Trial:
-        """Like :meth:`run_locally`, but leave the files that hosts have returned in their place."""
-        return self._observe(self._fork(calls, lambda: None))
-
-    def _fork(self, calls: Sequence[RemoteCall], meanwhile: Callable[[], object]) -> Trial:
-        named = self.function.named_directories.outermost()
-        return self.launcher.run_in_fork([call.local_call for call in calls], named, meanwhile)
+    def run_for_symptom(self, call: RemoteCall, identity: str) -> Trial:
+        """Run *call* here, until it has that symptom.  Files from hosts stay in their place."""
+        private = [*self.function.named_directories.outermost(), *self.unsent_directories]
+        trial = self.launcher.run_in_fork([call.local_call], private, awaited_symptom=identity)
+        return self._observe(trial)
 
     def _observe(self, trial: Trial) -> Trial:
         trial, seen = trial_files.observe_local_run(self.needs, trial, self._requests.is_allowed)

@@ -14,7 +14,7 @@ import re
 import signal
 import sys
 import time
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence, Set
 from contextlib import AbstractContextManager, closing, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -113,7 +113,7 @@ class Trial(NamedTuple):
     """The variables to which the import in a GPU job's sandbox has given the program's value."""
     had_hosts_view: bool = False
     """Whether the kernel has hidden the user's files from a sandbox."""
-    symptoms: Container[str] = ()
+    symptoms: Set[str] = frozenset()
     """The identities of those that the calls of a local trial have had."""
 
     @classmethod
@@ -393,6 +393,8 @@ class TrialLauncher:
     """Whether a sandbox gets no more time than the local run, which has no result to compare."""
     visible_paths: Sequence[str] | None = field(default=None, init=False)
     """If set, sandboxes get a host's view of the files, with these exceptions."""
+    local_symptoms: set[str] = field(default_factory=set, init=False)
+    """The identities of the symptoms that any local run has had."""
     on_slow_run: Callable[[float], None] | None = field(default=None, init=False)
     """Regularly receives for how many seconds a slow local run has lasted."""
 
@@ -413,6 +415,7 @@ class TrialLauncher:
         calls: Sequence[PoolCall],
         named_directories: Sequence[str],
         meanwhile: Callable[[], object] = lambda: None,
+        awaited_symptom: str = "",
     ) -> Trial:
         """Run *calls* in a fork of the program; it inherits all memory, so that is not limited.
 
@@ -421,11 +424,14 @@ class TrialLauncher:
         overlaid = self.function.live.runner.writable_directories
         overlaid = list(dict.fromkeys([*overlaid, *map(os.path.realpath, named_directories)]))
         seconds = _seconds_allowed()
-        options = TrialOptions(overlaid, 0 if seconds == math.inf else int(seconds))
+        options = TrialOptions(
+            overlaid, 0 if seconds == math.inf else int(seconds), awaited_symptom
+        )
         options.save(self.function.state_directory)
         job_input = encode_job_input(self.function.name, calls, {})
         with self._start(self.function.local_archive, job_input, is_sandboxed=False) as running:
             trial = running.wait(meanwhile)
+        self.local_symptoms |= trial.symptoms
         if any(isinstance(error, MemoryError) for error in trial.output.exceptions.values()):
             raise OutOfMemory(self.function.name)
         was_cut_short = trial.seconds >= seconds

@@ -5,9 +5,9 @@ The first row that applies gives the :class:`Recurrence`:
 =====================================================================  ============
 On this computer, the call                                             The symptom
 =====================================================================  ============
-has the same symptom, at the same line                                 is harmless
+or another has had the same symptom, at the same line                  is harmless
 cannot run, or finds its own files of the host in its way              is unknown
-is still running, after three times its time on the host               is host-only
+is still running, after five times its time on the host                is host-only
 is still running, after less than that; or the host's has only ended   is unknown
 has ended, and the host's has raised                                   is host-only
 has ended, and has left the same result, files and printed output      is harmless
@@ -38,7 +38,7 @@ MIN_SECONDS = 20
 MAX_SECONDS = 120
 """The bounds of a local run's time limit."""
 
-_SLOWDOWN = 3
+_SLOWDOWN = 5
 """This computer may be slower than the host, by this factor."""
 
 _CERTAINLY_SOONER = 10
@@ -59,7 +59,7 @@ class SymptomVerdict(NamedTuple):
     """Why it is unknown."""
 
 
-_HARMLESS = SymptomVerdict(Recurrence.HARMLESS)
+HARMLESS = SymptomVerdict(Recurrence.HARMLESS)
 _HOST_ONLY = SymptomVerdict(Recurrence.HOST_ONLY)
 
 
@@ -72,6 +72,9 @@ def reason_not_to_try(comparer: CallComparer, returned: ReturnedCall, symptom: S
         return "the trial is skipped"
     if comparer.launcher.lacks_gpu:
         return "this computer has no GPU"
+    outputs = comparer.needs.outputs
+    if outputs.shared_directories or outputs.required_paths or returned.requirements.shares_home:
+        return "a second run could overwrite what the host has written to your disk"
     if returned.requirements.trial.is_incomplete and (symptom.seconds or 0) > MAX_SECONDS:
         return "that would take too long"
     return ""
@@ -85,20 +88,17 @@ def try_symptom(comparer: CallComparer, returned: ReturnedCall, symptom: Symptom
     seconds = math.ceil(min(max(needed, MIN_SECONDS), MAX_SECONDS))
     try:
         with time_limit(seconds, may_exceed_trial=True):
-            local = comparer.run_once([returned.call])
+            local = comparer.run_for_symptom(returned.call, symptom.identity)
             if symptom.identity in local.symptoms:
-                return _HARMLESS
+                return HARMLESS
             if not local.output.results:
                 return unknown("its process has not come to its end")
             if _is_in_own_way(comparer, returned, local):
                 return unknown("its files are here already")
             if local.was_cut_short:
-                is_past_symptom = seconds >= needed and symptom.kind != ENDED
-                return (
-                    _HOST_ONLY
-                    if is_past_symptom
-                    else unknown(f"it takes over {span_text(seconds)}")
-                )
+                if seconds >= needed and symptom.kind != ENDED:
+                    return _HOST_ONLY
+                return unknown(f"it takes over {span_text(seconds)}")
             return _judge_ended(comparer, returned, symptom, local)
     except (ConfigurationError, EncodeError, OutOfMemory):
         return unknown("it cannot run here now")
@@ -120,13 +120,15 @@ def _judge_ended(
     if local.output.exceptions:
         return unknown(f"it raises {type(local.output.exceptions[0]).__name__} here")
     if symptom.kind == ENDED and local.seconds < _CERTAINLY_SOONER * (symptom.seconds or 0):
-        return _HARMLESS
+        return HARMLESS
     if not _has_left_otherwise(comparer, returned, local, local):
-        return _HARMLESS
-    again = comparer.run_once([returned.call])
+        return HARMLESS
+    again = comparer.run_for_symptom(returned.call, symptom.identity)
+    if symptom.identity in again.symptoms:
+        return HARMLESS
     if again.was_cut_short or not again.has_only_results:
         return unknown("it does not end in the same way each time")
-    return _HOST_ONLY if _has_left_otherwise(comparer, returned, local, again) else _HARMLESS
+    return _HOST_ONLY if _has_left_otherwise(comparer, returned, local, again) else HARMLESS
 
 
 def _has_left_otherwise(

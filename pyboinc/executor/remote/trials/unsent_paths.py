@@ -74,6 +74,7 @@ class UnsentPaths:
         for suspects in filter(None, [suspects_in(texts), spelled_out]):
             if self._passes_with(sorted(set(suspects.values())), archive, local, calls):
                 self.notes.append(_uses_paths(function.name, list(suspects)))
+                self.comparer.unsent_directories |= own_directories_of(suspects.values())
                 if not archive.requirements.starts_program:  # a host's own copy may have its data
                     self._require(set(suspects.values()), set(spelled_out.values()))
                 return
