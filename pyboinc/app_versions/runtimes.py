@@ -9,7 +9,6 @@ Python version.  An archive with any other digest is never unpacked.
 from __future__ import annotations
 
 import io
-import os
 import posixpath
 import re
 import sys
@@ -24,6 +23,7 @@ from urllib.request import url2pathname, urlopen
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.filesystem import disk
+from pyboinc.filesystem.user_cache import user_cache
 from pyboinc.messages.log import say
 
 RELEASES = "https://github.com/astral-sh/python-build-standalone/releases/download"
@@ -115,8 +115,7 @@ class Runtimes:
         self._python = python
         self._local_mirror = _local_mirror(mirror)
         self._base_url = (mirror or RELEASES).rstrip("/")
-        cache = os.environ.get("XDG_CACHE_HOME") or "~/.cache"
-        self._cache = Path(cache).expanduser() / "pyboinc" / "pythons"
+        self._cache = user_cache() / "pythons"
         self._checksum_file = _PINNED_CHECKSUMS
         if self._local_mirror is not None and (self._local_mirror / "SHA256SUMS").is_file():
             self._checksum_file = self._local_mirror / "SHA256SUMS"

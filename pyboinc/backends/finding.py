@@ -2,8 +2,8 @@
 
 Backends are imported only when opened, so that a run loads just the backend it uses.  A package
 that was written for an earlier release of PyBOINC keeps working: an adapter supplies the methods
-that have been added to the interface since, and a package whose backend is named "lab" takes
-precedence over the built-in backend of that name.
+that have been added to the interface since, and a package whose backend is named "lab" or "ssh"
+takes precedence over the built-in backend of that name.
 """
 
 from __future__ import annotations
@@ -29,6 +29,11 @@ Opener = Callable[[JobDirectory, Settings], Backend]
 BUILT_IN_LAB = "pyboinc-lab"
 """The name that selects the built-in lab backend even if a package has one named "lab"."""
 
+BUILT_IN_SSH = "pyboinc-ssh"
+
+_LONG_NAMES = {"lab": BUILT_IN_LAB, "ssh": BUILT_IN_SSH}
+"""The built-in backends that are selected by a setting of the same name."""
+
 
 def _open_class(name: str, directory: JobDirectory, settings: Settings) -> Backend:
     opener: Opener = resolve_name(f"pyboinc.backends.{name}")
@@ -46,6 +51,7 @@ _BUILT_IN: dict[str, Opener] = {
     "lab": partial(_open_class, "lab:LabBackend"),
     "local": _open_local,
     "simulated": partial(_open_class, "simulated:SimulatedBackend"),
+    "ssh": partial(_open_class, "ssh:SshBackend"),
 }
 
 
@@ -57,19 +63,21 @@ def _installed_backends() -> EntryPoints:
 
 def backend_name(settings: Settings) -> str:
     """Return the name by which :func:`find_backend` finds the backend that *settings* select."""
-    is_name_taken = settings.lab and "lab" in _installed_backends().names
-    return BUILT_IN_LAB if is_name_taken else settings.backend
+    name = settings.backend
+    is_selected = name in _LONG_NAMES and getattr(settings, name)
+    return _LONG_NAMES[name] if is_selected and name in _installed_backends().names else name
 
 
 def find_backend(name: str) -> Opener:
     """Return the function that opens the backend *name*; raises :class:`ConfigurationError`."""
-    if name in _BUILT_IN and name != "lab":
+    if name in _BUILT_IN and name not in _LONG_NAMES:
         return _BUILT_IN[name]
     installed = _installed_backends()
     if name in installed.names:
         return partial(_open_third_party, installed[name].load())
-    if name in ("lab", BUILT_IN_LAB):
-        return _BUILT_IN["lab"]
+    for short_name, long_name in _LONG_NAMES.items():
+        if name in (short_name, long_name):
+            return _BUILT_IN[short_name]
     names = sorted({*_BUILT_IN, *installed.names})
     similar_name = nearest(name, names)
     hint = f"; did you mean {similar_name!r}?" if similar_name else ""

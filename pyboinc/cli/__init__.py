@@ -34,7 +34,7 @@ COMMANDS_BY_TASK = {
     "Test and plan": ("simulate", "plan"),
     "Follow and debug a batch": ("status", "jobs", "errors", "output", "replay"),
     "Change a batch": ("rerun", "cancel", "clean"),
-    "Use your own computers": ("serve", "lab", "join"),
+    "Use your own computers": ("serve", "lab", "join", "host"),
     "Use a BOINC project": ("setup", "keygen", "build", "sign"),
     "Check your setup": ("config", "doctor"),
 }

@@ -122,6 +122,9 @@ class Settings:
 
     backend: str
     lab: bool
+    ssh: tuple[str, ...]
+    ssh_cores: int | None
+    debian_mirror: str
     project_dir: Path | None
     app: str
     batch_user: str | None
@@ -304,6 +307,13 @@ def load(
 
 def _choose_backend(values: Mapping[str, Any], origins: Mapping[str, str]) -> tuple[str, str]:
     """Return the name of the backend that runs the jobs, and the origin of that choice."""
+    # In a script or a file, `ssh` only sets the default, so that the same files can be simulated.
+    other = "lab" if values["lab"] else "backend"
+    if values["ssh"] and origins["ssh"] == "--ssh" and values[other] not in (None, "ssh"):
+        raise ConfigurationError(
+            f"--ssh sends the jobs to your computers, and {origins[other]} elsewhere; leave one "
+            "of them out"
+        )
     if values["lab"]:
         if values["backend"] not in (None, "lab"):
             raise ConfigurationError(
@@ -313,6 +323,8 @@ def _choose_backend(values: Mapping[str, Any], origins: Mapping[str, str]) -> tu
         return "lab", origins["lab"]
     if values["backend"] is not None:
         return values["backend"], origins["backend"]
+    if values["ssh"]:
+        return "ssh", origins["ssh"]
     # Naming a project selects the backend "boinc", unless only BOINC_PROJECT_DIR names it.  Many
     # administrators always have that variable in their environment, and a test run must not reach a
     # real project by accident.

@@ -34,6 +34,9 @@ class SettingKeywords(LimitKeywords, total=False):
 
     backend: str | None
     lab: bool | str | None
+    ssh: Iterable[str] | str | None
+    ssh_cores: int | str | None
+    debian_mirror: str | None
     project_dir: Path | str | None
     app: str | None
     batch_user: str | None

@@ -210,6 +210,21 @@ def file_names(value: object) -> tuple[str, ...]:
     return tuple(filter(None, (str(name).strip() for name in names)))
 
 
+def computers(value: object) -> tuple[str, ...]:
+    """Read the names of computers, like :func:`file_names`; ssh says which of them it knows."""
+    try:
+        return tuple(dict.fromkeys(file_names(value)))
+    except ValueError:
+        raise ValueError("is not a list of computers; give for example ws1,ann@ws2") from None
+
+
+def mirror(value: object) -> str:
+    """Read the URL of a mirror.  Its list of digests must be safe from changes on the way."""
+    if not (isinstance(value, str) and value.startswith(("https://", "file:///"))):
+        raise ValueError("is not a URL that begins with https:// or file:///")
+    return f"{value.rstrip('/')}/"
+
+
 def programs(value: object) -> tuple[str, ...]:
     """Read the names of programs and the specifications of packages, like :func:`file_names`."""
     advice = 'give names, absolute paths or packages with a version, as in ["bc", "xtb=6.7"]'

@@ -19,6 +19,8 @@ from pyboinc.config import limits, readers
 from pyboinc.faults.distributions import Latency
 from pyboinc.parsing import quantities
 
+DEBIAN_MIRROR = "https://deb.debian.org/debian/"
+
 
 @dataclass(frozen=True, slots=True)
 class Setting:
@@ -113,13 +115,40 @@ SETTINGS: tuple[Setting, ...] = (
         "backend",
         readers.word,
         default=None,
-        help="where the jobs run: local, lab, boinc, or one from an installed package",
+        help="where the jobs run: local, ssh, lab, boinc, or one from an installed package",
         metavar="NAME",
-        default_text="boinc if project_dir is given, else local",
+        default_text="ssh or boinc if ssh or project_dir is given, else local",
     ),
     _switch(
         "lab",
         "send the jobs to your lab's shared server (see pyboinc join)",
+        yields_to_program=True,
+    ),
+    Setting(
+        "ssh",
+        readers.computers,
+        default=(),
+        help="the computers that run the jobs, by the names under which ssh reaches them",
+        metavar="NAMES",
+        multiple=True,
+        yields_to_program=True,
+        default_text="none",
+    ),
+    Setting(
+        "ssh_cores",
+        readers.whole_number(1, 100_000),
+        default=None,
+        help="the most cores that jobs use on each of those computers",
+        metavar="N",
+        yields_to_program=True,
+        default_text="all",
+    ),
+    Setting(
+        "debian_mirror",
+        readers.mirror,
+        default=DEBIAN_MIRROR,
+        help="where BOINC's client is fetched for them, if neither they nor this computer has one",
+        metavar="URL",
         yields_to_program=True,
     ),
     Setting(
@@ -435,7 +464,16 @@ SETTINGS: tuple[Setting, ...] = (
     ),
 )
 
-EVERYDAY_SETTINGS = ("fresh", "workers", "lab", "boinc_clients", "failure_rate", "quorum", "quiet")
+EVERYDAY_SETTINGS = (
+    "fresh",
+    "workers",
+    "ssh",
+    "lab",
+    "boinc_clients",
+    "failure_rate",
+    "quorum",
+    "quiet",
+)
 """Help texts show these before the others."""
 
 BY_NAME: dict[str, Setting] = {setting.name: setting for setting in SETTINGS}

@@ -91,6 +91,10 @@ class JobPaths:
         return ServerPaths(self.state / "local")
 
     @cached_property
+    def private_lab(self) -> PrivateLabPaths:
+        return PrivateLabPaths(self.state / "ssh")
+
+    @cached_property
     def lab(self) -> LabPaths:
         return LabPaths(self.state)
 
@@ -127,6 +131,18 @@ class ServerPaths:
         self.shared_server_socket = root / "channel"
         #: the socket of earlier releases of ``pyboinc serve``, whose protocol is incompatible
         self.legacy_socket = root / "socket"
+
+
+class PrivateLabPaths:
+    """What the lab of a run with ``--ssh`` keeps in the job directory, below *root*."""
+
+    def __init__(self, root: Path) -> None:
+        #: held by the lab's process
+        self.lock = root / "lock"
+        #: the address and the key of the running lab, for commands such as ``pyboinc status``
+        self.access = root / "access.json"
+        #: has a directory with the name of the lab's project, and in that its copy of the batch
+        self.batches = root / "batches"
 
 
 class LabPaths:

@@ -10,6 +10,7 @@ computers run BOINC clients.  Masters submit batches of jobs over HTTP.  For exa
 The lab's pages and messages call a batch a *program*, and a host a *computer*.  The modules are:
 
     lab_server.py         the process and its web server
+    private_lab.py        the lab that a run with ``--ssh`` starts for itself
     account_manager.py    the protocol that attaches BOINC clients to projects
     manager_routes.py     serves that protocol, and the computers' preferences
     office_login.py       checks the office password in its requests

@@ -120,6 +120,10 @@ class Computers:
             presence.gpu_activity.observe_uptime(request.gpu_uptime, host.last_rpc)
         return host
 
+    def sender_of(self, request: SchedulerRequest) -> Host | None:
+        """Return the known computer that *request* comes from, without recording anything."""
+        return self.registry.find_known_host(self._account, request)
+
     def record_manager_request(self, request: ComputerRequest, host_id: int) -> Host | None:
         """Record a request to the account manager, and return its sender; None if no room.
 
@@ -183,13 +187,7 @@ class Computers:
         if self._has_work(host):
             return False
         self._presences.pop(host.name, None)
-        # Deleting the host with the highest ID would let a new computer get that ID.  So keep it,
-        # and only hide it by removing its label.
-        if host.id == max(self.registry.hosts):
-            host.label = ""
-            self.registry.save_host(host)
-        else:
-            self.registry.delete_host(host)
+        self.registry.forget_host(host)
         return True
 
     def change(self, host: Host) -> None:

@@ -211,6 +211,13 @@ class HostedBatch(DatabaseBackend):
                     self.project.held_results.detach(host)
                     self.dispatcher.forget(host)
 
+    def take_back_from(self, name: str) -> None:
+        """Give the tasks of the computer *name*, which has left, to others."""
+        with self.transaction():
+            self.project.held_results.take_back(name)
+            if host := self._lab.computers.registry.host_named(name):
+                self.dispatcher.forget(host)
+
     # The master's commands.
 
     def begin_batch(self, token: str) -> str:

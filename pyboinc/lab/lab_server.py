@@ -19,7 +19,8 @@ import gc
 import resource
 import signal
 import time
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -76,15 +77,15 @@ _STANDBY_MINUTES = 15
 class LabOptions:
     """The flags of ``pyboinc lab``."""
 
-    serve: str | None
-    public_url: str | None
-    tls_certificate: Path | None
-    tls_key: Path | None
-    project: Path | None
-    batch_user: str | None
-    signing_key: Path | None
-    hours: tuple[int, int] | None
-    while_in_use: bool
+    serve: str | None = None
+    public_url: str | None = None
+    tls_certificate: Path | None = None
+    tls_key: Path | None = None
+    project: Path | None = None
+    batch_user: str | None = None
+    signing_key: Path | None = None
+    hours: tuple[int, int] | None = None
+    while_in_use: bool = False
     conda_channel: str | None = None
 
 
@@ -123,6 +124,7 @@ class Lab:
         listener = listen_for_clients(path / "address", host, port)
         port = listener.getsockname()[1]
         address = Address(host, port, options.public_url or "", bool(certificate))
+        self.address = address
         self.url = address.url
         self._address_watch = AddressWatch(address)
         commands.announce(path, address)  # tells the administrator's commands where to connect
@@ -136,27 +138,27 @@ class Lab:
         self._connections = Connections(certificate)
         transfers = Transfers(self._connections)
         wrong_passwords = WrongPasswords(self._connections)
-        self._project = LabProject(path, address, lambda: self.keys.office_password)
-        hosting = Hosting(self._project, transfers, wrong_passwords)
-        self._batches = BatchManager(path, hosting, real, self.keys.is_invited, space)
-        self._scheduler = LabScheduler(self._project, self._batches)
-        self._monitor = Monitor(path, self._project, self._batches)
+        self.project = LabProject(path, address, lambda: self.keys.office_password)
+        hosting = Hosting(self.project, transfers, wrong_passwords)
+        self.batches = BatchManager(path, hosting, real, self.keys.is_invited, space)
+        self.scheduler = LabScheduler(self.project, self.batches, self.keys.invited)
+        self._monitor = Monitor(path, self.project, self.batches)
         schedule = Schedule(*(options.hours or (0, 0)), options.while_in_use)
-        administration = Administration(path, self._project, self._batches, schedule)
-        page = StatusPage(
-            self.keys, self._batches, administration, hosting, urlsplit(self.url).path
-        )
-        project_routes = ProjectRoutes(hosting, self._batches, self._scheduler, urls, page.viewer)
+        administration = Administration(path, self.project, self.batches, schedule)
+        page = StatusPage(self.keys, self.batches, administration, hosting, urlsplit(self.url).path)
+        project_routes = ProjectRoutes(hosting, self.batches, self.scheduler, urls, page.viewer)
         add_package_command = shell_quote("pyboinc", "lab", "add-packages", path)
         self._packages = ProgramPackages(
-            path, self._project, add_package_command, options.conda_channel
+            path, self.project, add_package_command, options.conda_channel
         )
-        api = MasterApi(self.keys, self._batches, self._packages, transfers, wrong_passwords)
+        api = MasterApi(
+            self.keys, self.project, self.batches, self._packages, transfers, wrong_passwords
+        )
         manager_routes = ManagerRoutes(
-            self._project,
-            self._batches,
+            self.project,
+            self.batches,
             urls,
-            Attachments(self._project, self._batches, urls, real_account),
+            Attachments(self.project, self.batches, urls, real_account),
             OfficeLoginSchema(self.keys, transfers, wrong_passwords),
             ClientPreferences(options.hours, options.while_in_use, real is not None),
             url_signing_key,
@@ -166,20 +168,13 @@ class Lab:
 
     async def serve(self) -> None:
         """Serve until SIGINT, SIGTERM or SIGHUP."""
-        log.info("the lab starts at %s", self.url)
-        polling = asyncio.create_task(self._poll())
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            asyncio.get_running_loop().add_signal_handler(number, polling.cancel)
-        self._standby.start(self._listeners, self._tls_files)
-        try:
-            async with self._connections.serve(self._site.make_app(self.url), *self._listeners):
-                with suppress(asyncio.CancelledError):
-                    await polling
-            hosts = await self._project.run(self._project.computers.all)
-        finally:
-            await self._batches.close()
-            self._project.close()
-        log.info("the lab stops")
+        async with self.running() as polling:
+            for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+                asyncio.get_running_loop().add_signal_handler(number, polling.cancel)
+            self._standby.start(self._listeners, self._tls_files)
+            with suppress(asyncio.CancelledError):
+                await polling
+        hosts = self.project.computers.all()
         # Skipped after an exception, so that the standby then answers without a time limit.
         if any(host.last_rpc > time.time() - SILENT_SECONDS for host in hosts):
             pid = self._standby.take_over(60.0 * _STANDBY_MINUTES)
@@ -190,24 +185,38 @@ class Lab:
         else:
             self._standby.dismiss()
 
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[asyncio.Task[None]]:
+        """Serve during the context, without a standby.  Its task ends only if the lab fails."""
+        log.info("the lab starts at %s", self.url)
+        polling = asyncio.create_task(self._poll())
+        try:
+            async with self._connections.serve(self._site.make_app(self.url), *self._listeners):
+                yield polling
+        finally:
+            polling.cancel()
+            await self.batches.close()
+            self.project.close()
+        log.info("the lab stops")
+
     async def _poll(self) -> None:
-        await self._project.run(self._project.software.refresh)
-        await self._batches.resume()
+        await self.project.run(self.project.software.refresh)
+        await self.batches.resume()
         self._monitor.start()
         last_error = ""
         default_threshold, *_ = gc.get_threshold()
         while True:
-            host_count = len(self._project.computers.registry.hosts)
+            host_count = len(self.project.computers.registry.hosts)
             gc.set_threshold(max(default_threshold, host_count * _GC_THRESHOLD_PER_HOST))
             await asyncio.sleep(max(_POLL_SECONDS, host_count * _POLL_SECONDS_PER_HOST))
             if warning := self._address_watch.news():
                 say(f"pyboinc: {warning}")
-            await self._batches.poll()
-            await self._packages.serve_new_platforms(self._batches.open_batches())
-            await self._project.run(self._monitor.review)
-            await self._project.run(self._scheduler.review)
+            await self.batches.poll()
+            await self._packages.serve_new_platforms(self.batches.open_batches())
+            await self.project.run(self._monitor.review)
+            await self.project.run(self.scheduler.review)
             try:
-                await self._project.run(self._project.software.refresh)
+                await self.project.run(self.project.software.refresh)
             except (PyboincError, OSError) as error:
                 if str(error) != last_error:
                     last_error = str(error)

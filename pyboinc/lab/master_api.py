@@ -48,6 +48,7 @@ from pyboinc.lab import master_requests as requests
 from pyboinc.lab.access_keys import AccessKeys
 from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.lab_batch import NOT_STARTED, LabBatch
+from pyboinc.lab.lab_project import LabProject
 from pyboinc.lab.master_schema import (
     MAX_COMMAND_BYTES,
     MasterMessage,
@@ -64,6 +65,7 @@ from pyboinc.lab.program_packages import ProgramPackages
 from pyboinc.lab.real_project import NO_SIGNING_KEY, OWN_COMPARE_NOTE
 from pyboinc.lab.upload_check import MAX_CHECKED_BYTES, upload_check_route
 from pyboinc.messages.log import log
+from pyboinc.server.scheduler.keys import same_secret
 from pyboinc.server.web.routes import Audience, Route
 from pyboinc.server.web.schemas import Fields, PassThrough
 from pyboinc.server.web.transfers import Transfers
@@ -93,6 +95,7 @@ class MasterApi:
     def __init__(
         self,
         keys: AccessKeys,
+        project: LabProject,
         batches: BatchManager,
         packages: ProgramPackages,
         transfers: Transfers,
@@ -101,6 +104,7 @@ class MasterApi:
         self._transfers = transfers
         self._wrong_passwords = wrong_passwords
         self._keys = keys
+        self._project = project
         self._batches = batches
         self._packages = packages
         self._sessions: dict[LabBatch, MasterSession] = {}
@@ -152,7 +156,10 @@ class MasterApi:
         person = await self.authenticate(request)
         master = request.headers.get("PyBOINC-Master", "")
         try:
-            body = await self._answer(person, master, message)
+            if isinstance(message.fields, requests.Greeting) and message.fields.lends_computers:
+                body = await self._open_account(request, person, message.fields.office_password)
+            else:
+                body = await self._answer(person, master, message)
         except RejectedRequest:
             raise
         # The archive could not be signed for the lab's BOINC project.  The error's own advice is
@@ -172,6 +179,20 @@ class MasterApi:
             text = f"the lab met an internal error, {error!r}; tell its administrator"
             return error_response(BackendError(text))
         return web.Response(body=body, content_type="application/octet-stream")
+
+    async def _open_account(self, request: web.Request, person: str, password: str | None) -> _Body:
+        """Return the project and the account key for the computers that *person* lends."""
+        if self._batches.has_real_project:
+            raise ConfigurationError(
+                "this lab forwards its jobs to a BOINC project, so it takes no lent computers; "
+                "attach them with the command that its administrator has"
+            )
+        keys = self._project.account_keys
+        if password is not None and not same_secret(password, self._keys.office_password):
+            await self._wrong_passwords.log_and_delay(request, "office password")
+            raise ConfigurationError("that is not the lab's office password; ask its administrator")
+        key = keys.for_member(person) if password is None else keys.current()
+        return pack({"project": self._project.name, "account_key": key})
 
     async def _answer(self, person: str, master: str, message: MasterMessage[Any]) -> _Body:
         fields = message.fields

@@ -70,6 +70,10 @@ class Greeting(Fields, frozen=True):
     """Checks the key and the protocol version, and asks what the lab's computers offer."""
 
     protocol: Count = PROTOCOL
+    #: whether ``pyboinc host`` asks for an account key; it is for the member's own jobs, unless
+    #: the request has the office password
+    lends_computers: bool = False
+    office_password: Annotated[str, Meta(max_length=200)] | None = None
 
 
 class BatchRequest(Fields, frozen=True, kw_only=True):

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property
-from typing import cast
+from typing import NamedTuple, cast
 from zlib import crc32
 
 from pyboinc.backend_api import NOTE
@@ -60,10 +60,23 @@ _LOAD_TOLERANCE = 1e-9
 """Allows for rounding errors when the shares of a computer are added up to 1."""
 
 
-class LabScheduler:
-    """Answers the scheduler requests of all computers, for all of the lab's *batches*."""
+class _Access(NamedTuple):
+    """What an account key allows: any job if it *is_current*, or only those of one *member*."""
 
-    def __init__(self, project: LabProject, batches: BatchManager) -> None:
+    is_current: bool
+    member: str | None = None
+
+
+class LabScheduler:
+    """Answers the scheduler requests of all computers, for all of the lab's *batches*.
+
+    *invited* lists the members, each of whom may lend computers that take only their own jobs.
+    """
+
+    def __init__(
+        self, project: LabProject, batches: BatchManager, invited: Callable[[], list[str]] = list
+    ) -> None:
+        self._invited = invited
         self._project = project
         self._batches = batches
         self._shares = {processor: FairShare() for processor in Processor}
@@ -92,43 +105,65 @@ class LabScheduler:
     def answer(self, request: SchedulerRequest, reply: SchedulerReply) -> SchedulerReply:
         """Fill in the empty *reply* to *request*; all changes to jobs are committed first."""
         project = self._project
-        if not self._is_authorized(request):
+        access = self._access_of(request.authenticator)
+        if not (access.is_current or self._has_earlier_key(request)):
             reason = "Invalid account key. Attach this computer with the lab's account manager"
             reply.refuse(reason, DELAY_AFTER_REFUSAL)
+        elif request.is_goodbye:
+            if access.is_current and (host := project.computers.sender_of(request)):
+                self.dismiss(host, access.member)
         elif host := project.computers.record_scheduler_request(request):
             share = max(request.resource_share, MIN_LAB_RESOURCE_SHARE)
-            self._answer_host(host, replace(request, resource_share=share), reply)
+            self._answer_host(host, replace(request, resource_share=share), reply, access)
             project.computers.save()
         else:
             reply.refuse("There are too many hosts now; try again later", DELAY_AFTER_REFUSAL)
         return reply
 
-    def _is_authorized(self, request: SchedulerRequest) -> bool:
-        """Check the account key, which changes with the lab's password.
+    def dismiss(self, host: Host, member: str | None = None) -> None:
+        """Resend the jobs of a *host* that has left, and take it off the list of computers."""
+        for batch in self._batches_of(member).values():
+            with suppress(PyboincError):  # it is paused, and later makes backups
+                batch.take_back_from(host.name)
+        if not (host.is_removed or self._batches.has_closed_work()):
+            self._project.computers.forget(host)
+            self._project.computers.save(is_forced=True)
 
-        A key from an earlier password is accepted only from a host that the lab already knows.
-        """
+    def _access_of(self, key: str) -> _Access:
         keys = self._project.account_keys
-        key = request.authenticator
         if keys.is_current(key):
-            return True
-        host = self._project.computers.registry.hosts.get(request.hostid)
-        return keys.is_valid(key) and host is not None and host.resembles(request)
+            return _Access(is_current=True)
+        member = keys.member_with(key, self._invited())
+        return _Access(member is not None, member)
 
-    def _answer_host(self, host: Host, request: SchedulerRequest, reply: SchedulerReply) -> None:
+    def _has_earlier_key(self, request: SchedulerRequest) -> bool:
+        """A key from an earlier password is accepted only from a host that the lab knows."""
+        host = self._project.computers.registry.hosts.get(request.hostid)
+        is_valid = self._project.account_keys.is_valid(request.authenticator)
+        return is_valid and host is not None and host.resembles(request)
+
+    def _batches_of(self, member: str | None) -> dict[LabProgram, HostedBatch]:
+        batches = self._batches.hosted()
+        return {
+            program: batches[program] for program in batches if member in (None, program.person)
+        }
+
+    def _answer_host(
+        self, host: Host, request: SchedulerRequest, reply: SchedulerReply, access: _Access
+    ) -> None:
         reply.account_name = "office"
         if host.id != request.hostid:
             reply.host_id = host.id
         if not request.has_code_sign_key:
             reply.code_sign_key = self._project.software.code_sign_key.public
-        batches = self._batches.hosted()
+        batches = self._batches_of(access.member)
         computers = self._project.computers
         presence = computers.presence(host)
         if any(batch.project.jobs.has_gpu_jobs for batch in batches.values()):
             computers.reserve_gpus()
         if presence.is_gpu_suspended or not (host.gpus and computers.are_gpus_reserved):
             request = replace(request, gpu_work_seconds=0.0)
-        no_work = self._reason_for_no_work(host, request)
+        no_work = self._reason_for_no_work(host, request, access)
         if no_work is not None:
             request = replace(request, work_seconds=0.0, gpu_work_seconds=0.0)
         by_prefix = _split_by_batch(request)
@@ -169,12 +204,14 @@ class LabScheduler:
         is_due = host.last_rpc >= batch.next_glances[host.id]
         return is_due or batch.dispatcher.has_backups_for(host)
 
-    def _reason_for_no_work(self, host: Host, request: SchedulerRequest) -> NoWork | None:
+    def _reason_for_no_work(
+        self, host: Host, request: SchedulerRequest, access: _Access
+    ) -> NoWork | None:
         """Return why *host* can't have any job, if there is a reason."""
         project = self._project
         obstacles = {
             NoWork.REMOVED: host.is_removed,
-            NoWork.OLD_PASSWORD: not project.account_keys.is_current(request.authenticator),
+            NoWork.OLD_PASSWORD: not access.is_current,
             NoWork.UNSUPPORTED_PLATFORM: project.software.version_for(request.platforms) is None,
             NoWork.SUSPENDED: project.computers.presence(host).is_suspended,
             NoWork.NOT_ASKING: not (request.work_seconds or request.gpu_work_seconds),

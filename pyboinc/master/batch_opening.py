@@ -266,10 +266,11 @@ class BatchOpener:
             # started before that, with the built-in one.
             record.backend = name
         if record.backend != name:
+            computers = record.serve_settings.get("ssh")
+            flags = shell_quote("--ssh", computers) if computers else f"--backend {record.backend}"
             raise CheckpointMismatch(
                 f"this batch was started with the backend {record.backend!r}, not with "
-                f"{name!r}: continue with --backend {record.backend}, "
-                "or start a new batch with --fresh"
+                f"{name!r}: continue with {flags}, or start a new batch with --fresh"
             )
         if not settings.accept_copy:
             accepting = with_settings(command, {"accept_copy": True})
@@ -307,6 +308,9 @@ class BatchOpener:
         settings = self.settings
         merge_settings(record, settings, self.is_pool)
         record.serve_settings = self._serving_flags() if settings.is_served else {}
+        if settings.backend == "ssh":
+            given = settings.given(["ssh", "ssh_cores"])
+            record.serve_settings = {name: format_value(value) for name, value in given.items()}
 
     def _serving_flags(self) -> dict[str, str]:
         """Return the settings for serving BOINC clients that were typed as flags, as text."""

@@ -37,6 +37,9 @@ NOWHERE = Path("/nowhere")
 VALUES: dict[str, st.SearchStrategy[Any]] = {
     "backend": st.sampled_from(["local", "boinc", "slurm"]),
     "lab": st.just(False),  # True would conflict with the values of "backend"
+    "ssh": st.just(()),  # likewise
+    "ssh_cores": st.integers(1, 1000),
+    "debian_mirror": st.sampled_from(["https://mirror.example.org/debian/", "file:///srv/debian/"]),
     "project_dir": st.sampled_from([Path("/srv/project"), Path("here")]),
     "app": st.sampled_from(["other_app", "stars"]),
     "batch_user": st.sampled_from(["7", "ada@example.org"]),
@@ -597,7 +600,7 @@ def test_settings_file_supports_every_value_type(tmp_path: Path) -> None:
     [
         ("sed = 1", "sed in .*pyboinc.toml: there is no such setting; did you mean seed"),
         ("[fault_rates]", "fault_rates in .*did you mean faults"),
-        ("zzz = 1", "choose from backend, lab, project_dir, .*faults, limits"),
+        ("zzz = 1", "choose from backend, lab, ssh, .*faults, limits"),
         ("[faults]\ncrsh = 1", r"\[faults\] in .*pyboinc.toml has no 'crsh'; did you mean crash"),
         ("[faults]\ncrash = 2", r"\[faults\] in .*fault crash: 2 is not a probability"),
         ("[limits]\nseed = 1", r"\[limits\] in .*has no 'seed'; choose from delay_bound"),
@@ -844,3 +847,28 @@ def test_reading_settings_loads_nothing_slow(tmp_path: Path) -> None:
 
     slow = {"argparse", "tomllib", "statistics", "random", "numpy", "json"}
     assert slow.isdisjoint(completed.stdout.split())
+
+
+@pytest.mark.parametrize(
+    ("argv", "environ", "backend"),
+    [
+        (["--ssh", "ws1"], {}, "ssh"),
+        ([], {"PYBOINC_SSH": "ws1", "PYBOINC_DIR": "/srv/project"}, "ssh"),
+        (["--backend", "simulated"], {"PYBOINC_SSH": "ws1"}, "simulated"),
+        (["--lab"], {"PYBOINC_SSH": "ws1"}, "lab"),
+    ],
+)
+def test_ssh_only_sets_the_default_backend(argv, environ, backend):
+    assert config.load(NOWHERE, argv=argv, environ=environ).backend == backend
+
+
+@pytest.mark.parametrize("environ", [{"PYBOINC_BACKEND": "local"}, {"PYBOINC_LAB": "1"}])
+def test_ssh_flag_is_never_ignored(environ):
+    with pytest.raises(ConfigurationError, match="leave one of them out"):
+        config.load(NOWHERE, argv=["--ssh", "ws1"], environ=environ)
+
+
+@pytest.mark.parametrize("flag", ["--debian-mirror=http://a.example.org/", "--ssh-cores=0"])
+def test_invalid_setting_for_ssh_is_refused(flag):
+    with pytest.raises(ConfigurationError, match=flag.partition("=")[0]):
+        config.load(NOWHERE, argv=[flag], environ={})

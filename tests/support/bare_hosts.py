@@ -58,6 +58,17 @@ _PREFERENCES = """<global_preferences>
 """
 
 
+def libraries_of(binaries: Iterable[str | Path]) -> dict[str, str]:
+    listing = subprocess.check_output(["ldd", *binaries], text=True)
+    return {path: path for path in re.findall(r"(/\S+) \(0x", listing)}
+
+
+def libraries_of_python() -> dict[str, str]:
+    """The Python that a test's lab sends is a copy of ours, which is not statically linked."""
+    extensions = Path(sysconfig.get_config_var("DESTSHARED")).glob("*.so")
+    return libraries_of([sys.executable, *extensions])
+
+
 class BareHost:
     """A host without Python, whose client keeps its data in the new *directory*."""
 
@@ -77,14 +88,7 @@ class BareHost:
             "/bin/sync": "/bin/true",  # the real one would wait for the files of all other tests
             "/etc/hosts": str(directory / "hosts"),
         }
-        self._add_libraries_of(programs.values())
-        # The Python that a test's lab sends is a copy of ours, which is not statically linked.
-        extensions = Path(sysconfig.get_config_var("DESTSHARED")).glob("*.so")
-        self._add_libraries_of([sys.executable, *extensions])
-
-    def _add_libraries_of(self, binaries: Iterable[str | Path]) -> None:
-        listing = subprocess.check_output(["ldd", *binaries], text=True)
-        self._files |= {path: path for path in re.findall(r"(/\S+) \(0x", listing)}
+        self._files |= libraries_of(programs.values()) | libraries_of_python()
 
     def install_python(self, package: ModuleType) -> None:
         """Give the host Debian's ``python3``, with only this *package*."""
@@ -93,7 +97,7 @@ class BareHost:
         self._files["/usr/bin/python3"] = str(python)
         self._files[library] = library
         self._files[f"/usr/lib/python3/dist-packages/{package.__name__}"] = package.__path__[0]
-        self._add_libraries_of([python, *Path(library).glob("lib-dynload/*.so")])
+        self._files |= libraries_of([python, *Path(library).glob("lib-dynload/*.so")])
 
     def _command_line(self, *command: str) -> list[str]:
         options = ["--unshare-all", "--share-net", "--die-with-parent", "--hostname", HOST_NAME]

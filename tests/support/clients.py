@@ -23,9 +23,9 @@ from pyboinc.slave.memory_use import without_peak_lines
 PROJECT = "127.0.0.1_test"
 
 
-def until(happens: Callable[[], Any]) -> Any:
+def until(happens: Callable[[], Any], seconds: float = TIMEOUT) -> Any:
     """Call *happens* until it returns a true value, and return that value.  Fail on timeout."""
-    deadline = time.monotonic() + TIMEOUT
+    deadline = time.monotonic() + seconds
     while not (result := happens()):
         assert time.monotonic() < deadline, "it did not happen"
         time.sleep(0.005)

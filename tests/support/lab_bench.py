@@ -43,6 +43,7 @@ class LabBench:
         self.path = path
         self.now = time.time()
         self.password = "password"
+        self.invited = ["ann", "bob"]
         monkeypatch.setattr(BatchJobs, "now", lambda _: self.now)
         clock = Mock(time=lambda: self.now, monotonic=lambda: self.now)
         for module in (administration, attachments, computers, monitor, status):
@@ -56,7 +57,7 @@ class LabBench:
     def _open(self) -> None:
         self.project = LabProject(self.path, Address("127.0.0.1", 8080), lambda: self.password)
         self.batches = BatchManager(self.path, Hosting(self.project, Mock(), Mock()), None)
-        self.scheduler = LabScheduler(self.project, self.batches)
+        self.scheduler = LabScheduler(self.project, self.batches, lambda: self.invited)
         self.call(self.project.software.refresh)
         self._runner.run(self.batches.resume())
         parts = self.path, self.project, self.batches

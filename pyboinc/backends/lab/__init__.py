@@ -110,9 +110,7 @@ class LabBackend(Backend):
         # The master's ID begins with a hash of this location.  By that, the lab recognizes a
         # restarted master, and lets it take over the batch at once.
         location = f"{os.uname().nodename} {copies.inode_of(directory.state)}"
-        self._client = LabApiClient(
-            load_membership(), f"{checksum(location.encode())}-{os.getpid()}"
-        )
+        self._client = self._make_client(f"{checksum(location.encode())}-{os.getpid()}")
         self._max_backups = settings.given(["max_backups"]).get("max_backups")
         self._inbox = FileReceiver(directory)
         self._session: _BeginReply | None = None
@@ -132,6 +130,9 @@ class LabBackend(Backend):
         self._counts = Counts()
         self._command_count = 0
         self.first_errors: list[str] = []
+
+    def _make_client(self, master_id: str) -> LabApiClient:
+        return LabApiClient(load_membership(), master_id)
 
     # Submitting.
 

@@ -101,14 +101,22 @@ class LabApiClient:
     """Sends requests to *lab* on behalf of the running program that has this *program_id*."""
 
     def __init__(self, lab: JoinedLab, program_id: str) -> None:
-        self._url = lab.url
-        self._http_headers = {"Authorization": f"Bearer {lab.key}", "PyBOINC-Master": program_id}
+        self._lab = lab
+        self._program_id = program_id
         self._pending_poll: _Exchange | None = None
         self._reported_outage: type[LabUnreachable] | None = None
 
+    def _locate(self) -> JoinedLab:
+        return self._lab
+
+    def _send(self, path: str, fields: Mapping[str, Any], data: RequestData = b"") -> _Exchange:
+        self._lab = lab = self._locate()
+        headers = {"Authorization": f"Bearer {lab.key}", "PyBOINC-Master": self._program_id}
+        return _Exchange(lab.url, path, headers, pack(fields), data)
+
     def request(self, path: str, fields: Mapping[str, Any], data: RequestData = b"") -> Message:
         """Send a request, and return the response; raises :class:`LabUnreachable`."""
-        return self._finish(_Exchange(self._url, path, self._http_headers, pack(fields), data))
+        return self._finish(self._send(path, fields, data))
 
     def request_with_retries(
         self, path: str, fields: Mapping[str, Any], data: RequestData = b""
@@ -138,7 +146,7 @@ class LabApiClient:
         """
         try:
             if self._pending_poll is None:
-                self._pending_poll = _Exchange(self._url, path, self._http_headers, pack(fields))
+                self._pending_poll = self._send(path, fields)
             if self._pending_poll.wait(seconds):
                 exchange = self._pending_poll
                 self._pending_poll = None
@@ -175,13 +183,17 @@ class LabApiClient:
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
             # The lab sends this kind of error if it can't use the batch's files, as on a full disk.
             is_paused = message is not None and message.fields.get("kind") == "JobDirectoryError"
-            raise (LabPaused if is_paused else LabUnreachable)(self._url, explanation)
+            raise (LabPaused if is_paused else LabUnreachable)(self._lab.url, explanation)
         if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
-            raise RequestTooLarge(self._url)
+            raise RequestTooLarge(self._lab.url)
         if status == HTTPStatus.REQUEST_TIMEOUT:
-            raise LabUnreachable(self._url, "a request took too long to arrive; is the line slow?")
+            raise LabUnreachable(
+                self._lab.url, "a request took too long to arrive; is the line slow?"
+            )
         if message is None:
-            raise BackendError(f"{self._url} is not a PyBOINC lab: it answers with {explanation}")
+            raise BackendError(
+                f"{self._lab.url} is not a PyBOINC lab: it answers with {explanation}"
+            )
         # After an "expired" response the program has yet to begin again, so don't announce the end
         # of the outage until the next response.
         if self._reported_outage and not message.fields.get("expired"):

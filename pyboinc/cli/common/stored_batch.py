@@ -81,6 +81,7 @@ class StoredBatch:
         recorded = {
             "backend": record.backend,
             "lab": False,  # the recorded backend already says whether it is a lab
+            "ssh": (),  # only a master logs in to other computers
             "seed": record.seed,
             "max_output": record.max_output or None,
         }

@@ -81,7 +81,7 @@ def plan_like(path: Path, plan: Plan, takes_hosts: bool) -> PlanFromRun:
         gpus = batch.backend.host_gpus(since=0.0) if is_remote else {}
         shared_bytes, own_bytes = _sizes_of_large_files(batch, sample)
         # "project" is the simulator's model of a full BOINC server with PyBOINC's daemon.
-        scheduler = {"boinc": "project", "lab": "lab"}.get(batch.record.backend)
+        scheduler = {"boinc": "project", "lab": "lab", "ssh": "lab"}.get(batch.record.backend)
         is_pool = EXECUTOR_ORIGIN in batch.record.origins
     plan = replace(
         run.with_job_sizes(plan, measure_gflops()),

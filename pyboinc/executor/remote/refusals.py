@@ -27,7 +27,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
-from copy import copy
 from types import TracebackType
 from typing import Any, TypeVar
 from weakref import WeakSet
@@ -209,7 +208,10 @@ class Refusals:
 
 def copy_error(error: _Error) -> _Error:
     """Copy a refusal that affects several calls, so that each call has its own traceback."""
-    duplicate = copy(error)
+    # An error's constructor may take other arguments than its `args`, which `copy` would pass.
+    duplicate = type(error).__new__(type(error), *error.args)
+    duplicate.args = error.args
+    vars(duplicate).update(vars(error))
     duplicate.__cause__ = error.__cause__
     return duplicate
 

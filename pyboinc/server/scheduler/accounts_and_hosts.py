@@ -192,7 +192,7 @@ class HostRegistry:
 
         Return None if the host is new, the table is full, and no idle host can be evicted.
         """
-        host = self._find_known_host(account, request) or self.add_host(account, has_work)
+        host = self.find_known_host(account, request) or self.add_host(account, has_work)
         if host is None:
             return None
         host.cpid = request.cpid
@@ -223,11 +223,20 @@ class HostRegistry:
     def save_host(self, host: Host) -> None:
         self._store.stage_statement(("host", host.id), _UPSERT_HOST, _host_values(host))
 
+    def forget_host(self, host: Host) -> None:
+        """Delete *host*.  The newest is only hidden, since a new computer would get its ID."""
+        if host.id == max(self.hosts):
+            host.label = ""
+            host.last_rpc = 0.0
+            self.save_host(host)
+        else:
+            self.delete_host(host)
+
     def delete_host(self, host: Host) -> None:
         del self.hosts[host.id]
         self._delete_row("host", host.id)
 
-    def _find_known_host(self, account: Account, request: SchedulerRequest) -> Host | None:
+    def find_known_host(self, account: Account, request: SchedulerRequest) -> Host | None:
         """Return the host that sent *request*, or None if it is new.
 
         A client numbers its requests.  If that counter has not advanced, there are two possible

@@ -99,6 +99,14 @@ class HeldResults:
             job = self._jobs.job(result.workunit)
             self._jobs.apply(job, *detach(job.workunit, job.results, host.name, now))
 
+    def take_back(self, host: str) -> None:
+        """Resend the results of the named *host*, which has left through no fault of their jobs."""
+        for result in list(self._by_host.get(host, {}).values()):
+            self.remove(result)
+            job = self._jobs.job(result.workunit)
+            if job.results[result.instance].server_state == ServerState.IN_PROGRESS:
+                self._jobs.take_back(job, result)
+
     def expire_overdue(self) -> None:
         """Expire the results whose deadlines have passed, and update the copies of their rows."""
         now = self._jobs.now()

@@ -53,6 +53,12 @@ _FLOPS_WITHOUT_BENCHMARK = 1e9  # what a client reports until it has run its ben
 _MAX_MESSAGE_LENGTH = 4096
 _MAX_MEASURED = 1e15  # the limit on any measurement, so that a batch's totals stay finite
 
+GLIBC_PLATFORM = "pyboinc-glibc-"
+"""Precedes the host's version of glibc in a platform's name; a copied client reports its own."""
+
+GOODBYE = "pyboinc_goodbye"
+"""The flag in the request with which PyBOINC says that a client has stopped for good."""
+
 _BYTES = Number(0.0, 1e18)
 _GIGABYTE = 2**30  # the unit of BOINC's preferences
 _FILE_PRESENT = 1  # the status of a file that has been downloaded
@@ -74,6 +80,7 @@ _REQUEST_ELEMENTS: Declarations = {
     "platform_name": NAME,
     "work_req_seconds": SECONDS,
     "dont_send_work": FLAG,
+    GOODBYE: FLAG,
     "resource_share_fraction": Number(0.0, 1.0, default=1.0),
     **dict.fromkeys(_VERSION_ELEMENTS, ID),
 }
@@ -231,6 +238,7 @@ class SchedulerRequest:
     This includes the tasks of other projects.
     """
     reports_times: bool = False  # whether it lists those, which it does once it has been asked to
+    is_goodbye: bool = False
 
     def computed_tasks(self) -> set[str]:
         """Return the unfinished tasks without remaining time, whose outputs wait to be uploaded."""
@@ -270,7 +278,10 @@ def _make_request(
     preferences = scan(fields.get("working_global_preferences", ""), _PREFERENCE_ELEMENTS)
     times = scan(fields.get("time_stats", ""), _UPTIME_ELEMENTS)
     unfinished = fields.get("other_results", fields.get("in_progress_results"))
-    alternatives = map(_name_in, lists["alt_platform"][:_MAX_ALTERNATIVE_PLATFORMS])
+    alternatives = list(map(_name_in, lists["alt_platform"][:_MAX_ALTERNATIVE_PLATFORMS]))
+    if glibc := next((name for name in alternatives if name.startswith(GLIBC_PLATFORM)), ""):
+        alternatives.remove(glibc)
+        host["os_version"] = f"[libc {glibc.removeprefix(GLIBC_PLATFORM)}]"
     cpus = host["p_ncpus"]
     files = [scan(text, _STICKY_FILE_ELEMENTS) for text in lists["file_info"]]
     disk_usage = scan(fields.get("disk_usage", ""), _DISK_USAGE_ELEMENTS)
@@ -311,6 +322,7 @@ def _make_request(
         free_space=host["d_free"] if host["d_total"] else math.inf,
         seconds_remaining=dict(_seconds_remaining(fields.get("in_progress_results", ""))),
         reports_times="in_progress_results" in fields,
+        is_goodbye=bool(values[GOODBYE]),
     )
     return request if values["dont_send_work"] else _despite_pending_uploads(request)
 

@@ -92,6 +92,11 @@ class Scheduler:
                 "command that pyboinc serve prints",
                 DELAY_AFTER_REFUSAL,
             )
+        elif request.is_goodbye:
+            if host := self._registry.find_known_host(account, request):
+                self._held_results.take_back(host.name)
+                self._dispatcher.forget(host)
+                self._registry.forget_host(host)
         elif host := self._registry.find_or_add_host(account, request, self._held_results.at):
             reply.account_name = account.name
             reply.account_created = account.created

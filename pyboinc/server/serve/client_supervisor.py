@@ -20,7 +20,6 @@ from __future__ import annotations
 import fcntl
 import json
 import os
-import re
 import secrets
 import shutil
 import signal
@@ -34,6 +33,14 @@ from pathlib import Path
 
 from pyboinc import system
 from pyboinc.config.table import count_cores
+from pyboinc.server.clients.client_files import (
+    BACKOFF_OPTIONS,
+    ClientVersion,
+    attachment_files,
+    configuration_file,
+    parse_version,
+    preferences_file,
+)
 from pyboinc.slave.gpus import DEVICES_VARIABLE, ORDER_VARIABLE
 from pyboinc.system.lifetimes import become_subreaper, signal_when_parent_dies
 from pyboinc.system.polling import wait_readable
@@ -44,103 +51,12 @@ _POLL_SECONDS = 0.5  # between checks for dead clients
 _MAX_DEATHS = 5  # a client that dies more often is not started again
 _PATH = "/usr/local/bin:/usr/bin:/bin"
 
-ClientVersion = tuple[int, int, int]
-
-_BACKOFF_OPTIONS = (
-    "--sched_retry_delay_min",
-    "1",
-    "--sched_retry_delay_max",
-    "2",
-    "--pers_retry_delay_min",
-    "1",
-    "--pers_retry_delay_max",
-    "2",
-    "--master_fetch_interval",
-    "5",
-    "--master_fetch_retry_cap",
-    "1000",
-)
-"""Makes a client retry within seconds.
-
-By default it waits minutes after a failed task, and up to a day if the server is down.
-"""
-
-_OPTIONS = (*_BACKOFF_OPTIONS, *(["--insecure"] if system.HAS_BOINC_SANDBOX else []))
+_OPTIONS = (*BACKOFF_OPTIONS, *(["--insecure"] if system.HAS_BOINC_SANDBOX else []))
 """A Mac's client exits unless its directory belongs to BOINC's own users, or it has that flag."""
 
 _START_LOG = "start.txt"
 
-_CONFIGURATION_FILE = """\
-<cc_config>
-<log_flags><task>1</task><file_xfer>1</file_xfer><sched_ops>1</sched_ops></log_flags>
-<options>
-<allow_multiple_clients>1</allow_multiple_clients>
-<dont_contact_ref_site>1</dont_contact_ref_site>
-<no_info_fetch>1</no_info_fetch>
-<no_gpus>{no_gpus:d}</no_gpus>
-<skip_cpu_benchmarks>1</skip_cpu_benchmarks>
-<report_results_immediately>1</report_results_immediately>
-<max_file_xfers>32</max_file_xfers>
-<max_file_xfers_per_project>32</max_file_xfers_per_project>
-<suppress_net_info>1</suppress_net_info>
-<no_priority_change>1</no_priority_change>
-<fetch_on_update>1</fetch_on_update>
-<dont_use_vbox>1</dont_use_vbox>
-{docker}<ncpus>{cpus}</ncpus>
-</options>
-</cc_config>
-"""
-"""Makes a client talk only to the project, and run *cpus* tasks at a time."""
-
-_NO_DOCKER = "<dont_use_docker>1</dont_use_docker>\n"
-"""Keeps clients of version 8.2 or later from starting a container.
-
-Older clients don't get this option, because they would warn that they don't know it.
-"""
-
-_PREFERENCES_FILE = """\
-<global_preferences>
-<run_on_batteries>1</run_on_batteries><run_if_user_active>1</run_if_user_active>
-<suspend_cpu_usage>0</suspend_cpu_usage><max_ncpus_pct>100</max_ncpus_pct>
-<cpu_usage_limit>100</cpu_usage_limit><run_gpu_if_user_active>1</run_gpu_if_user_active>
-<leave_apps_in_memory>0</leave_apps_in_memory><disk_interval>1</disk_interval>
-<work_buf_min_days>0.1</work_buf_min_days>
-<work_buf_additional_days>0</work_buf_additional_days>
-<disk_max_used_gb>10</disk_max_used_gb><disk_min_free_gb>0.01</disk_min_free_gb>
-<disk_max_used_pct>100</disk_max_used_pct>
-<ram_max_used_busy_pct>90</ram_max_used_busy_pct>
-<ram_max_used_idle_pct>90</ram_max_used_idle_pct>
-</global_preferences>
-"""
-"""Keeps a client computing while the computer is in use."""
-
-_ACCOUNT_FILE = """\
-<account>
-    <master_url>{url}</master_url>
-    <authenticator>{key}</authenticator>
-</account>
-"""
-
-_STATE_FILE = """\
-<client_state>
-<core_client_major_version>{0}</core_client_major_version>
-<core_client_minor_version>{1}</core_client_minor_version>
-<core_client_release>{2}</core_client_release>
-<project>
-    <master_url>{url}</master_url>
-    <project_name></project_name>
-    <hostid>0</hostid>
-    <rpc_seqno>0</rpc_seqno>
-    <resource_share>100</resource_share>
-    <sched_rpc_pending>6</sched_rpc_pending>
-    <scheduler_url>{url}cgi</scheduler_url>
-</project>
-</client_state>
-"""
-"""Pretends that the client has already fetched the project's page, which saves a few seconds.
-
-``sched_rpc_pending`` makes it contact the scheduler at once; 6 is BOINC's ``RPC_REASON_INIT``.
-"""
+_PREFERENCES = preferences_file(checkpoint_seconds=1, disk_gigabytes=10)
 
 
 @dataclass
@@ -159,23 +75,18 @@ class Client:
         if not marker.exists() or marker.read_text() != f"{url}\n{key}\n":
             self._make_directory(url, key, version)
             marker.write_text(f"{url}\n{key}\n")
-        docker = _NO_DOCKER if version is None or version >= (8, 2, 0) else ""
-        configuration = _CONFIGURATION_FILE.format(
-            cpus=cpus, docker=docker, no_gpus=not self.uses_gpus
-        )
+        options = {
+            "no_gpus": int(not self.uses_gpus),
+            "suppress_net_info": 1,
+            "no_priority_change": 1,
+        }
+        configuration = configuration_file(cpus, version, options)
         (self.directory / "cc_config.xml").write_text(configuration)
 
     def _make_directory(self, url: str, key: str, version: ClientVersion | None) -> None:
         shutil.rmtree(self.directory, ignore_errors=True)
         self.directory.mkdir(parents=True)
-        # The name of the account file contains the URL, escaped as a BOINC client would do it.
-        escaped_url = re.sub(r"[^A-Za-z0-9.\-_]", "_", url.partition("://")[2]).rstrip("_")
-        files = {
-            "global_prefs_override.xml": _PREFERENCES_FILE,
-            f"account_{escaped_url}.xml": _ACCOUNT_FILE.format(url=url, key=key),
-        }
-        if version is not None:
-            files["client_state.xml"] = _STATE_FILE.format(*version, url=url)
+        files = {"global_prefs_override.xml": _PREFERENCES, **attachment_files(url, key, version)}
         for name, text in files.items():
             (self.directory / name).write_text(text)
 
@@ -241,8 +152,7 @@ def _version_of(program: str) -> ClientVersion | None:
     output = subprocess.run(
         [program, "--version"], capture_output=True, text=True, check=False, timeout=30
     ).stdout
-    match = re.match(r"\s*([0-9]+)\.([0-9]+)\.([0-9]+)", output)
-    return (int(match[1]), int(match[2]), int(match[3])) if match else None
+    return parse_version(output)
 
 
 def keep_running(clients: Sequence[Client], pipe: int) -> None:

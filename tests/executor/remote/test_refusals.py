@@ -14,8 +14,9 @@ from pool_files import script
 from served_masters import install_keys
 from variants import sweep_only
 
+from pyboinc.backends.lab.api_client import LabUnreachable
 from pyboinc.errors import ConfigurationError, JobsFailed
-from pyboinc.executor.remote.refusals import Refusals
+from pyboinc.executor.remote.refusals import Refusals, copy_error
 
 
 @pytest.mark.parametrize(
@@ -185,3 +186,14 @@ def test_only_an_explicit_exit_code_is_the_scripts_choice(
     command = [sys.executable, "fit.py", str(is_observed)]
     ran = run_untraced(command, tmp_path)
     assert ran.stdout == f"{has_chosen}\n", ran.stderr
+
+
+def test_error_is_copied_whatever_its_constructor_takes():
+    error = LabUnreachable("http://lab/", "Connection refused")
+    duplicate = copy_error(error)
+    assert duplicate is not error
+    assert (type(duplicate), str(duplicate), duplicate.cause) == (
+        type(error),
+        str(error),
+        error.cause,
+    )

@@ -14,7 +14,8 @@ import pytest
 from masters import TIMEOUT, Workdir, waits_for_a_lock
 from served_masters import command_lines, install_keys
 
-from pyboinc.server.serve.client_supervisor import Client, ClientVersion, gpu_variables
+from pyboinc.server.clients.client_files import ClientVersion
+from pyboinc.server.serve.client_supervisor import Client, gpu_variables
 
 FAKE_CLIENT = """#!/bin/sh
 [ "$1" = --version ] && { echo "7.20.5 x86_64-pc-linux-gnu"; exit; }

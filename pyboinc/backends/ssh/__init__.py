@@ -1,0 +1,96 @@
+"""The backend that runs jobs on computers which the user reaches with ssh.
+
+It is the lab's backend, connected to a *private lab* (:mod:`pyboinc.lab.private_lab`).  That is
+started on first use.  Once there is work, it starts a BOINC client on each computer::
+
+    python sweep.py --ssh ws1,ws2
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+
+from pyboinc.backend_api.hosts import LAB, OWN_COMPUTERS, Hosts
+from pyboinc.backends.lab import LabBackend
+from pyboinc.backends.lab.api_client import LabApiClient, LabPaused, LabUnreachable
+from pyboinc.backends.lab.membership import JoinedLab
+from pyboinc.backends.ssh.lab_process import HAS_ENDED, PrivateLabLink
+from pyboinc.config import Settings
+from pyboinc.errors import BackendError, ConfigurationError
+from pyboinc.jobdir import JobDirectory
+from pyboinc.validation.output_rules import load_user_rules
+
+_HOSTS = replace(
+    LAB, label=OWN_COMPUTERS.label, destination=OWN_COMPUTERS.destination, take_environment=True
+)
+
+
+class SshBackend(LabBackend):
+    """Runs the batch of one job directory on the computers of the setting ``ssh``."""
+
+    def __init__(self, directory: JobDirectory, settings: Settings) -> None:
+        self._link = PrivateLabLink(directory, settings)
+        self._has_computers = bool(settings.ssh)
+        super().__init__(directory, settings)
+
+    def _make_client(self, master_id: str) -> LabApiClient:
+        return _PrivateLabClient(self._link, master_id)
+
+    def check_settings(self) -> None:
+        load_user_rules(self._directory.path)  # raises if app_types.py is broken
+        self._require_computers()
+
+    def describe_hosts(self) -> Hosts:
+        return _HOSTS
+
+    def offline_label(self) -> str | None:
+        return None
+
+    def begin_batch(self, token: str) -> str:
+        if not self._directory.run_record.abandoned:  # otherwise it is only to be cancelled
+            self._link.lend_computers()
+        return super().begin_batch(token)
+
+    def submit(self, first: int, last: int) -> None:
+        self._link.lend_computers()
+        super().submit(first, last)
+
+    def start(self) -> None:
+        self._require_computers()
+        self._link.lend_computers()
+        super().start()
+
+    def _count_at_hosts(self, query: str, greeting_field: str, since: float) -> dict[str, int]:
+        self._link.lend_computers()
+        return super()._count_at_hosts(query, greeting_field, since)
+
+    def _require_computers(self) -> None:
+        if not self._has_computers:
+            raise ConfigurationError("the backend ssh has no computers; name them with --ssh")
+
+    def wait(self, timeout: float) -> None:
+        self._link.show_news()
+        super().wait(timeout)
+
+    def close(self) -> None:
+        with suppress(BackendError):  # the lab has failed, which has been reported
+            super().close()
+        self._link.release()
+
+
+class _PrivateLabClient(LabApiClient):
+    """Starts the lab for its first request, and does not wait for one that has ended."""
+
+    def __init__(self, link: PrivateLabLink, master_id: str) -> None:
+        super().__init__(JoinedLab("", ""), master_id)
+        self._link = link
+
+    def _locate(self) -> JoinedLab:
+        return self._link.connect()
+
+    def _report_outage(self, error: LabUnreachable) -> None:
+        self._link.show_news()
+        if not (isinstance(error, LabPaused) or self._link.is_running):
+            raise BackendError(HAS_ENDED)
+        super()._report_outage(error)

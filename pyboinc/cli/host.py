@@ -1,0 +1,146 @@
+"""``pyboinc host``: lends computers to a lab or a served project, without root."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from pyboinc import config
+from pyboinc.backends.lab import PROTOCOL
+from pyboinc.backends.lab.api_client import LabApiClient
+from pyboinc.backends.lab.membership import load_membership
+from pyboinc.cli.common.options import ParsedBy, echo
+from pyboinc.config import readers
+from pyboinc.config.table import BY_NAME
+from pyboinc.errors import BackendError, ConfigurationError, PyboincError, RejectedRequest
+from pyboinc.messages.formatting import printable_line
+from pyboinc.messages.log import say
+
+if TYPE_CHECKING:
+    from pyboinc.server.clients.lent_hosts import Lending, ProjectLogin
+
+_ALL_MEMBERS_WARNING = (
+    "every member's jobs will run under your account, so they can read and change all that you "
+    "can there: your files, your ssh keys and your key for the lab"
+)
+
+
+@click.command(short_help="Lend computers to a lab or a served project.")
+@click.argument("names", metavar="[NAME]...", nargs=-1)
+@click.option("--ssh", "uses_ssh", is_flag=True, help="Lend the named computers, through ssh.")
+@click.option(
+    "--project",
+    nargs=2,
+    metavar="URL KEY",
+    help="Work for the project that `pyboinc serve` has printed, instead of your lab.",
+)
+@click.option(
+    "--cores",
+    metavar="N",
+    type=ParsedBy(BY_NAME["ssh_cores"].read),
+    help="The most cores that jobs use on each computer.",
+)
+@click.option(
+    "--all-members",
+    is_flag=True,
+    help=f"Ask for the lab's office password; {_ALL_MEMBERS_WARNING}.",
+)
+@click.option(
+    "--debian-mirror",
+    metavar="URL",
+    type=ParsedBy(readers.mirror),
+    help="Where BOINC's client is fetched, if neither this computer nor a lent one has it.",
+)
+@click.option("--remove", is_flag=True, help="Only remove PyBOINC's directory from the computers.")
+def command(
+    names: tuple[str, ...],
+    uses_ssh: bool,
+    project: tuple[str, str] | None,
+    cores: int | None,
+    all_members: bool,
+    debian_mirror: str | None,
+    remove: bool,
+) -> None:
+    """Run jobs on this computer until ^C, under your own account and at low priority.
+
+    It works for the lab that you have joined, and takes only your own jobs.  To lend other
+    computers: pyboinc host --ssh ws1 ws2
+    """
+    from pyboinc.server.clients.lent_hosts import Lending
+
+    if uses_ssh != bool(names):
+        raise ConfigurationError("name other computers after --ssh, as in: --ssh ws1 ws2")
+    if project and all_members:
+        raise ConfigurationError("--all-members is for a lab; leave it or --project out")
+    computers = readers.computers(",".join(names)) or (None,)
+    if remove:
+        return asyncio.run(_remove(computers))
+    login = _project_login(*project) if project else _lab_login(all_members)
+    mirror = debian_mirror or config.load(Path.cwd()).debian_mirror
+    lending = Lending(login, cores, mirror, lambda text, _: say(f"pyboinc: {text}"))
+    return asyncio.run(_lend(lending, computers))
+
+
+def _project_login(url: str, key: str) -> ProjectLogin:
+    from pyboinc.server.clients.lent_hosts import ProjectLogin
+
+    try:
+        return ProjectLogin(readers.url(url), readers.word(key))
+    except ValueError:
+        raise ConfigurationError(
+            "--project takes the URL and the key that `pyboinc serve` has printed"
+        ) from None
+
+
+def _lab_login(all_members: bool) -> ProjectLogin:
+    from pyboinc.server.clients.lent_hosts import ProjectLogin
+
+    lab = load_membership()
+    fields: dict[str, object] = {"protocol": PROTOCOL, "lends_computers": True}
+    if all_members:
+        say(f"pyboinc: {_ALL_MEMBERS_WARNING}")
+        fields["office_password"] = click.prompt("Office password", hide_input=True, err=True)
+    try:
+        reply = LabApiClient(lab, "host").request("/", fields).fields
+        return ProjectLogin(f"{lab.url}{reply['project']}/", reply["account_key"])
+    except (RejectedRequest, KeyError):
+        raise ConfigurationError(
+            "the lab's PyBOINC is too old for `pyboinc host`; ask its administrator to upgrade it"
+        ) from None
+
+
+async def _lend(lending: Lending, computers: Sequence[str | None]) -> None:
+    from pyboinc.server.clients.lent_hosts import NONE_USABLE
+
+    stopped = asyncio.Event()
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        asyncio.get_running_loop().add_signal_handler(number, stopped.set)
+    async with lending.of(computers, says_goodbye=True) as hosts:
+        failures = asyncio.gather(*(host.task for host in hosts), return_exceptions=True)
+        failures.add_done_callback(lambda _: stopped.set())
+        await stopped.wait()
+        if failures.done():
+            raise BackendError(NONE_USABLE)
+        say("pyboinc: stopping; unfinished jobs go to other computers")
+
+
+async def _remove(computers: Sequence[str | None]) -> None:
+    from pyboinc.server.clients.lent_hosts import Logins, remove_directory
+
+    logins = Logins()
+    failures = 0
+    for name in computers:
+        try:
+            path = await remove_directory(name, logins)
+        except PyboincError as error:
+            say(printable_line(f"pyboinc: {name or 'this computer'}: not removed: {error}"))
+            failures += 1
+        else:
+            echo(printable_line(f"Removed {path} from {name or 'this computer'}."))
+    if failures:
+        raise click.exceptions.Exit(1)

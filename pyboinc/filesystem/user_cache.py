@@ -1,0 +1,10 @@
+"""Locates the directory for what PyBOINC can fetch or build again."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+
+def user_cache() -> Path:
+    return Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser() / "pyboinc"

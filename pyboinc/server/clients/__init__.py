@@ -1,0 +1,19 @@
+"""Starts BOINC's real client on computers that have neither root, Python nor BOINC.
+
+Such a computer is *lent*: its client runs under the user's own account, and only for as long as a
+run with ``--ssh`` or the command ``pyboinc host`` lasts::
+
+    lending = Lending(ProjectLogin(url, key), max_cores, debian_mirror, report)
+    async with lending.of(["ws1", "ws2"], says_goodbye=True):
+        await stopped.wait()
+
+The modules are:
+
+    lent_hosts.py        starts each client, keeps it connected, and says goodbye for it
+    host_shell.py        a shell on this computer or, through ssh, on another
+    host.sh              what runs in that shell, and supervises the client
+    tunnel_gate.py       lets only those clients through their tunnels to the server
+    client_files.py      the files that configure a client; also for ``--boinc-clients``
+    client_copy.py       packs a client with its libraries, for a computer that has none
+    debian_packages.py   fetches those files, if this computer has none either
+"""

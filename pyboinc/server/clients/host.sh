@@ -1,0 +1,249 @@
+# The functions that lent_hosts.py calls in a POSIX shell on a lent computer.
+#
+# The shell has set $marker, which tells answers from whatever a login script prints.  The
+# computer's directory, $place, has the computer's name, because many computers may share a home:
+#
+#   lock         held by the keeper, a background process that supervises the client
+#   keeper       the owner of the lock, and the keeper's process ID
+#   connected    exists while the owner's heartbeats arrive
+#   client-*/    a copy of BOINC's client
+#   project-*/   the client's data directory for one project: its ID, cache and checkpoints
+
+umask 077
+base=${XDG_CACHE_HOME:-$HOME/.cache}/pyboinc/hosts
+place=$base/$(uname -n)
+keeper=
+
+SILENCE=15        # After so many seconds without a heartbeat, the connection counts as lost.
+MAX_DEATHS=5
+MIN_KILOBYTES=200000
+
+answer() {
+    printf '\n%s' "$marker"
+    printf '\t%s' "$@"
+    echo
+}
+
+fail() {
+    answer failed "$(printf %s "$*" | tr '\t\n' '  ')"
+    exit 1
+}
+
+# Runs a command in a subshell, and fails with the last line of its errors.
+check() {
+    errors=$("$@" 2>&1) || fail "cannot write to $place ($(printf %s "$errors" | tail -n 1));" \
+        "free some space, or set XDG_CACHE_HOME there"
+}
+
+write() {
+    printf %s "$2" > "$1.new" && mv "$1.new" "$1"
+}
+
+is_keeper() {
+    [ -n "$keeper" ] && [ "/proc/$keeper/cwd" -ef "$place" ]
+}
+
+describe() {
+    own=
+    command -v boinccmd > /dev/null && own=$(boinc --version 2> /dev/null < /dev/null)
+    answer ok "$(uname -n)" "$(uname -s)" "$(uname -m)" "$(getconf GNU_LIBC_VERSION 2> /dev/null)" \
+        "$(unset OMP_NUM_THREADS OMP_THREAD_LIMIT; nproc 2> /dev/null)" "$own"
+}
+
+# claim OWNER: takes the lock, unless this owner's keeper has outlived its connection.
+claim() {
+    for program in flock timeout tar gzip; do
+        command -v $program > /dev/null || fail "it lacks the program $program; install that"
+    done
+    check mkdir -p "$place"
+    [ -O "$base" ] && [ -O "$place" ] || fail "$base is another user's; set XDG_CACHE_HOME there"
+    check chmod 700 "$base"
+    cd "$place" && check touch lock && exec 9>> lock
+    owner=$1
+    flock -n 9
+    case $? in
+        0) ;;
+        1) wait_for_lock || return 0 ;;
+        *) fail "$place cannot be locked; set XDG_CACHE_HOME there to another disk" ;;
+    esac
+    keeper=
+    rm -f keeper connected
+    answer ok free
+}
+
+wait_for_lock() {
+    holder=
+    [ -f keeper ] && read -r holder keeper < keeper
+    if [ "$holder" = "$owner" ] && is_keeper; then
+        exec 9>&-
+        answer ok running
+        return 1
+    fi
+    if [ ! -e connected ]; then # its run has ended, or has lost the connection
+        is_keeper && kill "$keeper"
+        flock -w 20 9 && return 0
+    fi
+    keeper=
+    fail "another of your runs is using it; wait for that one, or stop it"
+}
+
+# enter DIRECTORY: chooses the client's data directory.
+enter() {
+    data=$place/$1
+    if [ ! -d "$data" ]; then
+        free=$(df -Pk . 2> /dev/null | { read -r _; read -r _ _ _ free _; echo "$free"; })
+        [ "${free:-$MIN_KILOBYTES}" -ge $MIN_KILOBYTES ] ||
+            fail "$place has only $((free / 1000)) MB free; free some space, or set XDG_CACHE_HOME there"
+        check mkdir "$data"
+    fi
+    if [ -s "$data/client_state.xml" ]; then answer ok used; else answer ok new; fi
+}
+
+# use_copy NAME: runs that copy in place of the computer's own client.
+use_copy() {
+    copy=$place/$1
+    if [ -d "$copy" ]; then answer ok present; else answer ok missing; fi
+}
+
+# receive_copy BYTES: answers, reads the copy from the shell's input, and answers again.
+receive_copy() {
+    rm -rf client-*
+    check mkdir client-new
+    answer ok
+    check unpack "$1"
+    check mv client-new "$copy"
+    answer ok
+}
+
+unpack() {
+    # After an error, the shell must not take the rest of the data for commands.
+    head -c "$1" | { tar -xzf - -C client-new; status=$?; cat > /dev/null; exit $status; }
+}
+
+# Replaces this shell with a program of BOINC's, in the data directory.
+exec_boinc() {
+    program=$1
+    shift
+    if [ -n "$copy" ]; then
+        # The loader expands $ORIGIN for each program, so no job finds these libraries.
+        set -- 'LD_LIBRARY_PATH=$ORIGIN/pyboinc-libraries' "$copy/$program" "$@"
+    else
+        set -- "$program" "$@"
+    fi
+    cd "$data" && exec $limit env -i PATH="$PATH" HOME="$data" LANG=C.UTF-8 \
+        ${CUDA_VISIBLE_DEVICES+"CUDA_VISIBLE_DEVICES=$CUDA_VISIBLE_DEVICES"} \
+        ${CUDA_DEVICE_ORDER+"CUDA_DEVICE_ORDER=$CUDA_DEVICE_ORDER"} "$@" < /dev/null 9>&-
+}
+
+control() {
+    (limit="timeout 10" && exec_boinc boinccmd --unix_domain "$@") > /dev/null 2>&1
+}
+
+client_version() {
+    [ -z "$copy" ] || check ln -sfn "$copy/loader" "$data/loader"
+    version=$( (exec_boinc boinc --version) 2>&1) ||
+        fail "BOINC's client does not run from $place ($version); set XDG_CACHE_HOME there"
+    answer ok "$version"
+}
+
+# put NAME TEXT: writes a file into the data directory.
+put() {
+    check write "$data/$1" "$2"
+    answer ok
+}
+
+# start URL SECONDS FLAG...: lets the client work, until SECONDS after the last heartbeat.
+start() {
+    url=$1 patience=$2
+    shift 2
+    if [ -z "$keeper" ]; then
+        # Where the copy has no certificates of its own, the client reads this file.
+        for file in /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt; do
+            [ -f $file ] && ln -sf $file "$data/ca-bundle.crt"
+        done
+        trap '' USR1 USR2 # until the keeper has set its own traps
+        # Without `exec`, the keeper would hold on to the connection's descriptors.
+        { exec < /dev/null > /dev/null 2>&1; keep "$@"; } &
+        keeper=$!
+        exec 9>&-
+        check write keeper "$owner $keeper
+"
+    else
+        kill -USR2 "$keeper" # the tunnel has another port now
+    fi
+    trap 'is_keeper && kill -USR2 "$keeper"' EXIT
+    trap exit HUP PIPE TERM
+    answer ok
+}
+
+beat() {
+    is_keeper || fail "BOINC's client keeps ending; see start.txt and stdoutdae.txt in $data"
+    kill -USR1 "$keeper"
+    answer ok "$(sed -n '/<host_cpid>/ { s/ *<[^>]*>//g; p; q; }' "$data/sched_request_"*.xml)"
+}
+
+stop() {
+    is_keeper && kill "$keeper"
+}
+
+await_end() {
+    [ -z "$keeper" ] || flock -w 20 lock true
+}
+
+remove() {
+    chmod -R u+w .
+    rm -rf client-* project-*
+    exec 9>&-
+    cd / && check rm -rf "$place"
+    answer ok "$place"
+}
+
+# The keeper.  USR1 is a heartbeat, USR2 says that the tunnel is gone, and TERM ends it.
+keep() {
+    silence=0 deaths=-1 client= network= is_ending=
+    trap 'silence=0' USR1
+    trap 'silence=$SILENCE network=' USR2
+    trap 'is_ending=yes' TERM
+    trap : HUP
+    while [ -z "$is_ending" ] && [ $silence -lt $((SILENCE + patience)) ]; do
+        if [ $silence -ge $SILENCE ]; then
+            go_offline
+        elif kill -0 "$client"; then
+            go_online
+        else
+            deaths=$((deaths + 1))
+            [ $deaths -le $MAX_DEATHS ] || break
+            (exec_boinc boinc "$@") > "$data/start.txt" 2>&1 &
+            client=$! network=
+            : > connected
+        fi
+        # A signal interrupts `wait`, but not a command in the foreground.
+        sleep 1 9>&- &
+        wait $! && silence=$((silence + 1))
+    done
+    rm -f connected
+    end_client
+}
+
+# Another user of this computer could take over the tunnel's port, so the client must not use it.
+go_offline() {
+    rm -f connected
+    [ "$network" = off ] || { control --set_network_mode never 1000000 && network=off; }
+}
+
+go_online() {
+    [ "$network" = on ] && return
+    : > connected
+    control --read_cc_config && control --set_network_mode always && network=on
+    control --project "$url" update
+}
+
+end_client() {
+    kill "$client"
+    seconds=0
+    while kill -0 "$client"; do
+        seconds=$((seconds + 1))
+        [ $seconds -lt 15 ] || kill -KILL "$client"
+        sleep 1 9>&-
+    done
+}

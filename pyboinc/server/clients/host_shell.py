@@ -1,0 +1,184 @@
+"""A POSIX shell on a lent computer, which has the functions of ``host.sh``.
+
+Everything travels through the shell's input, so no secret appears in a command line, and the user's
+login shell may be of any kind.  Passwords and host keys are left to the user's ``ssh``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import secrets
+import shlex
+import signal
+import tempfile
+from collections.abc import Sequence
+from contextlib import suppress
+from importlib.resources import files
+from typing import IO
+
+from pyboinc.errors import BackendError
+from pyboinc.messages.formatting import excerpt_line
+
+CONNECT_SECONDS = 12
+
+_ANSWER_SECONDS = 60.0
+_STOP_SECONDS = 25.0
+_CHUNK_BYTES = 1 << 16
+_MAX_ERROR_BYTES = 1 << 16
+
+_SSH_OPTIONS = (
+    "-T",
+    "-a",  # jobs must not get the user's ssh agent
+    "-x",
+    "-oRemoteCommand=none",
+    "-oServerAliveInterval=10",
+    "-oLogLevel=INFO",  # at this level, ssh reports the tunnel's port
+)
+_WITHOUT_PROMPTS = ("-oBatchMode=yes", f"-oConnectTimeout={CONNECT_SECONDS}")
+
+_TUNNEL_REPORT = re.compile(r"^Allocated port ([0-9]+) for remote forward to \S+:([0-9]+)", re.M)
+
+
+class HostUnusable(BackendError):
+    """A computer cannot be lent; the message does not name it."""
+
+
+class ConnectionLost(BackendError):
+    """The shell has ended, or does not answer."""
+
+
+def ssh_command(name: str, server_port: int | None, may_prompt: bool) -> list[str]:
+    """Return the command that opens a shell on *name*, with a tunnel to the local *server_port*."""
+    if name.startswith("-"):
+        raise HostUnusable("a name cannot begin with '-'; put ssh's options into ~/.ssh/config")
+    tunnel = ["-R", f"127.0.0.1:0:127.0.0.1:{server_port}"] if server_port else []
+    prompts = () if may_prompt else _WITHOUT_PROMPTS
+    return ["ssh", *_SSH_OPTIONS, *prompts, *tunnel, "--", name, "exec sh"]
+
+
+def _ignore_terminal() -> None:
+    """After a ^C or a hang-up, the connection is still needed to stop the client."""
+    for number in (signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, signal.SIG_IGN)
+
+
+class HostShell:
+    """The shell that :meth:`open` has started."""
+
+    def __init__(self, process: asyncio.subprocess.Process, errors: IO[bytes]) -> None:
+        assert process.stdin is not None and process.stdout is not None
+        self._process = process
+        self._input = process.stdin
+        self._output = process.stdout
+        self._errors = errors
+        self._expects_data = False
+        self._marker = f"pyboinc-{secrets.token_hex(8)}"
+
+    @classmethod
+    async def open(cls, command: Sequence[str], seconds: float | None) -> HostShell:
+        """Start *command*, and wait for at most *seconds* until its shell answers."""
+        # Not a pipe, which a master connection of ssh (ControlPersist) would keep open.
+        errors = tempfile.TemporaryFile()  # noqa: SIM115  # closed with the shell
+        try:
+            process = await asyncio.create_subprocess_exec(
+                *command,
+                stdin=asyncio.subprocess.PIPE,
+                stdout=asyncio.subprocess.PIPE,
+                stderr=errors,
+                start_new_session=command[0] != "ssh",  # ssh needs the terminal for its prompts
+                preexec_fn=_ignore_terminal if command[0] == "ssh" else None,
+            )
+        except OSError as error:
+            errors.close()
+            raise HostUnusable(f"{command[0]} cannot be started: {error.strerror}") from None
+        shell = cls(process, errors)
+        functions = files(__package__).joinpath("host.sh").read_text()
+        try:
+            await shell._send(
+                f"marker={shell._marker} copy= limit=\n{functions}answer ok\n".encode()
+            )
+            await shell._read_answer(seconds)
+        except BaseException:
+            await shell.close(seconds=0)
+            raise
+        return shell
+
+    async def call(self, function: str, *arguments: object) -> list[str]:
+        """Call a *function* of the shell, and return the fields of its answer."""
+        await self._send(f"{shlex.join([function, *map(str, arguments)])}\n".encode())
+        return await self._read_answer()
+
+    async def upload(self, function: str, data: bytes) -> None:
+        """Call a *function* that reads *data* from the shell's input."""
+        self._expects_data = True
+        await self.call(function, len(data))
+        await self._send(data)
+        await self._read_answer()
+        self._expects_data = False
+
+    async def _send(self, data: bytes) -> None:
+        with suppress(ConnectionError, TimeoutError):  # reading the answer tells why
+            for start in range(0, len(data), _CHUNK_BYTES):
+                self._input.write(data[start : start + _CHUNK_BYTES])
+                await asyncio.wait_for(self._input.drain(), _ANSWER_SECONDS)
+
+    async def _read_answer(self, seconds: float | None = _ANSWER_SECONDS) -> list[str]:
+        try:
+            status, *fields = await asyncio.wait_for(self._read_fields(), seconds)
+        except TimeoutError:
+            raise ConnectionLost(f"no answer within {seconds:.0f} s") from None
+        if status != "ok":
+            raise HostUnusable(" ".join(fields))
+        return fields
+
+    async def _read_fields(self) -> list[str]:
+        while True:
+            with suppress(ValueError):  # a login script has printed a very long line
+                line = (await self._output.readline()).decode(errors="replace")
+                if not line:
+                    break
+                if line.startswith(f"{self._marker}\t"):
+                    return line.rstrip("\n").split("\t")[1:]
+        with suppress(TimeoutError):  # it prints its last error after it has closed its output
+            await asyncio.wait_for(self._process.wait(), 2)
+        lines = _TUNNEL_REPORT.sub("", self._read_errors()).strip().splitlines()
+        raise ConnectionLost(excerpt_line(lines[-1]) if lines else "the connection has ended")
+
+    def _read_errors(self) -> str:
+        descriptor = self._errors.fileno()
+        start = max(0, os.fstat(descriptor).st_size - _MAX_ERROR_BYTES)
+        return os.pread(descriptor, _MAX_ERROR_BYTES, start).decode(errors="replace")
+
+    def tunnel_port(self, server_port: int) -> int:
+        """Return the port on the host that leads to the local *server_port*."""
+        for port, target in _TUNNEL_REPORT.findall(self._read_errors()):
+            if int(target) == server_port:
+                return int(port)
+        raise HostUnusable(
+            "its ssh server allows no tunnel; ask its administrator for AllowTcpForwarding"
+        )
+
+    async def stop(self, is_awaited: bool) -> None:
+        """Stop the client, and exit.  An interrupted call may still owe its answer."""
+        if not self._expects_data:
+            await self._send(b"stop\n" + (b"await_end\n" if is_awaited else b""))
+        await self.close(_STOP_SECONDS if is_awaited and not self._expects_data else 2.0)
+
+    async def close(self, seconds: float = 2.0) -> None:
+        """End the shell's input, and its process if that takes more than *seconds*."""
+        self._input.close()
+        for end in self._process.terminate, self._process.kill:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._await_exit(), seconds)
+                break
+            with suppress(ProcessLookupError):
+                end()
+            seconds = 2.0
+        self._errors.close()
+
+    async def _await_exit(self) -> None:
+        while await self._output.read(_CHUNK_BYTES):
+            pass
+        await self._process.wait()

@@ -1,0 +1,353 @@
+"""Keeps a BOINC client working on each lent computer.
+
+A client outlives its connection by :data:`PATIENCE_SECONDS`, so that a dropped one costs no work.
+Meanwhile it computes, but stays off the network.  A client cannot tell its server that it leaves
+without failing its jobs, so that *goodbye* is sent from here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import secrets
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from hashlib import sha256
+from http.client import HTTPException
+from typing import NamedTuple
+from urllib.parse import urlsplit
+from urllib.request import ProxyHandler, build_opener
+from xml.sax.saxutils import escape
+
+from pyboinc.errors import PyboincError
+from pyboinc.messages.formatting import format_size, pluralize, printable_line, span_text
+from pyboinc.server.clients import client_files, tunnel_gate
+from pyboinc.server.clients.client_copy import ClientCopy, copy_for
+from pyboinc.server.clients.host_shell import (
+    CONNECT_SECONDS,
+    ConnectionLost,
+    HostShell,
+    HostUnusable,
+    ssh_command,
+)
+from pyboinc.server.scheduler.scheduler_request import GLIBC_PLATFORM, GOODBYE
+
+PATIENCE_SECONDS = 600
+
+NONE_USABLE = "none of the computers can be used; see the lines above"
+
+PLATFORMS = {"x86_64": "x86_64-pc-linux-gnu", "aarch64": "aarch64-unknown-linux-gnu"}
+"""BOINC's platform for each processor that a lent computer may have."""
+
+_LOGIN_SECONDS = 20.0
+_HEARTBEAT_SECONDS = 3.0
+_STARTING_SECONDS = 0.2  # a goodbye needs the ID that a heartbeat's answer has
+_CONTACT_SECONDS = 90.0
+_MAX_PAUSE_SECONDS = 30.0
+_GOODBYE_SECONDS = 10.0
+
+_PREFERENCES = client_files.preferences_file(checkpoint_seconds=10, disk_gigabytes=1_000_000)
+
+_CLIENT_FLAGS = (
+    *client_files.BACKOFF_OPTIONS,
+    "--redirectio",
+    # A client without any socket for its remote control checks large files at 64 kB a second.
+    "--gui_rpc_unix_domain",
+)
+
+
+class ProjectLogin(NamedTuple):
+    """The project that clients know at *url*, and their account *key*."""
+
+    url: str
+    key: str
+    local_url: str = ""
+    """Where this computer reaches it, if not at *url*."""
+
+    @property
+    def address(self) -> tuple[str, int]:
+        parts = urlsplit(self.local_url or self.url)
+        return parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
+
+    @property
+    def directory(self) -> str:
+        """Each key has a directory of its own, so that no job of another key is left to run."""
+        return f"project-{sha256(f'{self.url} {self.key}'.encode()).hexdigest()[:16]}"
+
+
+class HostFacts(NamedTuple):
+    """What ``describe`` in ``host.sh`` answers."""
+
+    name: str
+    system: str
+    machine: str
+    glibc: str
+    cores: str
+    own_client: str
+
+    def check(self) -> None:
+        if self.system != "Linux":
+            raise HostUnusable(
+                f"it runs {self.system}, but only Linux can be lent; attach it to a lab"
+            )
+        if self.machine not in PLATFORMS:
+            known = " and ".join(PLATFORMS)
+            raise HostUnusable(f"its processor is {self.machine}, but only {known} are supported")
+        if not (self.glibc.startswith("glibc ") and self.cores.isdecimal()):
+            raise HostUnusable("it lacks glibc or the program nproc, which jobs need")
+
+
+async def _needs_nothing(platform: str) -> None:
+    pass
+
+
+class Logins:
+    """Opens shells.  Logins run in parallel, except those at which ssh may prompt."""
+
+    def __init__(self) -> None:
+        self._terminal = asyncio.Lock()
+        self._prompted: set[str] = set()
+
+    async def open(self, name: str | None, server_port: int | None, is_first: bool) -> HostShell:
+        """Log in to the computer *name*; None stands for this one."""
+        if name is None:
+            return await HostShell.open(["sh"], _LOGIN_SECONDS)
+        began_at = time.monotonic()
+        try:
+            return await HostShell.open(ssh_command(name, server_port, False), _LOGIN_SECONDS)
+        except ConnectionLost:
+            has_timed_out = time.monotonic() - began_at >= CONNECT_SECONDS
+            if has_timed_out or not (_can_prompt() and (is_first or name in self._prompted)):
+                raise
+        async with self._terminal:
+            shell = await HostShell.open(ssh_command(name, server_port, True), seconds=None)
+        self._prompted.add(name)
+        return shell
+
+
+def _can_prompt() -> bool:
+    with suppress(OSError), open("/dev/tty", "rb"):
+        return True
+    return "SSH_ASKPASS" in os.environ
+
+
+@dataclass
+class Lending:
+    """What the computers that are lent to one *project* share.
+
+    *report* receives a message, and whether it is about trouble.  *prepare_platform* makes sure
+    that the project has an app version for a platform.
+    """
+
+    project: ProjectLogin
+    max_cores: int | None
+    debian_mirror: str
+    report: Callable[[str, bool], None]
+    prepare_platform: Callable[[str], Awaitable[None]] = _needs_nothing
+
+    def __post_init__(self) -> None:
+        self.gate = tunnel_gate.TunnelGate(self.project.address)
+        self.logins = Logins()
+        self._copies: dict[str, asyncio.Task[ClientCopy]] = {}
+
+    async def client_for(self, machine: str) -> ClientCopy:
+        if machine not in self._copies:
+            packing = asyncio.to_thread(copy_for, machine, self.debian_mirror)
+            self._copies[machine] = asyncio.create_task(packing)
+        return await asyncio.shield(self._copies[machine])
+
+    @asynccontextmanager
+    async def of(
+        self, names: Sequence[str | None], says_goodbye: bool
+    ) -> AsyncIterator[list[LentHost]]:
+        """Lend the computers with these *names* during the context.
+
+        Unless it *says_goodbye*, they keep their jobs and checkpoints for the next run.
+        """
+        async with self.gate.listening():
+            hosts = [LentHost(name, self) for name in names]
+            try:
+                yield hosts
+            finally:
+                await asyncio.gather(*(host.stop(says_goodbye) for host in hosts))
+
+
+class LentHost:
+    """The computer that ssh knows as *ssh_name*, or else this one.  It begins to work at once."""
+
+    def __init__(self, ssh_name: str | None, lending: Lending) -> None:
+        self.name = ssh_name or os.uname().nodename
+        self.own_name = ""
+        """What it calls itself, and so what the server calls it."""
+        self.has_logged_in = False
+        self.has_worked = False
+        """Whether the server has answered its client."""
+        self._ssh_name = ssh_name
+        self._lending = lending
+        self._owner = secrets.token_hex(8)
+        self._shell: HostShell | None = None
+        self._has_contact = False  # through the present connection
+        self._cores = 0
+        self._cpid = ""  # the ID by which the server knows the client
+        self.task = asyncio.create_task(self._work())
+        """It ends only if the computer cannot be used."""
+
+    def _report(self, text: str, is_trouble: bool = False) -> None:
+        self._lending.report(printable_line(f"{self.name}: {text}"), is_trouble)
+
+    async def _work(self) -> None:
+        try:
+            await self._open_shell()
+            while True:
+                try:
+                    await self._run_session()
+                except ConnectionLost as error:
+                    if not self.has_worked:
+                        raise
+                    await self._reconnect(error)
+        except ConnectionLost as error:
+            check = f"; check that this works: ssh {self.name}" if self._ssh_name else ""
+            self._report(f"not used: {str(error).rstrip('.')}{check}", is_trouble=True)
+        except (PyboincError, OSError) as error:
+            self._report(f"not used: {error}", is_trouble=True)
+        await self._stop_client(is_awaited=True)
+        await self._say_goodbye()
+
+    async def _open_shell(self) -> None:
+        lending = self._lending
+        is_first = not self.has_logged_in
+        self._shell = await lending.logins.open(self._ssh_name, lending.gate.port, is_first)
+        self.has_logged_in = True
+
+    async def _run_session(self) -> None:
+        """Start the client or find it running, and send heartbeats until the connection ends."""
+        assert self._shell is not None
+        gate = self._lending.gate
+        self._has_contact = False
+        # A password is valid for one connection, in case another user takes over its port.
+        password = gate.admit(self._note_contact)
+        try:
+            await self._start_client(self._shell, password)
+            deadline = time.monotonic() + _CONTACT_SECONDS
+            while self._has_contact or time.monotonic() < deadline:
+                cpid, *_ = await self._shell.call("beat")
+                self._cpid = cpid or self._cpid
+                await asyncio.sleep(_HEARTBEAT_SECONDS if self._cpid else _STARTING_SECONDS)
+        finally:
+            gate.revoke(password)
+        if not self.has_worked:
+            raise HostUnusable("its client does not reach the server; check that the server runs")
+        raise ConnectionLost("its client does not reach the server")
+
+    def _note_contact(self) -> None:
+        if not self._has_contact:
+            again = " again" if self.has_worked else ""
+            self._report(f"working{again}, with {pluralize(self._cores, 'core')}")
+        self._has_contact = self.has_worked = True
+
+    async def _start_client(self, shell: HostShell, password: str) -> None:
+        lending = self._lending
+        project = lending.project
+        facts = HostFacts(*await shell.call("describe"))
+        facts.check()
+        self.own_name = facts.name
+        self._cores = min(int(facts.cores), lending.max_cores or int(facts.cores))
+        port = shell.tunnel_port(lending.gate.port) if self._ssh_name else lending.gate.port
+        is_running = await shell.call("claim", self._owner) == ["running"]
+        is_new = await shell.call("enter", project.directory) == ["new"]
+        if not facts.own_client:
+            await self._provide_client(shell, facts.machine)
+        version = client_files.parse_version((await shell.call("client_version"))[0])
+        options = {
+            "no_alt_platform": 1,
+            "alt_platform": GLIBC_PLATFORM + escape(facts.glibc.removeprefix("glibc ")),
+            **_proxy_options(port, password),
+        }
+        files = {"cc_config.xml": client_files.configuration_file(self._cores, version, options)}
+        if not is_running:
+            files["global_prefs_override.xml"] = _PREFERENCES
+            files["gui_rpc_auth.cfg"] = secrets.token_hex(16)
+            if is_new:
+                files |= client_files.attachment_files(project.url, project.key, version)
+        for name, text in files.items():
+            await shell.call("put", name, text)
+        await lending.prepare_platform(PLATFORMS[facts.machine])
+        await shell.call("start", project.url, PATIENCE_SECONDS, *_CLIENT_FLAGS)
+
+    async def _provide_client(self, shell: HostShell, machine: str) -> None:
+        copy = await self._lending.client_for(machine)
+        if await shell.call("use_copy", copy.name) == ["missing"]:
+            self._report(f"copying BOINC's client ({format_size(len(copy.data))})")
+            await shell.upload("receive_copy", copy.data)
+
+    async def _reconnect(self, cause: ConnectionLost) -> None:
+        patience = span_text(PATIENCE_SECONDS)
+        self._report(f"{cause}; it computes on for {patience}, while this reconnects", True)
+        assert self._shell is not None
+        await self._shell.close(seconds=0)
+        self._shell = None
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        pause = 1.0
+        while True:
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _MAX_PAUSE_SECONDS)
+            with suppress(ConnectionLost):
+                return await self._open_shell()
+            if self._cpid and time.monotonic() > deadline:
+                self._report("still no connection, so its jobs go to other computers", True)
+                await self._say_goodbye()
+
+    async def stop(self, says_goodbye: bool) -> None:
+        self.task.cancel()
+        with suppress(asyncio.CancelledError):
+            await self.task
+        await self._stop_client(is_awaited=says_goodbye)  # a running client would return
+        if says_goodbye:
+            await self._say_goodbye()
+
+    async def _stop_client(self, is_awaited: bool) -> None:
+        if self._shell is not None:
+            await self._shell.stop(is_awaited)
+            self._shell = None
+
+    async def _say_goodbye(self) -> None:
+        if self._cpid:
+            try:
+                await asyncio.to_thread(say_goodbye, self._lending.project, self._cpid)
+            except (OSError, HTTPException) as error:
+                self._report(f"the server was not told that it has left: {error}", True)
+            self._cpid = ""
+
+
+def _proxy_options(port: int, password: str) -> dict[str, object]:
+    proxy = {
+        "use_http_proxy": 1,
+        "http_server_name": "127.0.0.1",
+        "http_server_port": port,
+        "use_http_auth": 1,
+        "http_user_name": tunnel_gate.USER,
+        "http_user_passwd": password,
+    }
+    return {"force_auth": "basic", "proxy_info": f"\n{client_files.as_elements(proxy)}"}
+
+
+def say_goodbye(project: ProjectLogin, cpid: str) -> None:
+    """Tell the *project* that the client with this *cpid* has stopped."""
+    host = client_files.as_elements({"host_cpid": escape(cpid)})
+    fields = {"authenticator": project.key, GOODBYE: 1, "host_info": host}
+    body = client_files.as_elements({"scheduler_request": client_files.as_elements(fields)})
+    opener = build_opener(ProxyHandler({}))  # it must come from where the client's requests did
+    url = f"{project.local_url or project.url}cgi"
+    opener.open(url, body.encode(), _GOODBYE_SECONDS).close()
+
+
+async def remove_directory(name: str | None, logins: Logins) -> str:
+    """Remove PyBOINC's directory from the computer *name*, and return its path."""
+    shell = await logins.open(name, server_port=None, is_first=True)
+    try:
+        await shell.call("claim", "nobody")
+        return (await shell.call("remove"))[0]
+    finally:
+        await shell.close()

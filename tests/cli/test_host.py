@@ -1,0 +1,60 @@
+"""``pyboinc host``, up to the point at which it needs a BOINC client."""
+
+from __future__ import annotations
+
+import os
+import signal
+
+import pytest
+from click.testing import CliRunner
+from lab_site import LabSite
+
+from pyboinc.cli import host, main
+from pyboinc.lab.lab_project import AccountKeys
+
+
+@pytest.mark.parametrize(
+    ("words", "text"),
+    [
+        ("ws1", "after --ssh"),
+        ("--ssh", "after --ssh"),
+        ("--project http://a.b/ key --all-members", "is for a lab"),
+        ("--project nowhere key", "takes the URL and the key"),
+        ("--cores 0", "--cores"),
+        ("", "you have not joined a lab"),
+    ],
+)
+def test_wrong_usage_gets_one_line(tmp_path, words, text):
+    ran = CliRunner().invoke(main, ["host", *words.split()], env={"XDG_CONFIG_HOME": str(tmp_path)})
+    assert (ran.exit_code, len(ran.output.splitlines())) == (2, 1) and text in ran.output
+
+
+@pytest.mark.linux
+@pytest.mark.slow
+def test_remove_deletes_only_this_computers_directory(tmp_path):
+    hosts = tmp_path / "pyboinc/hosts"
+    for name in os.uname().nodename, "another":
+        (hosts / name / "project-1").mkdir(parents=True)
+    ran = CliRunner().invoke(main, ["host", "--remove"], env={"XDG_CACHE_HOME": str(tmp_path)})
+    assert (ran.exit_code, os.listdir(hosts)) == (0, ["another"]), ran.output
+
+
+@pytest.mark.slow
+def test_other_members_jobs_need_the_flag_and_the_office_password(tmp_path, monkeypatch):
+    keys_used = []
+
+    async def lend(lending, computers):
+        keys_used.append(lending.project.key)
+
+    monkeypatch.setattr(host, "_lend", lend)
+    lab = LabSite(tmp_path)
+    try:
+        environ = lab.invite("ann")
+        run = CliRunner(env=environ).invoke
+        assert run(main, ["host"]).exit_code == 0
+        assert "not the lab's office password" in run(main, "host --all-members", "guess\n").output
+        assert "your ssh keys" in run(main, "host --all-members", f"{lab.password}\n").output
+    finally:
+        lab.kill(signal.SIGTERM)
+    keys = AccountKeys(lab.workdir / "keys/accounts", lambda: lab.password)
+    assert keys_used == [keys.for_member("ann"), keys.current()]

@@ -1,0 +1,84 @@
+"""A lab and the computers that ``pyboinc host`` lends to it: whose jobs they get, and goodbyes."""
+
+from __future__ import annotations
+
+import pytest
+from lab_bench import finish_tasks
+
+from pyboinc.server.scheduler.scheduler_request import GLIBC_PLATFORM, GOODBYE
+
+GOODBYE_FLAG = f"<{GOODBYE}>1</{GOODBYE}>"
+
+
+def lent_by(bench, person, **fields):
+    client = bench.client(cpus=4, **fields)
+    client.key = bench.project.account_keys.for_member(person)
+    return client
+
+
+def say_goodbye(client):
+    client.more = GOODBYE_FLAG
+    client.ask()
+
+
+def test_lent_computer_gets_only_its_members_jobs(bench):
+    bench.submit("bob", 2)
+    anns = bench.submit("ann", 1)
+    client = lent_by(bench, "ann")
+    client.ask()
+    assert [name.startswith(anns.name) for name in client.tasks] == [True]
+
+
+def test_member_cannot_put_a_job_under_the_number_of_anothers_computer(bench):
+    client = lent_by(bench, "ann")
+    client.ask()
+    bench.submit("bob", 1)
+    impostor = lent_by(bench, "bob", hostid=client.hostid, seqno=client.seqno + 1)
+    impostor.ask()
+    assert (impostor.hostid, len(impostor.tasks)) == (client.hostid, 1)
+    client.seqno = impostor.seqno + 1
+    client.ask()
+    assert client.tasks == {}
+
+
+@pytest.mark.parametrize("change", [{"invited": ["bob"]}, {"password": "another"}])
+def test_lent_computers_key_ends_with_the_invitation_or_the_office_password(bench, change):
+    client = lent_by(bench, "ann")
+    client.ask()
+    vars(bench).update(change)
+    bench.submit("ann", 1)
+    client.ask()
+    assert client.tasks == {}
+    say_goodbye(client)
+    assert len(bench.status().computers) == 1
+
+
+def test_goodbyes_resend_a_job_at_once_and_count_as_no_error(bench):
+    batch = bench.submit("ann", 1, max_errors=1)
+    for _ in range(30):
+        client = lent_by(bench, "ann")
+        client.ask()
+        assert len(client.tasks) == 1
+        say_goodbye(client)
+        assert bench.status().computers == []
+    last = bench.client()
+    last.ask()
+    finish_tasks(last)
+    last.ask()
+    bench.wait()
+    assert (batch.counts.done, batch.counts.failed) == (1, 0)
+
+
+def test_goodbye_does_not_readmit_a_removed_computer(bench):
+    client = lent_by(bench, "ann")
+    client.ask()
+    bench.administer("remove", "pc1")
+    say_goodbye(client)
+    assert [computer.state for computer in bench.status().computers] == ["removed"]
+
+
+def test_hosts_own_glibc_counts_and_not_that_of_its_copied_client(bench):
+    platforms = "x86_64-pc-linux-gnu", f"{GLIBC_PLATFORM}2.31"
+    bench.client(platforms=platforms, os_version="Debian [6.1|libc 2.36]").ask()
+    (system,) = bench.call(bench.project.computers.systems)
+    assert (system.platforms, system.version) == ({"x86_64-pc-linux-gnu"}, [2, 31])

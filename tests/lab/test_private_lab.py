@@ -1,0 +1,39 @@
+"""Which directory the lab of a run with ``--ssh`` takes, and which batch it sees there."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyboinc.errors import BackendError
+from pyboinc.jobdir.paths import JobPaths
+from pyboinc.lab import private_lab
+from pyboinc.lab.private_lab import choose_directory, link_batch
+
+
+@pytest.fixture
+def paths(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.setattr(private_lab, "_HANDOVER_SECONDS", 0.0)
+    return JobPaths(tmp_path / "job").private_lab
+
+
+def test_runs_at_the_same_time_get_different_directories(paths):
+    assert choose_directory(paths, may_move=True) != choose_directory(paths, may_move=True)
+
+
+def test_command_does_not_take_a_batch_away_from_its_lab(paths):
+    lab = choose_directory(paths, may_move=True)
+    lab.mkdir()
+    link_batch(lab, "project", paths, "token")
+    with pytest.raises(BackendError, match="another run"):
+        choose_directory(paths, may_move=False)
+
+
+@pytest.mark.parametrize(("project", "kept"), [("first", ["new"]), ("second", [])])
+def test_lab_sees_only_its_own_copy_of_the_current_batch(tmp_path, paths, project, kept):
+    link_batch(tmp_path, "first", paths, "old")
+    for token in "old", "new":
+        (tmp_path / "people/me" / token).mkdir(parents=True)
+    link_batch(tmp_path, project, paths, "new")
+    assert [path.name for path in tmp_path.glob("people/me/*")] == kept
+    assert [path.name for path in paths.batches.glob("*/me/*")] == kept

@@ -1,0 +1,132 @@
+"""What a lent computer's trouble is reported as.
+
+A script stands in for ``ssh``, and opens a shell on this computer.  Another stands in for BOINC's
+client.  ``tests/system/test_ssh.py`` has the real ones.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+
+import pytest
+
+from pyboinc.server.clients import lent_hosts
+from pyboinc.server.clients.lent_hosts import Lending, ProjectLogin
+
+pytestmark = [pytest.mark.linux, pytest.mark.slow]
+
+SSH = """
+echo "$@" >> "$XDG_CACHE_HOME/../logins"
+for word; do case $word in 127.0.0.1:0:*) port=${word##*:} ;; esac; done
+printf 'Welcome, without a newline'
+echo "Allocated port 40000 for remote forward to 127.0.0.1:$port" >&2
+exec sh
+"""
+REFUSES = "echo 'ann@ws1: Permission denied (publickey).' >&2; exit 255"
+CLIENT = 'case $1 in --version) echo 7.20.5 ;; *) echo $$ > "$HOME/pid"; exec sleep 600 ;; esac'
+
+
+@pytest.fixture
+def install(tmp_path, monkeypatch):
+    """Returns a function that puts a shell script on PATH."""
+
+    def install(name, text):
+        (tmp_path / "bin" / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / "bin" / name).chmod(0o700)
+
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "cache").mkdir()
+    monkeypatch.setenv("PATH", f"{tmp_path / 'bin'}:{os.environ['PATH']}")
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.setattr(lent_hosts, "_can_prompt", lambda: False)
+    for name, text in {"ssh": SSH, "boinc": CLIENT, "boinccmd": ""}.items():
+        install(name, text)
+    return install
+
+
+def lend(name, meanwhile=lambda host: host.task):
+    """Lend a computer until *meanwhile* ends, and return the reports."""
+    reports = []
+
+    async def run():
+        project = ProjectLogin("http://pyboinc.invalid/", "account-key", "http://127.0.0.1:1/")
+        lending = Lending(project, None, "", lambda text, _: reports.append(text))
+        async with lending.of([name], says_goodbye=True) as (host,):
+            await asyncio.wait_for(meanwhile(host), 60)
+
+    asyncio.run(run())
+    return reports
+
+
+async def until(happens):
+    while not (result := happens()):
+        await asyncio.sleep(0.02)
+    return result
+
+
+def client_of(tmp_path):
+    files = list(tmp_path.glob("cache/pyboinc/hosts/*/project-*/pid"))
+    return int(files[0].read_text() or 0) if files else 0
+
+
+def uname(flag, answer):
+    return f'[ "$1" = {flag} ] && echo {answer} || /bin/uname "$@"'
+
+
+@pytest.mark.parametrize(
+    ("program", "text", "report"),
+    [
+        ("ssh", REFUSES, "Permission denied (publickey); check that this works: ssh ws1"),
+        ("ssh", "exec sh", "allows no tunnel"),
+        ("uname", uname("-s", "Darwin"), "it runs Darwin, but only Linux"),
+        ("uname", uname("-m", "ppc64le"), "its processor is ppc64le"),
+        ("getconf", "exit 1", "it lacks glibc"),
+        ("mkdir", "echo 'mkdir: Disk quota exceeded' >&2; exit 1", "(mkdir: Disk quota exceeded)"),
+        ("df", "echo; echo /dev/home 9000 4000 5000", "has only 5 MB free"),
+        ("flock", "exit 65", "cannot be locked"),
+    ],
+)
+def test_unusable_computer_gets_one_line(install, program, text, report):
+    install(program, text)
+    (line,) = lend("ws1")
+    assert line.startswith("ws1: not used: ") and report in line
+
+
+def test_name_is_never_taken_for_an_option_of_ssh(install, tmp_path):
+    (line,) = lend("-oProxyCommand=true")
+    assert "cannot begin with '-'" in line and not (tmp_path / "logins").exists()
+
+
+def test_refused_login_is_repeated_with_prompts(install, tmp_path, monkeypatch):
+    monkeypatch.setattr(lent_hosts, "_can_prompt", lambda: True)
+    install("ssh", f'case "$*" in *BatchMode*) {REFUSES} ;; esac\n{SSH}')
+    assert lend("ws1", lambda host: until(lambda: client_of(tmp_path))) == []
+
+
+def test_lent_computers_keys_are_private_and_in_no_command_line(install, tmp_path):
+    lend("ws1", lambda host: until(lambda: client_of(tmp_path)))
+    login = (tmp_path / "logins").read_text()
+    assert " -a " in login and login.endswith("-- ws1 exec sh\n")
+    paths = list((tmp_path / "cache").rglob("*"))
+    assert any("account-key" in path.read_text() for path in paths if path.suffix == ".xml")
+    assert [path for path in paths if path.lstat().st_mode & 0o077 and not path.is_symlink()] == []
+
+
+def test_client_that_never_reaches_the_server_is_stopped(install, tmp_path, monkeypatch):
+    monkeypatch.setattr(lent_hosts, "_CONTACT_SECONDS", 1.0)
+    (line,) = lend(None)
+    assert "its client does not reach the server" in line
+    assert not os.path.exists(f"/proc/{client_of(tmp_path)}")
+
+
+def test_client_without_heartbeats_ends_by_itself(install, tmp_path, monkeypatch):
+    monkeypatch.setattr(lent_hosts, "PATIENCE_SECONDS", 1)
+
+    async def vanish(host):
+        client = await until(lambda: client_of(tmp_path))
+        host.task.cancel()
+        await host._shell.close()
+        await until(lambda: not os.path.exists(f"/proc/{client}"))
+
+    assert lend("ws1", vanish) == []
