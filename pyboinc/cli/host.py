@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -20,9 +20,11 @@ from pyboinc.config.table import BY_NAME
 from pyboinc.errors import BackendError, ConfigurationError, PyboincError, RejectedRequest
 from pyboinc.messages.formatting import printable_line
 from pyboinc.messages.log import say
+from pyboinc.server.clients.lent_hosts import NONE_USABLE, Lending, remove_directory
+from pyboinc.server.clients.logins import Logins
+from pyboinc.server.clients.project_login import ProjectLogin, check_key
 
-if TYPE_CHECKING:
-    from pyboinc.server.clients.lent_hosts import Lending, ProjectLogin
+_KEY_CHECK_SECONDS = 60.0
 
 _ALL_MEMBERS_WARNING = (
     "every member's jobs will run under your account, so they can read and change all that you "
@@ -35,9 +37,9 @@ _ALL_MEMBERS_WARNING = (
 @click.option("--ssh", "uses_ssh", is_flag=True, help="Lend the named computers, through ssh.")
 @click.option(
     "--project",
-    nargs=2,
-    metavar="URL KEY",
-    help="Work for the project that `pyboinc serve` has printed, instead of your lab.",
+    metavar="URL",
+    type=ParsedBy(readers.url),
+    help="Work for this project of `pyboinc serve`, instead of your lab; asks for its key.",
 )
 @click.option(
     "--cores",
@@ -60,7 +62,7 @@ _ALL_MEMBERS_WARNING = (
 def command(
     names: tuple[str, ...],
     uses_ssh: bool,
-    project: tuple[str, str] | None,
+    project: str | None,
     cores: int | None,
     all_members: bool,
     debian_mirror: str | None,
@@ -71,8 +73,6 @@ def command(
     It works for the lab that you have joined, and takes only your own jobs.  To lend other
     computers: pyboinc host --ssh ws1 ws2
     """
-    from pyboinc.server.clients.lent_hosts import Lending
-
     if uses_ssh != bool(names):
         raise ConfigurationError("name other computers after --ssh, as in: --ssh ws1 ws2")
     if project and all_members:
@@ -80,26 +80,20 @@ def command(
     computers = readers.computers(",".join(names)) or (None,)
     if remove:
         return asyncio.run(_remove(computers))
-    login = _project_login(*project) if project else _lab_login(all_members)
+    login = _project_login(project) if project else _lab_login(all_members)
     mirror = debian_mirror or config.load(Path.cwd()).debian_mirror
     lending = Lending(login, cores, mirror, lambda text, _: say(f"pyboinc: {text}"))
     return asyncio.run(_lend(lending, computers))
 
 
-def _project_login(url: str, key: str) -> ProjectLogin:
-    from pyboinc.server.clients.lent_hosts import ProjectLogin
-
-    try:
-        return ProjectLogin(readers.url(url), readers.word(key))
-    except ValueError:
-        raise ConfigurationError(
-            "--project takes the URL and the key that `pyboinc serve` has printed"
-        ) from None
+def _project_login(url: str) -> ProjectLogin:
+    # Other users of this computer could read an argument.
+    login = ProjectLogin(url, click.prompt("Key", hide_input=True, err=True).strip())
+    check_key(login)
+    return login
 
 
 def _lab_login(all_members: bool) -> ProjectLogin:
-    from pyboinc.server.clients.lent_hosts import ProjectLogin
-
     lab = load_membership()
     fields: dict[str, object] = {"protocol": PROTOCOL, "lends_computers": True}
     if all_members:
@@ -115,23 +109,24 @@ def _lab_login(all_members: bool) -> ProjectLogin:
 
 
 async def _lend(lending: Lending, computers: Sequence[str | None]) -> None:
-    from pyboinc.server.clients.lent_hosts import NONE_USABLE
-
     stopped = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         asyncio.get_running_loop().add_signal_handler(number, stopped.set)
     async with lending.of(computers, says_goodbye=True) as hosts:
         failures = asyncio.gather(*(host.task for host in hosts), return_exceptions=True)
         failures.add_done_callback(lambda _: stopped.set())
-        await stopped.wait()
+        while not stopped.is_set():
+            with suppress(TimeoutError):
+                await asyncio.wait_for(stopped.wait(), _KEY_CHECK_SECONDS)
+                break
+            with suppress(BackendError):  # the clients wait for the server's return
+                await asyncio.to_thread(check_key, lending.project)
         if failures.done():
             raise BackendError(NONE_USABLE)
         say("pyboinc: stopping; unfinished jobs go to other computers")
 
 
 async def _remove(computers: Sequence[str | None]) -> None:
-    from pyboinc.server.clients.lent_hosts import Logins, remove_directory
-
     logins = Logins()
     failures = 0
     for name in computers:

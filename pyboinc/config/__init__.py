@@ -70,6 +70,8 @@ __all__ = [
 _DEFAULT_ORIGIN = "default"
 _POOL_SIZE_ORIGIN = "the pool's size"
 
+_RIVALS_OF_SSH = ("lab", "backend", "serve", "boinc_clients", "public_url", "tls_certificate")
+
 _PREFIX = "PYBOINC_"
 
 # For suggesting a correction: maps what a user may write after PYBOINC_ to the variable that is
@@ -308,11 +310,11 @@ def load(
 def _choose_backend(values: Mapping[str, Any], origins: Mapping[str, str]) -> tuple[str, str]:
     """Return the name of the backend that runs the jobs, and the origin of that choice."""
     # In a script or a file, `ssh` only sets the default, so that the same files can be simulated.
-    other = "lab" if values["lab"] else "backend"
-    if values["ssh"] and origins["ssh"] == "--ssh" and values[other] not in (None, "ssh"):
+    rivals = [name for name in _RIVALS_OF_SSH if values[name] and values[name] != "ssh"]
+    if values["ssh"] and origins["ssh"] == "--ssh" and rivals:
         raise ConfigurationError(
-            f"--ssh sends the jobs to your computers, and {origins[other]} elsewhere; leave one "
-            "of them out"
+            f"--ssh sends the jobs to your computers, and {origins[rivals[0]]} elsewhere; leave "
+            "one of them out"
         )
     if values["lab"]:
         if values["backend"] not in (None, "lab"):
@@ -323,7 +325,7 @@ def _choose_backend(values: Mapping[str, Any], origins: Mapping[str, str]) -> tu
         return "lab", origins["lab"]
     if values["backend"] is not None:
         return values["backend"], origins["backend"]
-    if values["ssh"]:
+    if values["ssh"] and not rivals:
         return "ssh", origins["ssh"]
     # Naming a project selects the backend "boinc", unless only BOINC_PROJECT_DIR names it.  Many
     # administrators always have that variable in their environment, and a test run must not reach a

@@ -360,12 +360,23 @@ def settings_from_command_line(
         if not is_defined and flag.setting.flag not in handed_on:
             accepted.append(flag)
             notes += _notes_on_taken_gpu_flag(flag.setting.flag, program)
+            notes += _notes_on_word_after_ssh(argv) if flag.setting.name == "ssh" else ()
         elif flag.setting.name not in already_set and not is_yielded:
             is_valid, note = _check_shared_flag(flag, program.name, sharing)
             notes.append(note)
             if is_valid:
                 accepted.append(flag)
     return _settings_from_flags(accepted), notes
+
+
+def _notes_on_word_after_ssh(argv: Sequence[str]) -> Iterator[str]:
+    """``--ssh ws1 ws2`` is an easy slip, but the second word may well be the program's."""
+    for flag, names, word in zip(argv, argv[1:], argv[2:], strict=False):
+        if flag == "--ssh" and word[:1].isalpha() and not os.path.exists(word):
+            yield (
+                f"{word} is left to your program; if it is another computer, write "
+                f"--ssh {names.rstrip(',')},{word}"
+            )
 
 
 def _notes_on_taken_gpu_flag(flag: str, program: ProgramFlags) -> Iterator[str]:

@@ -124,6 +124,10 @@ class AccessKeys:
     def invited(self) -> list[str]:
         return list(_read(self._invited_file))
 
+    def first_invitations(self) -> dict[str, str]:
+        """Return a digest for each person, which a withdrawal and a new invitation change."""
+        return {name: "".join(digests[:1]) for name, digests in _read(self._invited_file).items()}
+
     def is_invited(self, name: str) -> bool:
         return name in _read(self._invited_file)
 

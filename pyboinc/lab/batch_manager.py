@@ -133,16 +133,17 @@ class BatchManager:
     def open_batches(self) -> list[LabBatch]:
         return [batch for batch in self.all() if batch.backend is not None]
 
-    async def has_computers(self) -> bool:
-        """Return whether any computer is attached to the lab, and has not been removed."""
+    async def has_computers(self, person: str) -> bool:
+        """Return whether the lab's own project has any computer for *person*."""
         project = self._hosting.project
-        return bool(await project.run(project.computers.systems))
+        return bool(await project.run(project.computers.available_to, person))
 
-    async def list_hosts(self) -> list[Host]:
-        """Return the computers that a new batch would use."""
+    async def list_hosts(self, person: str) -> list[Host]:
+        """Return the computers that a new batch of *person* would use."""
         project = self._hosting.project
-        hosts = [] if self.has_real_project else await project.run(project.computers.all)
-        return [host for host in hosts if not host.is_removed]
+        if self.has_real_project:
+            return []
+        return await project.run(project.computers.available_to, person)
 
     def hosted(self) -> dict[LabProgram, HostedBatch]:
         """Return the batches that are working in the lab's own project."""

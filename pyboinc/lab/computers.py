@@ -58,6 +58,8 @@ class Presence:
     """All the platforms whose programs it can run."""
     system_version: list[int] = field(default_factory=list)
     """The version of its glibc or macOS, if it is known."""
+    lender: str | None = None
+    """The member who has lent it, if it takes only that member's jobs."""
     last_needed: float = math.inf
     """The time of its first request, or of the last one at which the lab had unfinished jobs."""
 
@@ -166,6 +168,13 @@ class Computers:
     def all(self) -> list[Host]:
         """Return the listed computers.  A host without a label is not on the list."""
         return [host for host in self.registry.all_hosts() if host.label]
+
+    def available_to(self, person: str) -> list[Host]:
+        return [host for host in self.all() if not host.is_removed and self.serves(host, person)]
+
+    def serves(self, host: Host, person: str) -> bool:
+        """Whether *host* takes the jobs of *person*, as it does unless another has lent it."""
+        return self.presence(host).lender in (None, person)
 
     def systems(self) -> list[HostSystem]:
         """Return the system of each listed computer that has not been removed."""

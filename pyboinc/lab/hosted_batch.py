@@ -32,6 +32,7 @@ from pyboinc.messages.log import log
 from pyboinc.project.policy import DEFAULT_MAX_BACKUPS
 from pyboinc.server.batch.engine import BatchEngine
 from pyboinc.server.batch.submission import Submission
+from pyboinc.server.scheduler.accounts_and_hosts import Host
 from pyboinc.server.scheduler.batch_dispatcher import BatchDispatcher
 from pyboinc.server.scheduler.dispatcher import DispatchOptions, Usage
 from pyboinc.server.scheduler.served_project import ServedProject
@@ -313,9 +314,12 @@ class HostedBatch(DatabaseBackend):
 
     def host_cores(self, since: float) -> dict[str, int]:
         """Return the cores of the lab's computers, which no batch's own database lists."""
-        hosts = self.project.registry.all_hosts()
-        return {host.name: host.cpus for host in hosts if host.last_rpc >= since}
+        return {host.name: host.cpus for host in self._hosts_seen(since)}
 
     def host_gpus(self, since: float) -> dict[str, int]:
-        hosts = self.project.registry.all_hosts()
-        return {host.name: host.gpus for host in hosts if host.gpus and host.last_rpc >= since}
+        return {host.name: host.gpus for host in self._hosts_seen(since) if host.gpus}
+
+    def _hosts_seen(self, since: float) -> list[Host]:
+        person = self._directory.path.parent.name
+        recent = (host for host in self.project.registry.all_hosts() if host.last_rpc >= since)
+        return [host for host in recent if self._lab.computers.serves(host, person)]

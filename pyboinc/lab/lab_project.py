@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, TypeVar
@@ -43,12 +43,13 @@ class AccountKeys:
     def current(self) -> str:
         return self._key(self._sign(f"password {self._office_password()}")[:8])
 
-    def for_member(self, person: str) -> str:
-        """Return the key with which a computer gets only the jobs of *person*."""
-        return self._key(self._sign(f"member {person} {self._office_password()}")[:8])
+    def for_member(self, invitation: str) -> str:
+        """Return the key with which a computer gets only the jobs of one invitation's holder."""
+        return self._key(self._sign(f"member {invitation} {self._office_password()}")[:8])
 
-    def member_with(self, key: str, people: Iterable[str]) -> str | None:
-        return next((name for name in people if same_secret(key, self.for_member(name))), None)
+    def member_with(self, key: str, invitations: Mapping[str, str]) -> str | None:
+        keys = {name: self.for_member(invitation) for name, invitation in invitations.items()}
+        return next((name for name in keys if same_secret(key, keys[name])), None)
 
     def is_current(self, key: str) -> bool:
         return same_secret(key, self.current())

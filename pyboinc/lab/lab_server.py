@@ -141,7 +141,7 @@ class Lab:
         self.project = LabProject(path, address, lambda: self.keys.office_password)
         hosting = Hosting(self.project, transfers, wrong_passwords)
         self.batches = BatchManager(path, hosting, real, self.keys.is_invited, space)
-        self.scheduler = LabScheduler(self.project, self.batches, self.keys.invited)
+        self.scheduler = LabScheduler(self.project, self.batches, self.keys.first_invitations)
         self._monitor = Monitor(path, self.project, self.batches)
         schedule = Schedule(*(options.hours or (0, 0)), options.while_in_use)
         administration = Administration(path, self.project, self.batches, schedule)

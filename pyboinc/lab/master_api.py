@@ -191,7 +191,8 @@ class MasterApi:
         if password is not None and not same_secret(password, self._keys.office_password):
             await self._wrong_passwords.log_and_delay(request, "office password")
             raise ConfigurationError("that is not the lab's office password; ask its administrator")
-        key = keys.for_member(person) if password is None else keys.current()
+        invitation = self._keys.first_invitations()[person]
+        key = keys.for_member(invitation) if password is None else keys.current()
         return pack({"project": self._project.name, "account_key": key})
 
     async def _answer(self, person: str, master: str, message: MasterMessage[Any]) -> _Body:
@@ -202,7 +203,7 @@ class MasterApi:
                 "upgrade it"
             )
         if isinstance(fields, requests.Greeting):
-            greeting = self._capabilities() | await self._describe_hosts()
+            greeting = self._capabilities() | await self._describe_hosts(person)
             return pack(greeting | {"max_checked_bytes": MAX_CHECKED_BYTES})
         await self._batches.ready.wait()
         batch = await self._batches.find_stored(person, message.token)
@@ -285,7 +286,7 @@ class MasterApi:
             reply["note"] = OWN_COMPARE_NOTE
         counts = await batch.in_thread(session.count)
         needs_computers = batch.is_in_own_project and not batch.is_finished
-        if needs_computers and not await self._batches.has_computers():
+        if needs_computers and not await self._batches.has_computers(batch.person):
             reply["note"] = _NO_COMPUTERS_NOTE
         reply |= await asyncio.to_thread(session.read_inventory, reply["bytes"], counts)
         features = {"makes_backups": True, "files_and_cores": True}
@@ -306,9 +307,9 @@ class MasterApi:
         updates["errors"] = await batch.in_thread(session.take_errors)
         return _stream(pack(updates), chunks)
 
-    async def _describe_hosts(self) -> dict[str, Any]:
+    async def _describe_hosts(self, person: str) -> dict[str, Any]:
         """Return whether jobs go on to a project, and each computer's cores, GPUs and contact."""
-        hosts = await self._batches.list_hosts()
+        hosts = await self._batches.list_hosts(person)
         return {
             "forwards": self._batches.has_real_project,
             "takes_environment": True,

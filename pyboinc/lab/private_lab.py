@@ -36,8 +36,8 @@ from pyboinc.server.clients.lent_hosts import (
     PATIENCE_SECONDS,
     Lending,
     LentHost,
-    ProjectLogin,
 )
+from pyboinc.server.clients.project_login import ProjectLogin
 
 _URL = "http://pyboinc.invalid/"
 """Clients reach the lab only through their proxy, so its URL need not change with its port."""
@@ -206,7 +206,7 @@ class PrivateLab:
             for name in batch.project.held_results.holders() - known:
                 batch.take_back_from(name)
 
-    async def _build_for(self, platform: str) -> None:
+    async def _build_for(self, lending: Lending, platform: str) -> None:
         async with self._building:
             builder = VersionBuilder(self._path, APP, PYTHON_VERSION)
             if platform in builder.current_platforms():
@@ -215,7 +215,7 @@ class PrivateLab:
                 platform
             ):
                 raise ConfigurationError(f"{error}; set {MIRROR_VARIABLE} to a mirror")
-            _report(f"packing Python {PYTHON_VERSION} for your computers, once", is_trouble=False)
+            lending.show(f"packing Python {PYTHON_VERSION} for your computers")
             await asyncio.to_thread(builder.build, sorted({platform, *builder.descriptions()}))
             await self._lab.project.run(self._lab.project.software.refresh)
 

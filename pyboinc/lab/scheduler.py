@@ -70,13 +70,13 @@ class _Access(NamedTuple):
 class LabScheduler:
     """Answers the scheduler requests of all computers, for all of the lab's *batches*.
 
-    *invited* lists the members, each of whom may lend computers that take only their own jobs.
+    *invitations* returns what the keys of each member's lent computers depend on.
     """
 
     def __init__(
-        self, project: LabProject, batches: BatchManager, invited: Callable[[], list[str]] = list
+        self, project: LabProject, batches: BatchManager, invitations: Callable[[], dict[str, str]]
     ) -> None:
-        self._invited = invited
+        self._invitations = invitations
         self._project = project
         self._batches = batches
         self._shares = {processor: FairShare() for processor in Processor}
@@ -133,7 +133,7 @@ class LabScheduler:
         keys = self._project.account_keys
         if keys.is_current(key):
             return _Access(is_current=True)
-        member = keys.member_with(key, self._invited())
+        member = keys.member_with(key, self._invitations())
         return _Access(member is not None, member)
 
     def _has_earlier_key(self, request: SchedulerRequest) -> bool:
@@ -159,6 +159,7 @@ class LabScheduler:
         batches = self._batches_of(access.member)
         computers = self._project.computers
         presence = computers.presence(host)
+        presence.lender = access.member
         if any(batch.project.jobs.has_gpu_jobs for batch in batches.values()):
             computers.reserve_gpus()
         if presence.is_gpu_suspended or not (host.gpus and computers.are_gpus_reserved):

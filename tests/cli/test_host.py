@@ -8,9 +8,13 @@ import signal
 import pytest
 from click.testing import CliRunner
 from lab_site import LabSite
+from masters import Workdir
+from served_masters import serve, stop
 
 from pyboinc.cli import host, main
+from pyboinc.lab.access_keys import AccessKeys
 from pyboinc.lab.lab_project import AccountKeys
+from pyboinc.server.clients.project_login import ProjectLogin, check_key
 
 
 @pytest.mark.parametrize(
@@ -18,8 +22,8 @@ from pyboinc.lab.lab_project import AccountKeys
     [
         ("ws1", "after --ssh"),
         ("--ssh", "after --ssh"),
-        ("--project http://a.b/ key --all-members", "is for a lab"),
-        ("--project nowhere key", "takes the URL and the key"),
+        ("--project http://a.b/ --all-members", "is for a lab"),
+        ("--project nowhere", "is not a URL"),
         ("--cores 0", "--cores"),
         ("", "you have not joined a lab"),
     ],
@@ -57,4 +61,16 @@ def test_other_members_jobs_need_the_flag_and_the_office_password(tmp_path, monk
     finally:
         lab.kill(signal.SIGTERM)
     keys = AccountKeys(lab.workdir / "keys/accounts", lambda: lab.password)
-    assert keys_used == [keys.for_member("ann"), keys.current()]
+    invitation = AccessKeys(lab.workdir.path).first_invitations()["ann"]
+    assert keys_used == [keys.for_member(invitation), keys.current()]
+
+
+@pytest.mark.slow
+def test_served_projects_key_is_asked_for_and_checked(tmp_path):
+    server, address = serve(Workdir(tmp_path), "--serve", "127.0.0.1:0")
+    try:
+        ran = CliRunner().invoke(main, ["host", "--project", address.url], "mistyped\n")
+        check_key(ProjectLogin(address.url, address.keys[0]))
+    finally:
+        stop(server)
+    assert ran.exit_code == 2 and "does not accept the key" in ran.output, ran.output

@@ -855,6 +855,7 @@ def test_reading_settings_loads_nothing_slow(tmp_path: Path) -> None:
         (["--ssh", "ws1"], {}, "ssh"),
         ([], {"PYBOINC_SSH": "ws1", "PYBOINC_DIR": "/srv/project"}, "ssh"),
         (["--backend", "simulated"], {"PYBOINC_SSH": "ws1"}, "simulated"),
+        (["--boinc-clients=1"], {"PYBOINC_SSH": "ws1"}, "local"),
         (["--lab"], {"PYBOINC_SSH": "ws1"}, "lab"),
     ],
 )
@@ -872,3 +873,11 @@ def test_ssh_flag_is_never_ignored(environ):
 def test_invalid_setting_for_ssh_is_refused(flag):
     with pytest.raises(ConfigurationError, match=flag.partition("=")[0]):
         config.load(NOWHERE, argv=[flag], environ={})
+
+
+@pytest.mark.parametrize(
+    ("words", "is_noted"), [("ws1 ws2", True), ("ws1, ws2", True), ("ws1 7", False), ("ws1", False)]
+)
+def test_computer_after_a_space_is_pointed_out(words, is_noted):
+    notes = config.load(NOWHERE, argv=["--ssh", *words.split()], environ={}).notes
+    assert any(note.endswith("write --ssh ws1,ws2") for note in notes) == is_noted

@@ -12,7 +12,7 @@ GOODBYE_FLAG = f"<{GOODBYE}>1</{GOODBYE}>"
 
 def lent_by(bench, person, **fields):
     client = bench.client(cpus=4, **fields)
-    client.key = bench.project.account_keys.for_member(person)
+    client.key = bench.project.account_keys.for_member(bench.invited[person])
     return client
 
 
@@ -22,11 +22,13 @@ def say_goodbye(client):
 
 
 def test_lent_computer_gets_only_its_members_jobs(bench):
-    bench.submit("bob", 2)
+    bobs = bench.submit("bob", 2)
     anns = bench.submit("ann", 1)
     client = lent_by(bench, "ann")
     client.ask()
     assert [name.startswith(anns.name) for name in client.tasks] == [True]
+    cores = [bench.call(batch.hosted.host_cores, 0.0) for batch in (anns, bobs)]
+    assert cores == [{"pc1#1": 4}, {}]
 
 
 def test_member_cannot_put_a_job_under_the_number_of_anothers_computer(bench):
@@ -41,7 +43,9 @@ def test_member_cannot_put_a_job_under_the_number_of_anothers_computer(bench):
     assert client.tasks == {}
 
 
-@pytest.mark.parametrize("change", [{"invited": ["bob"]}, {"password": "another"}])
+@pytest.mark.parametrize(
+    "change", [{"invited": {}}, {"invited": {"ann": "again"}}, {"password": "another"}]
+)
 def test_lent_computers_key_ends_with_the_invitation_or_the_office_password(bench, change):
     client = lent_by(bench, "ann")
     client.ask()

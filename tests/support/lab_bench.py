@@ -43,7 +43,7 @@ class LabBench:
         self.path = path
         self.now = time.time()
         self.password = "password"
-        self.invited = ["ann", "bob"]
+        self.invited = {"ann": "first", "bob": "second"}
         monkeypatch.setattr(BatchJobs, "now", lambda _: self.now)
         clock = Mock(time=lambda: self.now, monotonic=lambda: self.now)
         for module in (administration, attachments, computers, monitor, status):

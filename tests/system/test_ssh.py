@@ -106,6 +106,7 @@ def test_script_survives_a_cut_connection_a_killed_client_and_its_own_kill(tmp_p
     until(lambda: not host.processes())
     status = workdir.run("status", environ=environ, command=PYBOINC)
     assert "--ssh ws1,unknown --ssh-cores 1" in status.stdout, status
+    assert "1 running" not in status.stdout
 
     for number in 1, 2:
         (host.home / f"go{number}").touch()

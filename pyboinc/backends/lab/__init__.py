@@ -221,7 +221,7 @@ class LabBackend(Backend):
         )
         self._packages = sender if reply.get("takes_packages") else None
         if reply.get("note") and self._session_id is None:
-            say(f"pyboinc: {reply['note']}")
+            self._show_note(reply["note"])
         self._session = session = cast(_BeginReply, reply)
         self._session_id = reply.get("session")
         if self._session_id is not None:
@@ -231,6 +231,9 @@ class LabBackend(Backend):
             if self._lost.needs_repair and not record.abandoned:
                 self._repair(self._lost)
         return session
+
+    def _show_note(self, text: str) -> None:
+        say(f"pyboinc: {text}")
 
     def _repair(self, lost: LostState) -> None:
         """Give the lab what it has *lost*, and tell it which jobs it need not run.

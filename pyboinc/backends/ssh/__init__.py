@@ -11,6 +11,7 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 
+from pyboinc.backend_api import Counts
 from pyboinc.backend_api.hosts import LAB, OWN_COMPUTERS, Hosts
 from pyboinc.backends.lab import LabBackend
 from pyboinc.backends.lab.api_client import LabApiClient, LabPaused, LabUnreachable
@@ -19,6 +20,7 @@ from pyboinc.backends.ssh.lab_process import HAS_ENDED, PrivateLabLink
 from pyboinc.config import Settings
 from pyboinc.errors import BackendError, ConfigurationError
 from pyboinc.jobdir import JobDirectory
+from pyboinc.messages.log import log
 from pyboinc.validation.output_rules import load_user_rules
 
 _HOSTS = replace(
@@ -64,6 +66,15 @@ class SshBackend(LabBackend):
     def _count_at_hosts(self, query: str, greeting_field: str, since: float) -> dict[str, int]:
         self._link.lend_computers()
         return super()._count_at_hosts(query, greeting_field, since)
+
+    def _show_note(self, text: str) -> None:
+        log.info("%s", text)  # a lab's advice is about its administrator
+
+    def counts(self) -> Counts:
+        counts = super().counts()
+        if self._link.has_stopped_computers:  # they hold their jobs for the next run
+            return replace(counts, queued=counts.queued + counts.running, running=0, pace=0.0)
+        return counts
 
     def _require_computers(self) -> None:
         if not self._has_computers:

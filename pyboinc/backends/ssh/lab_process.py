@@ -71,6 +71,7 @@ class _LabProcess:
             env=processes.environment(),
             bufsize=0,
         )
+        self.last_wish = LabWish.SERVE
         self._unread = b""
         self._has_ended = False
         self._is_stopped = False
@@ -81,6 +82,7 @@ class _LabProcess:
 
     def send(self, wish: LabWish) -> None:
         assert self._process.stdin is not None
+        self.last_wish = wish
         with suppress(BrokenPipeError, ValueError):  # it has ended, or was stopped
             self._process.stdin.write(f"{wish}\n".encode())
 
@@ -129,6 +131,11 @@ class PrivateLabLink:
             return self._process.is_running
         return locks.lock_holder(self._paths.lock) is not None
 
+    @property
+    def has_stopped_computers(self) -> bool:
+        """Whether the lab was started only to answer a command."""
+        return self._process is not None and not self._process.order.computers
+
     def connect(self) -> JoinedLab:
         """Return the address and the key of the lab, which is started if necessary."""
         if self._failure:
@@ -162,6 +169,9 @@ class PrivateLabLink:
             if is_suitable and is_in_place and self._await(earlier, LabWish.SERVE):
                 return
             earlier.stop()
+        for other in list(_processes.values()):  # it would keep the computers to itself
+            if other.last_wish is LabWish.RELEASE and other.parent == os.getpid():
+                _processes.pop(Path(other.order.directory)).stop()
         record = self._directory.record
         if not self._await(_LabProcess(order, record.token if record else ""), LabWish.SERVE):
             raise BackendError(HAS_ENDED)

@@ -274,7 +274,7 @@ class PoolMaster:
         self._waited_for_trial += _TRIAL_POLL_SECONDS
         if self._waited_for_trial > _LONG_CHECK_SECONDS:
             self.batch.show_note_once(
-                "waiting for a call that runs here too, to compare it with a host's"
+                "waiting for a trial on this computer, which checks the hosts' results"
             )
         with self._allowing_forks():
             time.sleep(_TRIAL_POLL_SECONDS)

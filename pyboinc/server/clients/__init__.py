@@ -9,7 +9,9 @@ run with ``--ssh`` or the command ``pyboinc host`` lasts::
 
 The modules are:
 
-    lent_hosts.py        starts each client, keeps it connected, and says goodbye for it
+    lent_hosts.py        starts each client, and keeps it connected
+    project_login.py     their project, and the goodbye
+    logins.py            the ssh commands
     host_shell.py        a shell on this computer or, through ssh, on another
     host.sh              what runs in that shell, and supervises the client
     tunnel_gate.py       lets only those clients through their tunnels to the server

@@ -16,6 +16,7 @@ keeper=
 
 SILENCE=15        # After so many seconds without a heartbeat, the connection counts as lost.
 MAX_DEATHS=5
+UNUSED_DAYS=30
 MIN_KILOBYTES=200000
 
 answer() {
@@ -56,8 +57,11 @@ claim() {
         command -v $program > /dev/null || fail "it lacks the program $program; install that"
     done
     check mkdir -p "$place"
-    [ -O "$base" ] && [ -O "$place" ] || fail "$base is another user's; set XDG_CACHE_HOME there"
-    check chmod 700 "$base"
+    # Whoever may rename one of these could put their own programs in its place.
+    for directory in "${base%/*}" "$base" "$place"; do
+        [ -O "$directory" ] || fail "$directory is another user's; set XDG_CACHE_HOME to your own"
+        check chmod 700 "$directory"
+    done
     cd "$place" && check touch lock && exec 9>> lock
     owner=$1
     flock -n 9
@@ -90,6 +94,8 @@ wait_for_lock() {
 # enter DIRECTORY: chooses the client's data directory.
 enter() {
     data=$place/$1
+    find . -maxdepth 1 -name 'project-*' ! -name "$1" -mtime +$UNUSED_DAYS \
+        -exec chmod -R u+w {} \; -exec rm -rf {} \; 2> /dev/null
     if [ ! -d "$data" ]; then
         free=$(df -Pk . 2> /dev/null | { read -r _; read -r _ _ _ free _; echo "$free"; })
         [ "${free:-$MIN_KILOBYTES}" -ge $MIN_KILOBYTES ] ||
@@ -191,8 +197,7 @@ await_end() {
 }
 
 remove() {
-    chmod -R u+w .
-    rm -rf client-* project-*
+    rm -rf client-* project-* 2> /dev/null || chmod -R u+w .
     exec 9>&-
     cd / && check rm -rf "$place"
     answer ok "$place"

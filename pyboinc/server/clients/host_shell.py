@@ -1,7 +1,7 @@
 """A POSIX shell on a lent computer, which has the functions of ``host.sh``.
 
 Everything travels through the shell's input, so no secret appears in a command line, and the user's
-login shell may be of any kind.  Passwords and host keys are left to the user's ``ssh``.
+login shell may be of any kind.
 """
 
 from __future__ import annotations
@@ -12,33 +12,27 @@ import re
 import secrets
 import shlex
 import signal
+import subprocess
 import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
 from importlib.resources import files
-from typing import IO
+from typing import IO, Any
 
 from pyboinc.errors import BackendError
 from pyboinc.messages.formatting import excerpt_line
-
-CONNECT_SECONDS = 12
 
 _ANSWER_SECONDS = 60.0
 _STOP_SECONDS = 25.0
 _CHUNK_BYTES = 1 << 16
 _MAX_ERROR_BYTES = 1 << 16
 
-_SSH_OPTIONS = (
-    "-T",
-    "-a",  # jobs must not get the user's ssh agent
-    "-x",
-    "-oRemoteCommand=none",
-    "-oServerAliveInterval=10",
-    "-oLogLevel=INFO",  # at this level, ssh reports the tunnel's port
-)
-_WITHOUT_PROMPTS = ("-oBatchMode=yes", f"-oConnectTimeout={CONNECT_SECONDS}")
-
 _TUNNEL_REPORT = re.compile(r"^Allocated port ([0-9]+) for remote forward to \S+:([0-9]+)", re.M)
+_NO_ERROR = re.compile(
+    r"^(Allocated port|Authenticated to|Transferred:|Bytes per second:|Warning: Permanently).*",
+    re.M,
+)
+"""What ssh reports of a connection that works.  This only decides which line is quoted."""
 
 
 class HostUnusable(BackendError):
@@ -47,15 +41,6 @@ class HostUnusable(BackendError):
 
 class ConnectionLost(BackendError):
     """The shell has ended, or does not answer."""
-
-
-def ssh_command(name: str, server_port: int | None, may_prompt: bool) -> list[str]:
-    """Return the command that opens a shell on *name*, with a tunnel to the local *server_port*."""
-    if name.startswith("-"):
-        raise HostUnusable("a name cannot begin with '-'; put ssh's options into ~/.ssh/config")
-    tunnel = ["-R", f"127.0.0.1:0:127.0.0.1:{server_port}"] if server_port else []
-    prompts = () if may_prompt else _WITHOUT_PROMPTS
-    return ["ssh", *_SSH_OPTIONS, *prompts, *tunnel, "--", name, "exec sh"]
 
 
 def _ignore_terminal() -> None:
@@ -74,11 +59,18 @@ class HostShell:
         self._output = process.stdout
         self._errors = errors
         self._expects_data = False
+        self.cleanup: Sequence[str] = ()
+        """A command to run once the shell has ended."""
         self._marker = f"pyboinc-{secrets.token_hex(8)}"
 
     @classmethod
     async def open(cls, command: Sequence[str], seconds: float | None) -> HostShell:
-        """Start *command*, and wait for at most *seconds* until its shell answers."""
+        """Start *command*, and wait for at most *seconds* until its shell answers.
+
+        Without a limit, the user is expected to answer prompts.  Otherwise none can appear, not
+        even those of a jump host, to which ssh does not pass its options on.
+        """
+        may_prompt = seconds is None
         # Not a pipe, which a master connection of ssh (ControlPersist) would keep open.
         errors = tempfile.TemporaryFile()  # noqa: SIM115  # closed with the shell
         try:
@@ -87,8 +79,9 @@ class HostShell:
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=errors,
-                start_new_session=command[0] != "ssh",  # ssh needs the terminal for its prompts
-                preexec_fn=_ignore_terminal if command[0] == "ssh" else None,
+                env=os.environ if may_prompt else {**os.environ, "SSH_ASKPASS_REQUIRE": "never"},
+                start_new_session=not may_prompt,
+                preexec_fn=_ignore_terminal if may_prompt else None,
             )
         except OSError as error:
             errors.close()
@@ -105,10 +98,10 @@ class HostShell:
             raise
         return shell
 
-    async def call(self, function: str, *arguments: object) -> list[str]:
-        """Call a *function* of the shell, and return the fields of its answer."""
+    async def call(self, function: str, *arguments: object, count: int = 0) -> list[str]:
+        """Call a *function* of the shell, and return the *count* fields of its answer."""
         await self._send(f"{shlex.join([function, *map(str, arguments)])}\n".encode())
-        return await self._read_answer()
+        return [*await self._read_answer(), *[""] * count][:count]
 
     async def upload(self, function: str, data: bytes) -> None:
         """Call a *function* that reads *data* from the shell's input."""
@@ -143,7 +136,7 @@ class HostShell:
                     return line.rstrip("\n").split("\t")[1:]
         with suppress(TimeoutError):  # it prints its last error after it has closed its output
             await asyncio.wait_for(self._process.wait(), 2)
-        lines = _TUNNEL_REPORT.sub("", self._read_errors()).strip().splitlines()
+        lines = _NO_ERROR.sub("", self._read_errors()).strip().splitlines()
         raise ConnectionLost(excerpt_line(lines[-1]) if lines else "the connection has ended")
 
     def _read_errors(self) -> str:
@@ -177,6 +170,10 @@ class HostShell:
                 end()
             seconds = 2.0
         self._errors.close()
+        if self.cleanup:
+            quiet: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
+            with suppress(OSError, subprocess.TimeoutExpired):
+                await asyncio.to_thread(subprocess.call, self.cleanup, timeout=2, **quiet)
 
     async def _await_exit(self) -> None:
         while await self._output.read(_CHUNK_BYTES):

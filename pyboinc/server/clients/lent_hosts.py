@@ -1,8 +1,7 @@
 """Keeps a BOINC client working on each lent computer.
 
 A client outlives its connection by :data:`PATIENCE_SECONDS`, so that a dropped one costs no work.
-Meanwhile it computes, but stays off the network.  A client cannot tell its server that it leaves
-without failing its jobs, so that *goodbye* is sent from here.
+Meanwhile it computes, but stays off the network.
 """
 
 from __future__ import annotations
@@ -14,25 +13,18 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
-from hashlib import sha256
-from http.client import HTTPException
+from functools import partial
 from typing import NamedTuple
-from urllib.parse import urlsplit
-from urllib.request import ProxyHandler, build_opener
 from xml.sax.saxutils import escape
 
 from pyboinc.errors import PyboincError
 from pyboinc.messages.formatting import format_size, pluralize, printable_line, span_text
 from pyboinc.server.clients import client_files, tunnel_gate
 from pyboinc.server.clients.client_copy import ClientCopy, copy_for
-from pyboinc.server.clients.host_shell import (
-    CONNECT_SECONDS,
-    ConnectionLost,
-    HostShell,
-    HostUnusable,
-    ssh_command,
-)
-from pyboinc.server.scheduler.scheduler_request import GLIBC_PLATFORM, GOODBYE
+from pyboinc.server.clients.host_shell import ConnectionLost, HostShell, HostUnusable
+from pyboinc.server.clients.logins import Logins
+from pyboinc.server.clients.project_login import ProjectLogin, say_goodbye
+from pyboinc.server.scheduler.scheduler_request import GLIBC_PLATFORM
 
 PATIENCE_SECONDS = 600
 
@@ -41,12 +33,10 @@ NONE_USABLE = "none of the computers can be used; see the lines above"
 PLATFORMS = {"x86_64": "x86_64-pc-linux-gnu", "aarch64": "aarch64-unknown-linux-gnu"}
 """BOINC's platform for each processor that a lent computer may have."""
 
-_LOGIN_SECONDS = 20.0
 _HEARTBEAT_SECONDS = 3.0
 _STARTING_SECONDS = 0.2  # a goodbye needs the ID that a heartbeat's answer has
 _CONTACT_SECONDS = 90.0
 _MAX_PAUSE_SECONDS = 30.0
-_GOODBYE_SECONDS = 10.0
 
 _PREFERENCES = client_files.preferences_file(checkpoint_seconds=10, disk_gigabytes=1_000_000)
 
@@ -56,25 +46,6 @@ _CLIENT_FLAGS = (
     # A client without any socket for its remote control checks large files at 64 kB a second.
     "--gui_rpc_unix_domain",
 )
-
-
-class ProjectLogin(NamedTuple):
-    """The project that clients know at *url*, and their account *key*."""
-
-    url: str
-    key: str
-    local_url: str = ""
-    """Where this computer reaches it, if not at *url*."""
-
-    @property
-    def address(self) -> tuple[str, int]:
-        parts = urlsplit(self.local_url or self.url)
-        return parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
-
-    @property
-    def directory(self) -> str:
-        """Each key has a directory of its own, so that no job of another key is left to run."""
-        return f"project-{sha256(f'{self.url} {self.key}'.encode()).hexdigest()[:16]}"
 
 
 class HostFacts(NamedTuple):
@@ -99,38 +70,8 @@ class HostFacts(NamedTuple):
             raise HostUnusable("it lacks glibc or the program nproc, which jobs need")
 
 
-async def _needs_nothing(platform: str) -> None:
+async def _needs_nothing(lending: Lending, platform: str) -> None:
     pass
-
-
-class Logins:
-    """Opens shells.  Logins run in parallel, except those at which ssh may prompt."""
-
-    def __init__(self) -> None:
-        self._terminal = asyncio.Lock()
-        self._prompted: set[str] = set()
-
-    async def open(self, name: str | None, server_port: int | None, is_first: bool) -> HostShell:
-        """Log in to the computer *name*; None stands for this one."""
-        if name is None:
-            return await HostShell.open(["sh"], _LOGIN_SECONDS)
-        began_at = time.monotonic()
-        try:
-            return await HostShell.open(ssh_command(name, server_port, False), _LOGIN_SECONDS)
-        except ConnectionLost:
-            has_timed_out = time.monotonic() - began_at >= CONNECT_SECONDS
-            if has_timed_out or not (_can_prompt() and (is_first or name in self._prompted)):
-                raise
-        async with self._terminal:
-            shell = await HostShell.open(ssh_command(name, server_port, True), seconds=None)
-        self._prompted.add(name)
-        return shell
-
-
-def _can_prompt() -> bool:
-    with suppress(OSError), open("/dev/tty", "rb"):
-        return True
-    return "SSH_ASKPASS" in os.environ
 
 
 @dataclass
@@ -145,12 +86,15 @@ class Lending:
     max_cores: int | None
     debian_mirror: str
     report: Callable[[str, bool], None]
-    prepare_platform: Callable[[str], Awaitable[None]] = _needs_nothing
+    prepare_platform: Callable[[Lending, str], Awaitable[None]] = _needs_nothing
 
     def __post_init__(self) -> None:
         self.gate = tunnel_gate.TunnelGate(self.project.address)
         self.logins = Logins()
         self._copies: dict[str, asyncio.Task[ClientCopy]] = {}
+
+    def show(self, text: str, is_trouble: bool = False) -> None:
+        self.logins.when_terminal_is_free(partial(self.report, text, is_trouble))
 
     async def client_for(self, machine: str) -> ClientCopy:
         if machine not in self._copies:
@@ -195,7 +139,7 @@ class LentHost:
         """It ends only if the computer cannot be used."""
 
     def _report(self, text: str, is_trouble: bool = False) -> None:
-        self._lending.report(printable_line(f"{self.name}: {text}"), is_trouble)
+        self._lending.show(printable_line(f"{self.name}: {text}"), is_trouble)
 
     async def _work(self) -> None:
         try:
@@ -232,7 +176,7 @@ class LentHost:
             await self._start_client(self._shell, password)
             deadline = time.monotonic() + _CONTACT_SECONDS
             while self._has_contact or time.monotonic() < deadline:
-                cpid, *_ = await self._shell.call("beat")
+                (cpid,) = await self._shell.call("beat", count=1)
                 self._cpid = cpid or self._cpid
                 await asyncio.sleep(_HEARTBEAT_SECONDS if self._cpid else _STARTING_SECONDS)
         finally:
@@ -250,16 +194,17 @@ class LentHost:
     async def _start_client(self, shell: HostShell, password: str) -> None:
         lending = self._lending
         project = lending.project
-        facts = HostFacts(*await shell.call("describe"))
+        facts = HostFacts(*await shell.call("describe", count=len(HostFacts._fields)))
         facts.check()
         self.own_name = facts.name
         self._cores = min(int(facts.cores), lending.max_cores or int(facts.cores))
         port = shell.tunnel_port(lending.gate.port) if self._ssh_name else lending.gate.port
-        is_running = await shell.call("claim", self._owner) == ["running"]
-        is_new = await shell.call("enter", project.directory) == ["new"]
+        is_running = await shell.call("claim", self._owner, count=1) == ["running"]
+        is_new = await shell.call("enter", project.directory, count=1) == ["new"]
         if not facts.own_client:
             await self._provide_client(shell, facts.machine)
-        version = client_files.parse_version((await shell.call("client_version"))[0])
+        (version_text,) = await shell.call("client_version", count=1)
+        version = client_files.parse_version(version_text)
         options = {
             "no_alt_platform": 1,
             "alt_platform": GLIBC_PLATFORM + escape(facts.glibc.removeprefix("glibc ")),
@@ -273,12 +218,12 @@ class LentHost:
                 files |= client_files.attachment_files(project.url, project.key, version)
         for name, text in files.items():
             await shell.call("put", name, text)
-        await lending.prepare_platform(PLATFORMS[facts.machine])
+        await lending.prepare_platform(lending, PLATFORMS[facts.machine])
         await shell.call("start", project.url, PATIENCE_SECONDS, *_CLIENT_FLAGS)
 
     async def _provide_client(self, shell: HostShell, machine: str) -> None:
         copy = await self._lending.client_for(machine)
-        if await shell.call("use_copy", copy.name) == ["missing"]:
+        if await shell.call("use_copy", copy.name, count=1) == ["missing"]:
             self._report(f"copying BOINC's client ({format_size(len(copy.data))})")
             await shell.upload("receive_copy", copy.data)
 
@@ -316,7 +261,7 @@ class LentHost:
         if self._cpid:
             try:
                 await asyncio.to_thread(say_goodbye, self._lending.project, self._cpid)
-            except (OSError, HTTPException) as error:
+            except PyboincError as error:
                 self._report(f"the server was not told that it has left: {error}", True)
             self._cpid = ""
 
@@ -333,21 +278,12 @@ def _proxy_options(port: int, password: str) -> dict[str, object]:
     return {"force_auth": "basic", "proxy_info": f"\n{client_files.as_elements(proxy)}"}
 
 
-def say_goodbye(project: ProjectLogin, cpid: str) -> None:
-    """Tell the *project* that the client with this *cpid* has stopped."""
-    host = client_files.as_elements({"host_cpid": escape(cpid)})
-    fields = {"authenticator": project.key, GOODBYE: 1, "host_info": host}
-    body = client_files.as_elements({"scheduler_request": client_files.as_elements(fields)})
-    opener = build_opener(ProxyHandler({}))  # it must come from where the client's requests did
-    url = f"{project.local_url or project.url}cgi"
-    opener.open(url, body.encode(), _GOODBYE_SECONDS).close()
-
-
 async def remove_directory(name: str | None, logins: Logins) -> str:
     """Remove PyBOINC's directory from the computer *name*, and return its path."""
     shell = await logins.open(name, server_port=None, is_first=True)
     try:
-        await shell.call("claim", "nobody")
-        return (await shell.call("remove"))[0]
+        await shell.call("claim", "nobody", count=1)
+        (path,) = await shell.call("remove", count=1)
+        return path
     finally:
         await shell.close()

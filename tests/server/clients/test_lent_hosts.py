@@ -11,8 +11,9 @@ import os
 
 import pytest
 
-from pyboinc.server.clients import lent_hosts
-from pyboinc.server.clients.lent_hosts import Lending, ProjectLogin
+from pyboinc.server.clients import lent_hosts, logins
+from pyboinc.server.clients.lent_hosts import Lending
+from pyboinc.server.clients.project_login import ProjectLogin
 
 pytestmark = [pytest.mark.linux, pytest.mark.slow]
 
@@ -39,7 +40,7 @@ def install(tmp_path, monkeypatch):
     (tmp_path / "cache").mkdir()
     monkeypatch.setenv("PATH", f"{tmp_path / 'bin'}:{os.environ['PATH']}")
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-    monkeypatch.setattr(lent_hosts, "_can_prompt", lambda: False)
+    monkeypatch.setattr(logins, "_can_prompt", lambda: False)
     for name, text in {"ssh": SSH, "boinc": CLIENT, "boinccmd": ""}.items():
         install(name, text)
     return install
@@ -99,15 +100,15 @@ def test_name_is_never_taken_for_an_option_of_ssh(install, tmp_path):
 
 
 def test_refused_login_is_repeated_with_prompts(install, tmp_path, monkeypatch):
-    monkeypatch.setattr(lent_hosts, "_can_prompt", lambda: True)
+    monkeypatch.setattr(logins, "_can_prompt", lambda: True)
     install("ssh", f'case "$*" in *BatchMode*) {REFUSES} ;; esac\n{SSH}')
     assert lend("ws1", lambda host: until(lambda: client_of(tmp_path))) == []
 
 
 def test_lent_computers_keys_are_private_and_in_no_command_line(install, tmp_path):
     lend("ws1", lambda host: until(lambda: client_of(tmp_path)))
-    login = (tmp_path / "logins").read_text()
-    assert " -a " in login and login.endswith("-- ws1 exec sh\n")
+    login, cleanup = (tmp_path / "logins").read_text().splitlines()
+    assert " -a " in login and login.endswith("-- ws1 exec sh") and "-O cancel" in cleanup
     paths = list((tmp_path / "cache").rglob("*"))
     assert any("account-key" in path.read_text() for path in paths if path.suffix == ".xml")
     assert [path for path in paths if path.lstat().st_mode & 0o077 and not path.is_symlink()] == []
@@ -126,7 +127,17 @@ def test_client_without_heartbeats_ends_by_itself(install, tmp_path, monkeypatch
     async def vanish(host):
         client = await until(lambda: client_of(tmp_path))
         host.task.cancel()
+        await asyncio.wait([host.task])
         await host._shell.close()
         await until(lambda: not os.path.exists(f"/proc/{client}"))
 
     assert lend("ws1", vanish) == []
+
+
+def test_directories_of_projects_that_are_long_unused_are_removed(install, tmp_path):
+    place = tmp_path / "cache/pyboinc/hosts" / os.uname().nodename
+    for name in "project-old", "project-recent":
+        (place / name).mkdir(parents=True)
+    os.utime(place / "project-old", (0, 0))
+    lend("ws1", lambda host: until(lambda: client_of(tmp_path)))
+    assert [(place / name).exists() for name in ("project-old", "project-recent")] == [False, True]
