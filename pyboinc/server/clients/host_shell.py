@@ -137,7 +137,8 @@ class HostShell:
         with suppress(TimeoutError):  # it prints its last error after it has closed its output
             await asyncio.wait_for(self._process.wait(), 2)
         lines = _NO_ERROR.sub("", self._read_errors()).strip().splitlines()
-        raise ConnectionLost(excerpt_line(lines[-1]) if lines else "the connection has ended")
+        cause = excerpt_line(lines[-1]).rstrip(".") if lines else "the connection has ended"
+        raise ConnectionLost(cause)
 
     def _read_errors(self) -> str:
         descriptor = self._errors.fileno()

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from xml.sax.saxutils import escape
 
 from pyboinc.errors import PyboincError
-from pyboinc.messages.formatting import format_size, pluralize, printable_line, span_text
+from pyboinc.messages.formatting import format_size, pluralize, printable_line
 from pyboinc.server.clients import client_files, tunnel_gate
 from pyboinc.server.clients.client_copy import ClientCopy, copy_for
 from pyboinc.server.clients.host_shell import ConnectionLost, HostShell, HostUnusable
@@ -153,7 +153,7 @@ class LentHost:
                     await self._reconnect(error)
         except ConnectionLost as error:
             check = f"; check that this works: ssh {self.name}" if self._ssh_name else ""
-            self._report(f"not used: {str(error).rstrip('.')}{check}", is_trouble=True)
+            self._report(f"not used: {error}{check}", is_trouble=True)
         except (PyboincError, OSError) as error:
             self._report(f"not used: {error}", is_trouble=True)
         await self._stop_client(is_awaited=True)
@@ -228,7 +228,7 @@ class LentHost:
             await shell.upload("receive_copy", copy.data)
 
     async def _reconnect(self, cause: ConnectionLost) -> None:
-        patience = span_text(PATIENCE_SECONDS)
+        patience = pluralize(PATIENCE_SECONDS // 60, "minute")
         self._report(f"{cause}; it computes on for {patience}, while this reconnects", True)
         assert self._shell is not None
         await self._shell.close(seconds=0)
