@@ -148,7 +148,7 @@ def create_file(path: str, content: bytes, modified_at: int, is_executable: bool
 def open_briefly(path: str) -> None:
     """Make the kernel report a read of *path*."""
     with suppress(OSError):  # a call has removed it
-        os.close(os.open(unobserved(path), os.O_RDONLY | os.O_NONBLOCK))
+        os.close(os.open(unobserved(path), os.O_RDONLY | getattr(os, "O_NONBLOCK", 0)))
 
 
 def unobserved(path: str) -> str:

@@ -113,8 +113,9 @@ class SymptomWatch:
 
     def _system(self, real: Callable[..., int], command: Any) -> int:
         status = real(command)
-        is_exit_code = os.name != "nt" and status > 0 and os.WIFEXITED(status)
-        self._on_exit(command, os.WEXITSTATUS(status) if is_exit_code else status)
+        # Except on Windows, the exit code is in the second byte, and the first is for a signal.
+        is_shifted = os.name != "nt" and not status & 0xFF
+        self._on_exit(command, status >> 8 if is_shifted else status)
         return status
 
     def _watch_popen(self, *_: object) -> None:
