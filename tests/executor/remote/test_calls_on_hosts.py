@@ -9,7 +9,7 @@ import pytest
 from masters import Workdir, crash
 from pool_files import script
 from served_masters import install_keys
-from served_pools import SERVED, run
+from served_pools import SERVED, logged, run
 
 pytestmark = pytest.mark.slow
 
@@ -241,8 +241,9 @@ if __name__ == "__main__":
 
 
 def test_rows_of_calls_that_are_too_long_for_a_trial_arrive_below_one_header(tmp_path):
-    ran = run(Workdir(tmp_path, {"fit.py": LONG_CALLS}), "fit.py")
-    assert "takes long" in ran.stderr
+    workdir = Workdir(tmp_path, {"fit.py": LONG_CALLS})
+    run(workdir, "fit.py")
+    assert "takes long" in logged(workdir)
     header, *rows = (tmp_path / "results.csv").read_text().split()
     assert [header, *sorted(rows)] == ["seed", "0", "1", "2", "3"]
 
@@ -379,7 +380,7 @@ def test_subprocess_of_an_untried_call_gets_its_input(tmp_path, other, is_public
     body = """__import__("time").sleep(2.1 * (argument == "train.de"))
     os.system(f"cp data/{argument} {argument[-2:]}.out")"""
     names = ["train.de", other, "train.it"]
-    workdir = script(tmp_path, body, f"public_hosts={is_public}", names)
+    workdir = script(tmp_path, body, f"public_hosts={is_public}, minimal_files=True", names)
     (workdir / "data").mkdir()
     for name in names:
         (workdir / "data" / name).write_text(name)

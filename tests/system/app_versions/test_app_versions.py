@@ -548,6 +548,7 @@ def test_app_version_contains_only_slave_side_modules(python3_form: BuiltVersion
     slave_half_modules -= {
         f"pyboinc.system.{name}"
         for name in (
+            "covers",
             "exit_code",
             "lifetimes",
             "overlays",
