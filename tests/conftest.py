@@ -285,3 +285,10 @@ def seed(request: pytest.FixtureRequest) -> int:
 def trusted_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let pools reuse results unverified, so that they recompute only after a tracked change."""
     monkeypatch.setenv("PYBOINC_REUSE", "trust")
+
+
+@pytest.fixture
+def shared_with_trials() -> Iterator[Path]:
+    """A directory that a trial's sandbox sees too, as it does the system's own."""
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as directory:
+        yield Path(directory)

@@ -48,7 +48,7 @@ if __name__ == "__main__":
     from pyboinc.executor.dispatch.pool_master import PoolMaster
 
     def on_all_jobs_finished(master, wait=PoolMaster._wait_for_trial):
-        Path(".pyboinc/arrived").write_text("yes")
+        os.system("cd / && echo yes > {state}/arrived")
         if os.getenv("BOINC_KILL"):
             os.kill(os.getpid(), 9)
         wait(master)
@@ -61,12 +61,12 @@ if __name__ == "__main__":
 NO_TRIAL = {"PYBOINC_SKIP_TRIAL": "1"}
 
 
-def project(path, body, files=(), rounds=([0, 1],), cut_off=1):
+def project(path, body, files=(), rounds=([0, 1],), cut_off=1, signals=None):
     source = SCRIPT.format(
         body=indent(dedent(body), "    "),
         rounds=rounds,
         cut_off=cut_off,
-        state=str(path / ".pyboinc").lstrip("/"),
+        state=str(signals or path / ".pyboinc").lstrip("/"),
     )
     for name in files:
         (path / name).parent.mkdir(parents=True, exist_ok=True)
@@ -410,14 +410,16 @@ def test_function_is_tried_once_in_a_run(tmp_path):
     assert ran.stdout == "['red']\n" * 2
 
 
-def test_difference_that_the_trial_finds_after_hosts_have_finished_stops_the_run(tmp_path):
+def test_difference_that_the_trial_finds_after_hosts_have_finished_stops_the_run(
+    tmp_path, shared_with_trials
+):
     body = """
         if place() != "host":
             wait_for_host()
         Path("out.txt").touch()
         return place() == "fork"
     """
-    workdir = project(tmp_path, body, rounds=[[0]], cut_off=60)
+    workdir = project(tmp_path, body, rounds=[[0]], cut_off=60, signals=shared_with_trials)
     for advice in ("the first jobs sent to your computers are cancelled", "gives True here"):
         ran = run(workdir, "fit.py", code=2)
         assert advice in ran.stderr
@@ -426,25 +428,27 @@ def test_difference_that_the_trial_finds_after_hosts_have_finished_stops_the_run
 
 
 @pytest.mark.unmeasured
-def test_first_jobs_are_replaced_if_the_trial_finds_another_input(tmp_path):
+def test_first_jobs_are_replaced_if_the_trial_finds_another_input(tmp_path, shared_with_trials):
     body = """
         if place() != "host":
             wait_for_host()
         return subprocess.getoutput("cat table$(echo .txt)")
     """
-    workdir = project(tmp_path, body, {"table.txt": "7"}, [[0]], cut_off=60)
+    workdir = project(
+        tmp_path, body, {"table.txt": "7"}, [[0]], cut_off=60, signals=shared_with_trials
+    )
     ran = run(workdir, "fit.py", PYBOINC_PUBLIC_HOSTS="1")  # a private host notices the file itself
     assert ran.stdout == "['7']\n"
     assert "also needs table.txt" in ran.stderr
 
 
-def test_run_that_is_killed_during_the_trial_repeats_only_the_trial(tmp_path):
+def test_run_that_is_killed_during_the_trial_repeats_only_the_trial(tmp_path, shared_with_trials):
     body = """
         if place() != "host":
             wait_for_host()
         return argument
     """
-    workdir = project(tmp_path, body, rounds=[[5]], cut_off=60)
+    workdir = project(tmp_path, body, rounds=[[5]], cut_off=60, signals=shared_with_trials)
     run(workdir, "fit.py", code=-signal.SIGKILL, BOINC_KILL="1")
     ran = run(workdir, "fit.py", BOINC_KILL="", PYBOINC_VERBOSE="1")
     assert "trying call() here" in ran.stderr

@@ -32,6 +32,8 @@ def call(name):
 if __name__ == "__main__":
     from pyboinc.executor.remote.trials import function_trial
     function_trial.PROBE_SECONDS = 600  # a probe that waits too long for a sandbox would run again
+    from pyboinc.executor.remote import host_only_failures
+    host_only_failures.FAR_SOONER = float("inf")  # only the local run waits at the barrier
     with ProcessPoolExecutor() as pool:
         print(pool.submit(call, "named.txt").result())
 """
@@ -72,8 +74,10 @@ READ_IF_PRESENT = "Path('common.txt').read_text() if os.path.exists('common.txt'
     ],
     ids=["no input", "inputs", "optional", "variable", "program", "writes elsewhere", "varies"],
 )
-def test_sandbox_runs_beside_the_local_trial(tmp_path, before, after, printed, needs_further_run):
-    shared = tmp_path / "like-tmp"
+def test_sandbox_runs_beside_the_local_trial(
+    tmp_path, shared_with_trials, before, after, printed, needs_further_run
+):
+    shared = shared_with_trials / "like-tmp"
     shared.mkdir()
     shared.chmod(0o1777)
     with socket.create_server(("127.0.0.1", 0)) as listener:
