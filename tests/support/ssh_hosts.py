@@ -19,10 +19,10 @@ from served_site import free_port
 _SSHD = "/usr/sbin/sshd"
 
 SSH_HOST = [
-    *BARE_HOST,
+    *(mark for mark in BARE_HOST if mark.name != "unmeasured"),
     pytest.mark.skipif(not os.path.exists(_SSHD), reason="needs openssh-server (apt)"),
 ]
-"""Marks for tests with such a host."""
+"""Marks for tests with such a host.  No others reach their lines, so they are measured."""
 
 HOST_NAME = "workstation"
 
