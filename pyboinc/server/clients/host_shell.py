@@ -1,6 +1,6 @@
 """A POSIX shell on a lent computer, which has the functions of ``host.sh``.
 
-Everything travels through the shell's input, so no secret appears in a command line, and the user's
+Everything is sent through the shell's input, so no secret appears in a command line, and the user's
 login shell may be of any kind.
 """
 

@@ -39,7 +39,9 @@ def debian_package(files):
         for name, content in files.items():
             member = tarfile.TarInfo(f"./{name}")
             if isinstance(content, str):
-                member.type, member.linkname, content = tarfile.SYMTYPE, content, b""
+                member.type = tarfile.SYMTYPE
+                member.linkname = content
+                content = b""
             member.size = len(content)
             archive.addfile(member, io.BytesIO(content))
     members = {"debian-binary": b"2.0", "data.tar.gz": packed.getvalue()}
