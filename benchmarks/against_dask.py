@@ -1,10 +1,11 @@
 """How long a pool's script takes on a real BOINC client, against Dask on the same two cores.
 
-    python benchmarks/against_dask.py [--python PATH] [--mirror DIR] [--sleep] [CALLSxSECONDS ...]
+    python benchmarks/against_dask.py [--python PATH] [--ssh NAME] [--sleep] [CALLSxSECONDS ...]
 
 Each figure is the whole program, in a new directory.  Dask starts its two workers, and a served
 project its server and its client.  The lab is running already, and its client has worked before.
-The interpreter needs the package distributed.  A timeline shows when each core ran a call.
+With --ssh, calls also run in place on that host, which must share this disk and should be this
+computer; each such run logs in and starts its own server and client.  The interpreter needs the package distributed.  A timeline shows when each core ran a call.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from measuring import PROGRAMS, environment, in_turns, median, verdict
 CORES = 2
 TIMELINE_WIDTH = 80
 WANTED_RATIOS = {"8x1": 3.0, "120x1": 1.3, "8x15": 1.3, "24x60": 1.05}
+WANTED_IN_PLACE = {"120x1": 1.15}
 
 
 class Span(NamedTuple):
@@ -87,9 +89,14 @@ def compare(batch: str, options: argparse.Namespace, scratch: Path) -> list[str]
         "dask": {},
         "served": {"PYBOINC_BOINC_CLIENTS": "1"},
         "lab": {"PYBOINC_LAB": "1", "XDG_CONFIG_HOME": str(scratch / "ann")},
+        "in place": {
+            "PYBOINC_SSH": options.ssh,
+            "PYBOINC_SSH_CORES": str(CORES),
+            "PYBOINC_RUN_IN_PLACE": "yes",
+        },
     }
     contestants = {}
-    for name in options.on:
+    for name in [*options.on, *(["in place"] if options.ssh else [])]:
         library = "dask" if name == "dask" else "pyboinc"
         words = [library, *batch.split("x"), "sleep" if options.sleep else "busy"]
         command = [options.python, "timed_calls.py", *words]
@@ -103,7 +110,7 @@ def compare(batch: str, options: argparse.Namespace, scratch: Path) -> list[str]
             f"{batch}, {name} ({median(seconds):.1f} s; Dask {dask:.1f} s)",
             median(seconds) / dask,
             "times Dask",
-            WANTED_RATIOS[batch],
+            (WANTED_RATIOS | (WANTED_IN_PLACE if name == "in place" else {}))[batch],
             at_least=False,
         )
         for name, seconds in times.items()
@@ -117,6 +124,7 @@ def main() -> None:
     add("--python", default=sys.executable, help="the interpreter of the PyBOINC to measure")
     add("--mirror", default="", metavar="DIR", help="where the lab takes its Pythons from")
     add("--on", default="dask,served,lab", type=lambda names: names.split(","))
+    add("--ssh", default="", metavar="NAME", help="a host on which calls also run in place")
     add("--rounds", type=int, default=1)
     add("--sleep", action="store_true", help="calls sleep instead of computing")
     options = parser.parse_args()

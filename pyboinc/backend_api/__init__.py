@@ -272,6 +272,10 @@ class Backend(Protocol):
         """Say whose computers run the jobs; called often, also before :meth:`begin_batch`."""
         return Hosts()
 
+    def hosts_share_disk(self) -> bool:
+        """Whether every host runs jobs with the user's own account, Python and files."""
+        return False
+
     def offline_label(self) -> str | None:
         """Return a label for a run's first line, if :meth:`describe_hosts` might have to wait."""
         return None

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from pyboinc.slave.boinc_api import EXIT_STATUS_PREFIX, SIGNAL_PREFIX
+from pyboinc.slave.boinc_api import CHECKPOINTED_LINE, EXIT_STATUS_PREFIX, SIGNAL_PREFIX
 from pyboinc.slave.memory_use import read_use, without_peak_lines
 
 _CLIENT_SIGNAL_PATTERN = re.compile("process got signal ([0-9]{1,3})")
@@ -19,6 +19,8 @@ _CLIENT_SIGNAL_PATTERN = re.compile("process got signal ([0-9]{1,3})")
 # A slave that fails or crashes says so in the last line of its stderr.
 _EXIT_LINE_PATTERN = re.compile(rf"\n{EXIT_STATUS_PREFIX} ([0-9]{{1,3}})\s*\Z")
 _SIGNAL_LINE_PATTERN = re.compile(rf"\n{SIGNAL_PREFIX} ([0-9]{{1,3}})\s*\Z")
+
+_CHECKPOINTED_PATTERN = re.compile(rf"{CHECKPOINTED_LINE.strip()}\r?\n?")
 
 _ESCAPED_BYTES_PATTERN = re.compile(r"(?:&#(?:12[89]|1[3-9][0-9]|2[0-4][0-9]|25[0-5]);)+")
 """Matches a run of escaped non-ASCII bytes, ``&#128;`` to ``&#255;``."""
@@ -42,7 +44,7 @@ class TaskReport(NamedTuple):
 
     *signal* is the signal that killed the slave, or 0.  *status* is the exit status that a failed
     slave announced at the end of its stderr, or 0.  *peak_memory* is the bytes that it reported
-    there, or 0.
+    there, or 0.  *has_checkpointed* is whether it reported any checkpoints.
     """
 
     stderr: str
@@ -50,11 +52,13 @@ class TaskReport(NamedTuple):
     signal: int
     status: int
     peak_memory: float = 0.0
+    has_checkpointed: bool = False
 
     @classmethod
     def of(cls, stderr: str, message: str = "", signal: int = 0, status: int = 0) -> TaskReport:
-        """Return a report in which the peak memory has moved from *stderr* to its own field."""
-        return cls(without_peak_lines(stderr), message, signal, status, read_use(stderr))
+        """Return a report in which PyBOINC's own lines have moved from *stderr* to their fields."""
+        own, count = _CHECKPOINTED_PATTERN.subn("", without_peak_lines(stderr))
+        return cls(own, message, signal, status, read_use(stderr), count > 0)
 
 
 def read_task_report(text: str) -> TaskReport:

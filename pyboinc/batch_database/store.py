@@ -192,6 +192,13 @@ class Store:
         ((clock,),) = self.execute("select clock from project")
         return float(clock)
 
+    def note_checkpoints(self) -> None:
+        self.stage_statement("checkpoints", "replace into served values ('checkpoints', 1)", ())
+
+    def has_checkpoints(self) -> bool:
+        """Whether a job that has succeeded has saved checkpoints on the way."""
+        return bool(self.execute("select 1 from served where name = 'checkpoints'"))
+
     def served_value(self, name: str, default: str) -> str:
         """Return the value *name* from ``served``, a key-value table for serving BOINC clients.
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import os
 import signal
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -18,13 +20,23 @@ from pyboinc.cli.common.options import ParsedBy, echo
 from pyboinc.config import readers
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import BackendError, ConfigurationError, PyboincError, RejectedRequest
+from pyboinc.filesystem import disk
 from pyboinc.messages.formatting import printable_line
 from pyboinc.messages.log import say
+from pyboinc.server.clients.allocation import Allocation
+from pyboinc.server.clients.client_copy import ClientCopy
+from pyboinc.server.clients.lent_allocation import AllocationReport, LentAllocation, RunOrder, Stage
 from pyboinc.server.clients.lent_hosts import NONE_USABLE, Lending, remove_directory
 from pyboinc.server.clients.logins import Logins
 from pyboinc.server.clients.project_login import ProjectLogin, check_key
 
 _KEY_CHECK_SECONDS = 60.0
+
+_ENDINGS: dict[str, str] = {
+    Stage.IDLE: "no job is left that fits this allocation, so it is given back",
+    Stage.OUT_OF_TIME: "the allocation's time is up",
+    Stage.STOPPED: "stopped",
+}
 
 _ALL_MEMBERS_WARNING = (
     "every member's jobs will run under your account, so they can read and change all that you "
@@ -59,6 +71,7 @@ _ALL_MEMBERS_WARNING = (
     help="Where BOINC's client is fetched, if neither this computer nor a lent one has it.",
 )
 @click.option("--remove", is_flag=True, help="Only remove PyBOINC's directory from the computers.")
+@click.option("--for-run", type=click.Path(path_type=Path), hidden=True)
 def command(
     names: tuple[str, ...],
     uses_ssh: bool,
@@ -67,12 +80,17 @@ def command(
     all_members: bool,
     debian_mirror: str | None,
     remove: bool,
+    for_run: Path | None,
 ) -> None:
     """Run jobs on this computer until ^C, under your own account and at low priority.
 
     It works for the lab that you have joined, and takes only your own jobs.  To lend other
     computers: pyboinc host --ssh ws1 ws2
+
+    In a Slurm allocation, it uses only what that has, and ends when the time or the work does.
     """
+    if for_run:
+        return _work_for_run(for_run)
     if uses_ssh != bool(names):
         raise ConfigurationError("name other computers after --ssh, as in: --ssh ws1 ws2")
     if project and all_members:
@@ -82,8 +100,55 @@ def command(
         return asyncio.run(_remove(computers))
     login = _project_login(project) if project else _lab_login(all_members)
     mirror = debian_mirror or config.load(Path.cwd()).debian_mirror
-    lending = Lending(login, cores, mirror, lambda text, _: say(f"pyboinc: {text}"))
+    lending = Lending(login, cores, mirror, _say)
+    if not uses_ssh and (allocation := Allocation.current()):
+        return asyncio.run(_lend_allocation(allocation, lending, lambda _: None))
     return asyncio.run(_lend(lending, computers))
+
+
+def _say(text: str, is_trouble: bool = False) -> None:
+    say(f"pyboinc: {text}")
+
+
+def _work_for_run(path: Path) -> None:
+    """Work for the run with ``--slurm`` whose order is in the file *path*."""
+
+    def report(news: AllocationReport) -> None:
+        name = f"{os.environ['SLURM_JOB_ID']}.json"
+        disk.publish(path.with_name(name), json.dumps(news).encode())
+
+    order = RunOrder.load(path)
+    login = ProjectLogin(*order.login)
+    try:
+        try:
+            check_key(login)
+        except BackendError:
+            host, port = login.address
+            raise BackendError(
+                f"it cannot reach the login node at {host}, port {port}; give the address that "
+                "nodes know as PYBOINC_SLURM_ADDRESS, or ask whether a firewall is in the way"
+            ) from None
+        allocation = Allocation.current()
+        client = ClientCopy.load(Path(order.client))
+    except (PyboincError, OSError) as error:
+        report(AllocationReport(Stage.FAILED, os.uname().nodename, cause=str(error)))
+        raise
+    assert allocation is not None
+    lending = Lending(
+        login, order.max_cores, "", _say, start_script=order.start_script, client=client
+    )
+    asyncio.run(_lend_allocation(allocation, lending, report))
+
+
+async def _lend_allocation(
+    allocation: Allocation, lending: Lending, report: Callable[[AllocationReport], object]
+) -> None:
+    node = os.uname().nodename
+    final = await LentAllocation(allocation, lending, _stop_event(), report, node).run()
+    if final.stage == Stage.FAILED:
+        raise BackendError(f"this allocation cannot be used: {final.cause}")
+    fate = "resume in your next allocation" if final.checkpoints else "go to other computers"
+    _say(_ENDINGS[final.stage] + (f"; unfinished jobs {fate}" if final.has_lost_work else ""))
 
 
 def _project_login(url: str) -> ProjectLogin:
@@ -108,11 +173,16 @@ def _lab_login(all_members: bool) -> ProjectLogin:
         ) from None
 
 
-async def _lend(lending: Lending, computers: Sequence[str | None]) -> None:
+def _stop_event() -> asyncio.Event:
     stopped = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         asyncio.get_running_loop().add_signal_handler(number, stopped.set)
-    async with lending.of(computers, says_goodbye=True) as hosts:
+    return stopped
+
+
+async def _lend(lending: Lending, computers: Sequence[str | None]) -> None:
+    stopped = _stop_event()
+    async with lending.of(computers, says_goodbye=lambda: True) as hosts:
         failures = asyncio.gather(*(host.task for host in hosts), return_exceptions=True)
         failures.add_done_callback(lambda _: stopped.set())
         while not stopped.is_set():

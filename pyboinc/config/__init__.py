@@ -126,6 +126,9 @@ class Settings:
     lab: bool
     ssh: tuple[str, ...]
     ssh_cores: int | None
+    slurm: str
+    slurm_address: str | None
+    run_in_place: bool | None
     debian_mirror: str
     project_dir: Path | None
     app: str
@@ -309,12 +312,15 @@ def load(
 
 def _choose_backend(values: Mapping[str, Any], origins: Mapping[str, str]) -> tuple[str, str]:
     """Return the name of the backend that runs the jobs, and the origin of that choice."""
-    # In a script or a file, `ssh` only sets the default, so that the same files can be simulated.
+    # In a script or a file, `ssh` and `slurm` only set the default, so that it can be simulated.
     rivals = [name for name in _RIVALS_OF_SSH if values[name] and values[name] != "ssh"]
-    if values["ssh"] and origins["ssh"] == "--ssh" and rivals:
+    logins = [name for name in ("ssh", "slurm") if values[name]]
+    flags = [name for name in logins if origins[name].startswith("--")]
+    if len(logins) > 1 or (flags and rivals):
+        first, second, *_ = [*logins, *rivals]
         raise ConfigurationError(
-            f"--ssh sends the jobs to your computers, and {origins[rivals[0]]} elsewhere; leave "
-            "one of them out"
+            f"{origins[first]} sends the jobs to your computers, and {origins[second]} elsewhere; "
+            "leave one of them out"
         )
     if values["lab"]:
         if values["backend"] not in (None, "lab"):
@@ -325,8 +331,8 @@ def _choose_backend(values: Mapping[str, Any], origins: Mapping[str, str]) -> tu
         return "lab", origins["lab"]
     if values["backend"] is not None:
         return values["backend"], origins["backend"]
-    if values["ssh"] and not rivals:
-        return "ssh", origins["ssh"]
+    if logins and not rivals:
+        return "ssh", origins[logins[0]]
     # Naming a project selects the backend "boinc", unless only BOINC_PROJECT_DIR names it.  Many
     # administrators always have that variable in their environment, and a test run must not reach a
     # real project by accident.

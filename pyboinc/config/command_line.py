@@ -99,7 +99,7 @@ def split_argv(
             others.append(word)
         elif equals or setting.is_flag:  # is_flag means a switch
             flags.append(GivenFlag(setting, value if equals else "true"))
-        elif remaining and not remaining[-1].startswith("--"):
+        elif remaining and _is_value(remaining[-1], setting):
             flags.append(GivenFlag(setting, remaining.pop()))
         elif setting.flag in may_lack_value:
             others.append(word)
@@ -109,6 +109,13 @@ def split_argv(
                 f" ({setting.help})"
             )
     return SplitArguments(flags, [*others, *reversed(remaining)])
+
+
+def _is_value(word: str, setting: Setting) -> bool:
+    if not word.startswith("--"):
+        return True
+    is_ours = word.partition("=")[0] in BY_FLAG
+    return setting.takes_options and (" " in word or ("=" in word and not is_ours))
 
 
 def _repair_dashes(name: str) -> str:

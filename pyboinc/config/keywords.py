@@ -36,6 +36,9 @@ class SettingKeywords(LimitKeywords, total=False):
     lab: bool | str | None
     ssh: Iterable[str] | str | None
     ssh_cores: int | str | None
+    slurm: Iterable[str] | str | None
+    slurm_address: str | None
+    run_in_place: bool | str | None
     debian_mirror: str | None
     project_dir: Path | str | None
     app: str | None

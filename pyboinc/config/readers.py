@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path, PurePath
 from typing import Any
@@ -216,6 +217,18 @@ def computers(value: object) -> tuple[str, ...]:
         return tuple(dict.fromkeys(file_names(value)))
     except ValueError:
         raise ValueError("is not a list of computers; give for example ws1,ann@ws2") from None
+
+
+def options(value: object) -> str:
+    """Read another program's options, as they would be typed in a shell, or as a list."""
+    import shlex  # slow to import
+
+    if isinstance(value, list | tuple):
+        return shlex.join(map(str, value))
+    if isinstance(value, str):
+        with suppress(ValueError):  # a quotation mark is not closed
+            return shlex.join(shlex.split(value))
+    raise ValueError('is not a list of options; give for example "-c 16 -t 4:00:00"')
 
 
 def mirror(value: object) -> str:

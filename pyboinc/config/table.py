@@ -48,6 +48,8 @@ class Setting:
     is_superseded: bool = False
     #: If the user's program defines the same flag, a smaller value is meant only for the program.
     least_plausible: float = -math.inf
+    #: Whether the value is a list of another program's options, and so may begin with "--".
+    takes_options: bool = False
 
     @property
     def flag(self) -> str:
@@ -117,7 +119,7 @@ SETTINGS: tuple[Setting, ...] = (
         default=None,
         help="where the jobs run: local, ssh, lab, boinc, or one from an installed package",
         metavar="NAME",
-        default_text="ssh or boinc if ssh or project_dir is given, else local",
+        default_text="ssh if ssh or slurm is given, boinc if project_dir is, else local",
     ),
     _switch(
         "lab",
@@ -142,6 +144,34 @@ SETTINGS: tuple[Setting, ...] = (
         metavar="N",
         yields_to_program=True,
         default_text="all",
+    ),
+    Setting(
+        "slurm",
+        readers.options,
+        default="",
+        help="run the jobs in Slurm allocations, which are submitted with these options of sbatch",
+        metavar="OPTIONS",
+        yields_to_program=True,
+        default_text="none",
+        takes_options=True,
+    ),
+    Setting(
+        "slurm_address",
+        readers.word,
+        default=None,
+        help="the name or address of this computer under which the cluster's nodes reach it",
+        metavar="ADDRESS",
+        yields_to_program=True,
+        default_text="the one that leads to a node",
+    ),
+    Setting(
+        "run_in_place",
+        readers.boolean,
+        default=None,
+        help="whether those computers use your own Python and files, instead of getting copies",
+        metavar="yes|no",
+        yields_to_program=True,
+        default_text="if they all share this disk",
     ),
     Setting(
         "debian_mirror",
@@ -468,6 +498,7 @@ EVERYDAY_SETTINGS = (
     "fresh",
     "workers",
     "ssh",
+    "slurm",
     "lab",
     "boinc_clients",
     "failure_rate",

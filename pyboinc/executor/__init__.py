@@ -12,9 +12,10 @@ a program that is run again computes only the calls that are new or whose inputs
         print(list(pool.map(square, range(4))))  # [0, 1, 4, 9]
 
 The pools are a layer above the core, which runs their jobs like any others.  Beneath the public
-classes are four packages, each of which imports only those listed after it:
+classes are five packages, each of which imports only those listed after it:
 
 * ``dispatch`` turns calls into jobs, and completes their futures.  Start reading there.
+* ``in_place`` runs calls on hosts that share the disk.
 * ``remote`` prepares calls for other computers, and tries them before anything is sent.
 * ``cache`` decides which results of earlier runs are reused.
 * ``local`` runs calls on this computer, and records what they read and do.

@@ -114,6 +114,8 @@ class JobSizes:
     """
 
     are_local = False
+    min_gain = 0.0
+    """A job is split only if the calls that it has not begun would take so many seconds."""
     max_wait = math.inf
     """How many seconds the first job may wait for the program to submit further calls."""
 
@@ -184,11 +186,17 @@ class JobSizes:
         if call_time.seconds is None or call_time.seconds < self._MIN_CALL_SECONDS:
             return most
         cores = self._expected_cores()
-        made = self._jobs_in_round % cores if waiting == self._calls_left else 0
+        made = self._count_jobs_in_round(waiting, cores)
         share = math.ceil(waiting / (cores - made))
         if share * call_time.seconds > self._UNSPLIT_SECONDS:
             share = math.ceil(waiting / (2 * cores - made))
         size = min(most, max(share, int(self._MIN_JOB_SECONDS / call_time.seconds)))
+        return self._add_to_round(size, waiting, made)
+
+    def _count_jobs_in_round(self, waiting: int, cores: int) -> int:
+        return self._jobs_in_round % cores if waiting == self._calls_left else 0
+
+    def _add_to_round(self, size: int, waiting: int, made: int) -> int:
         self._jobs_in_round = made + 1
         self._calls_left = waiting - size
         return size
@@ -210,6 +218,41 @@ class JobSizes:
         if call_time.seconds is None or not self._estimates_work():
             return {}
         return {"fpops": estimate_fpops(call_count * call_time.seconds, self._settings.delay_bound)}
+
+
+class InPlaceJobSizes(JobSizes):
+    """The sizes and limits of jobs that run in place.
+
+    No trial has timed their calls.  But they pass on each result at once, and calls that have not
+    begun can be taken back.  So each core gets an equal share, which is split again if one idles.
+    """
+
+    min_gain = 10.0  # a few times the start of a job
+
+    _JOB_SECONDS = 300.0
+    _MIN_JOB_SECONDS = 3.0
+    _JOBS_PER_CORE = 2
+
+    def has_room(self, call_time: CallTime, pending_jobs: int) -> bool:
+        return pending_jobs < self._JOBS_PER_CORE * self._expected_cores()
+
+    def calls_in_job(self, call_time: CallTime, waiting: int, pending_jobs: int) -> int:
+        cores = self._expected_cores()
+        made = self._count_jobs_in_round(waiting, cores)
+        size = min(math.ceil(waiting / (cores - made)), _MAX_CALLS)
+        if call_time.seconds is not None:
+            longest = min(self._JOB_SECONDS, self._settings.delay_bound / self._JOBS_PER_DEADLINE)
+            worthwhile = int(self._MIN_JOB_SECONDS / max(call_time.seconds, _CLOCK_RESOLUTION))
+            size = min(max(size, worthwhile), call_time.calls_within(longest))
+        return self._add_to_round(size, waiting, made)
+
+    def seconds_until_split(self, pending_jobs: int) -> float:
+        has_idle_core = pending_jobs < self._expected_cores()
+        return self._MIN_JOB_SECONDS if has_idle_core else 2 * self._JOB_SECONDS
+
+    def limits(self, call_time: CallTime, call_count: int) -> dict[str, float]:
+        """Such a job may end after any call, so a host needs time for only one."""
+        return super().limits(call_time, 1)
 
 
 class LocalJobSizes(JobSizes):

@@ -17,7 +17,6 @@ import marshal
 import mmap
 import os
 import pickle
-import secrets
 import sys
 import types
 from collections.abc import Callable
@@ -39,6 +38,7 @@ from pyboinc.executor.function_pickling import (
     reduce_identity,
     reduce_method,
 )
+from pyboinc.executor.signatures import signature
 from pyboinc.executor.value_store import ValueStore, is_large_array
 from pyboinc.filesystem import disk
 from pyboinc.introspection.closures import annotations_of, share_assigned_variable
@@ -53,7 +53,6 @@ from pyboinc.slave.random_generators import is_generator
 from pyboinc.system.descriptors import open_anonymous_file
 
 _PROTOCOL = 5
-_KEY_FILE = "key"
 _LARGE_ARRAY_BYTES = 1 << 14
 _MAPPED_ARRAY_BYTES = 1 << 20
 
@@ -82,12 +81,6 @@ def loads(data: bytes) -> Any:
     return _LocalUnpickler(io.BytesIO(data)).load()
 
 
-def create_secret_key(state_directory: Path) -> None:
-    """Create the secret key unless it exists.  Only the user can read *state_directory*."""
-    if not (state_directory / _KEY_FILE).exists():
-        disk.publish(state_directory / _KEY_FILE, secrets.token_bytes(32))
-
-
 def seal(state_directory: str, value: Any, max_bytes: int, summary: Callable[[str], Any]) -> bytes:
     """Pickle and sign *value*, a job's output: the pair of its calls' records and file changes.
 
@@ -101,14 +94,14 @@ def seal(state_directory: str, value: Any, max_bytes: int, summary: Callable[[st
             save_pickle(data, f"{state_directory}/{PARTS_DIRECTORY}"), state_directory
         )
         data = dumps((summary(name), name))
-    return PICKLE_MARK + _signature(state_directory, data) + data
+    return PICKLE_MARK + signature(state_directory, data) + data
 
 
 def unseal(state_directory: str, data: bytes) -> Any:
     """Verify and unpickle sealed *data*; raise :class:`RejectedResult` if it is not authentic."""
     actual_seal = data[:SEAL_BYTES]
     pickled = data[SEAL_BYTES:]
-    if not hmac.compare_digest(actual_seal, PICKLE_MARK + _signature(state_directory, pickled)):
+    if not hmac.compare_digest(actual_seal, PICKLE_MARK + signature(state_directory, pickled)):
         raise RejectedResult("it was not written by a job of this program")
     value = loads(pickled)
     # A string in second place is the name of the file that has the real pair; see `seal`.
@@ -120,11 +113,6 @@ def unseal(state_directory: str, data: bytes) -> Any:
         path.unlink(missing_ok=True)  # so that the job can save it again
         raise RejectedResult(f"its results in {path} are missing or damaged")
     return loads(pickled)
-
-
-def _signature(state_directory: str, data: bytes) -> bytes:
-    with open(f"{state_directory}/{_KEY_FILE}", "rb") as file:
-        return hmac.digest(file.read(), data, "sha256")
 
 
 class _Pickler(pickle.Pickler):

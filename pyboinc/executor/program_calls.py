@@ -102,6 +102,15 @@ class PoolCall:
         return self.future.running() or self.future.set_running_or_notify_cancel()
 
 
+class HostDetails(NamedTuple):
+    """What a call that has run in place reports.  Stored outputs name this class."""
+
+    name: str
+    change_times: Mapping[str, int]
+    """Of what it has written; see ``in_place/visibility.py``."""
+    log_records: list[dict[str, Any]]
+
+
 class CallRecord(NamedTuple):
     """What one call returned or raised, and its side effects.
 
@@ -133,6 +142,7 @@ class CallRecord(NamedTuple):
     """The files that count as its writes only because some C code wrote them while it ran."""
     has_changed_variables: bool = False
     """Whether it changed its worker's variables.  Earlier releases stored that as its effect."""
+    on_host: HostDetails | None = None
 
     @property
     def reads(self) -> Reads:

@@ -134,7 +134,7 @@ class ServerPaths:
 
 
 class PrivateLabPaths:
-    """What the lab of a run with ``--ssh`` keeps in the job directory, below *root*."""
+    """What a run with ``--ssh`` or ``--slurm`` keeps in the job directory, below *root*."""
 
     def __init__(self, root: Path) -> None:
         #: held by the lab's process
@@ -143,6 +143,16 @@ class PrivateLabPaths:
         self.access = root / "access.json"
         #: has a directory with the name of the lab's project, and in that its copy of the batch
         self.batches = root / "batches"
+        #: has the script that starts the user's Python on hosts which share the disk
+        self.start = root / "start"
+        #: the batch script for Slurm, and the log and the report of each allocation
+        self.slurm = root / "slurm"
+        #: has a directory for each job that may run in place, with its permit and its leases
+        self.jobs = root / "jobs"
+        #: the program's state, which such jobs restore
+        self.programs = root / "programs"
+        #: the checkpoints of their calls, in a directory for the batch
+        self.checkpoints = root / "checkpoints"
 
 
 class LabPaths:

@@ -11,6 +11,7 @@ The lab's pages and messages call a batch a *program*, and a host a *computer*. 
 
     lab_server.py         the process and its web server
     private_lab.py        the lab that a run with ``--ssh`` starts for itself
+    slurm_allocations.py  submits and follows the allocations of a run with ``--slurm``
     account_manager.py    the protocol that attaches BOINC clients to projects
     manager_routes.py     serves that protocol, and the computers' preferences
     office_login.py       checks the office password in its requests

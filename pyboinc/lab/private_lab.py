@@ -1,4 +1,4 @@
-"""The process that a run with ``--ssh`` starts: a lab with one member, and its lent computers.
+"""The process of a run with ``--ssh`` or ``--slurm``: a lab with one member, and its computers.
 
 The lab's directory is in the user's cache, so that all scripts share its Python and its wheels, and
 hosts know them all as one project.  Runs at the same time get different directories.  The batch
@@ -14,9 +14,10 @@ import json
 import math
 import os
 import signal
+import socket
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
@@ -28,16 +29,24 @@ from pyboinc.filesystem import disk
 from pyboinc.filesystem.user_cache import user_cache
 from pyboinc.jobdir import locks
 from pyboinc.jobdir.paths import JobPaths, PrivateLabPaths
-from pyboinc.lab.lab_server import Lab, LabOptions
+from pyboinc.lab.lab_server import Lab, LabOptions, archive_public_key
+from pyboinc.lab.slurm_allocations import Allocations, Workload
 from pyboinc.lab.software import APP
 from pyboinc.lab.version_builder import VersionBuilder
+from pyboinc.messages.formatting import shorten_list
+from pyboinc.messages.log import log
+from pyboinc.server.clients import shared_disk, slurm
+from pyboinc.server.clients.client_copy import path_of_copy
+from pyboinc.server.clients.lent_allocation import RunOrder
 from pyboinc.server.clients.lent_hosts import (
     NONE_USABLE,
     PATIENCE_SECONDS,
+    PLATFORMS,
     Lending,
     LentHost,
 )
 from pyboinc.server.clients.project_login import ProjectLogin
+from pyboinc.server.scheduler.accounts_and_hosts import Host
 
 _URL = "http://pyboinc.invalid/"
 """Clients reach the lab only through their proxy, so its URL need not change with its port."""
@@ -45,6 +54,8 @@ _URL = "http://pyboinc.invalid/"
 _MEMBER = "me"
 
 _POLL_SECONDS = 0.1
+_NEWS_SECONDS = 0.3
+_SLURM_POLL_SECONDS = 1.0
 
 _HANDOVER_SECONDS = 3.0
 """The lab of a script that has just ended frees its directory within this time."""
@@ -69,6 +80,20 @@ def _usable_among(hosts: Sequence[LentHost]) -> list[LentHost]:
     if usable := [host for host in hosts if not host.task.done()]:
         return usable
     raise BackendError(NONE_USABLE)
+
+
+def _address_for(order: LabOrder) -> str | None:
+    """Return where the lab listens, if not on loopback."""
+    if not order.slurm:
+        return None
+    name = order.slurm_address or slurm.address_for_nodes()
+    try:
+        return f"{socket.gethostbyname(name)}:0"
+    except OSError as error:
+        raise ConfigurationError(
+            f"the address {name} is unknown ({error.strerror}); give the one under which nodes "
+            "reach this computer as PYBOINC_SLURM_ADDRESS"
+        ) from None
 
 
 def choose_directory(paths: PrivateLabPaths, may_move: bool) -> Path:
@@ -115,15 +140,16 @@ class PrivateLab:
         self._paths = JobPaths(Path(order.directory)).private_lab
         locks.wait_for_lock(self._paths.lock)  # an earlier run's lab may still be stopping
         disk.remove(self._paths.access)
-        self._path = choose_directory(self._paths, may_move=bool(order.computers))
+        self._path = choose_directory(self._paths, may_move=order.has_hosts)
         disk.remove(self._path / "address")  # any port will do
-        self._lab = Lab(self._path, LabOptions(public_url=_URL))
+        self._lab = Lab(self._path, LabOptions(_address_for(order), public_url=_URL))
         link_batch(self._path, self._lab.project.name, self._paths, token)
         self._building = asyncio.Lock()
-        self._unanswered = 0
-        self._wants_computers = False
+        self._unanswered: list[LabWish] = []
+        self._fulfilled = {LabWish.SERVE}
         self._released_at = math.inf
         self._is_stopped = False
+        self._polling: asyncio.Task[None]
 
     async def serve(self) -> None:
         lab = self._lab
@@ -139,13 +165,12 @@ class PrivateLab:
             async with lab.running() as polling:
                 self._publish_access()
                 await lab.batches.ready.wait()
-                while self._is_needed(polling) and not self._wants_computers:
-                    await self._answer_wishes()
-                computers = order.computers if self._is_needed(polling) else []
-                async with lending.of(computers, says_goodbye=False) as hosts:
-                    await self._supervise(hosts, polling)
+                self._polling = polling
+                if await self._serve_until(lambda: bool(self._unanswered)):
+                    await (self._use_slurm if order.slurm else self._use_ssh)(lending)
         finally:
             disk.remove(self._paths.access)
+            disk.remove_tree(self._paths.start)  # it has the user's environment
 
     def _publish_access(self) -> None:
         keys = self._lab.keys
@@ -164,42 +189,147 @@ class PrivateLab:
             self._stop()
         for wish in data.decode().split():
             self._released_at = time.monotonic() if wish == LabWish.RELEASE else math.inf
-            self._unanswered += wish != LabWish.RELEASE
-            self._wants_computers |= wish == LabWish.LEND
+            if wish != LabWish.RELEASE:
+                self._unanswered.append(LabWish(wish))
 
-    async def _answer_wishes(self) -> None:
-        if self._unanswered:
-            self._unanswered -= 1
-            _emit(LabEvent.READY)
-        await asyncio.sleep(_POLL_SECONDS)
+    async def _serve_until(self, is_done: Callable[[], object]) -> bool:
+        """Answer the fulfilled wishes meanwhile; return False if the lab is no longer needed."""
+        while self._is_needed():
+            while self._unanswered and self._unanswered[0] in self._fulfilled:
+                del self._unanswered[0]
+                _emit(LabEvent.READY)
+            if is_done():
+                return True
+            await asyncio.sleep(_POLL_SECONDS)
+        return False
 
-    def _is_needed(self, polling: asyncio.Task[None]) -> bool:
-        if polling.done():
-            polling.result()  # raises the lab's error
+    def _is_needed(self) -> bool:
+        if self._polling.done():
+            self._polling.result()  # raises the lab's error
         is_idle = time.monotonic() > self._released_at + PATIENCE_SECONDS
         return os.getppid() == self._parent and not (self._is_stopped or is_idle)
 
-    async def _supervise(self, hosts: Sequence[LentHost], polling: asyncio.Task[None]) -> None:
+    def _write_start_script(self) -> Path:
+        directory = Path(self._order.directory)
+        return shared_disk.write_start_script(directory, archive_public_key(self._path))
+
+    async def _run_in_place(self, reason: str) -> None:
+        software = self._lab.project.software
+        await self._lab.project.run(software.offer_in_place, shared_disk.APP_SCRIPT)
+        _emit(LabEvent.IN_PLACE)
+        _report(f"jobs run in place, with your own Python and files{reason}", is_trouble=False)
+
+    # Computers that ssh reaches.
+
+    async def _use_ssh(self, lending: Lending) -> None:
+        if self._order.in_place is not False:
+            lending.start_script = str(self._write_start_script())
+        lending.may_start.clear()
+        async with lending.of(self._order.computers, says_goodbye=lambda: False) as hosts:
+            if lending.start_script:
+                await self._serve_until(
+                    lambda: all(host.obstacle is not None or host.task.done() for host in hosts)
+                )
+                await self._decide_on_place(lending, hosts)
+            self._fulfilled.add(LabWish.CHECK)
+            if await self._serve_until(lambda: bool(self._unanswered)):
+                lending.may_start.set()
+                await self._supervise(hosts)
+
+    async def _decide_on_place(self, lending: Lending, hosts: Sequence[LentHost]) -> None:
+        asked = [host for host in hosts if host.obstacle is not None]
+        others = [host for host in asked if not host.has_same_python]
+        if self._order.in_place:
+            return await self._run_in_place("")
+        if asked and not others:
+            names = shorten_list([host.name for host in asked])
+            return await self._run_in_place(f", since this disk is shared with {names}")
+        lending.start_script = ""
+        for host in others:
+            cause = host.obstacle or "your Python has another version or other packages there"
+            text = f"jobs get copies of your files and packages, because of {host.name}: {cause}"
+            if len(others) < len(asked) or not host.obstacle:  # the user may expect otherwise
+                return _report(text, is_trouble=False)
+            log.info("%s", text)
+        return None
+
+    async def _supervise(self, hosts: Sequence[LentHost]) -> None:
         deadline = math.inf
-        while self._is_needed(polling):
+
+        def have_started() -> bool:
+            nonlocal deadline
             usable = _usable_among(hosts)
             working = [host for host in usable if host.has_worked]
             if working and all(host.has_logged_in for host in usable):  # no prompt is open
                 deadline = min(deadline, time.monotonic() + _STRAGGLER_SECONDS)
-            if working == usable or time.monotonic() > deadline:
-                await self._lab.project.run(self._dismiss_others, usable)
-                break
-            await asyncio.sleep(_POLL_SECONDS)
-        while self._is_needed(polling) and _usable_among(hosts):
-            await self._answer_wishes()
+            return working == usable or time.monotonic() > deadline
 
-    def _dismiss_others(self, usable: Sequence[LentHost]) -> None:
+        if await self._serve_until(have_started):
+            expected = {host.own_name for host in _usable_among(hosts) if not host.has_worked}
+            await self._lab.project.run(self._dismiss_others, expected)
+            self._fulfilled.add(LabWish.LEND)
+            await self._announce_jobs(hosts)
+
+    async def _announce_jobs(self, hosts: Sequence[LentHost]) -> None:
+        announced = 0
+        while await self._serve_for(_NEWS_SECONDS):
+            usable = _usable_among(hosts)
+            total = sum(await self._lab.project.run(self._workload))
+            for host in usable if total > announced else ():
+                host.has_new_jobs.set()
+            announced = total
+
+    # Slurm's allocations.
+
+    async def _use_slurm(self, lending: Lending) -> None:
+        order = self._order
+        run = self._lab.project.run
+        script = self._write_start_script()
+        machine = os.uname().machine
+        if order.in_place is False:
+            await self._build_for(lending, PLATFORMS[machine])
+        else:
+            await self._run_in_place("")
+        client = await asyncio.to_thread(path_of_copy, machine, order.debian_mirror)
+        start_script = "" if order.in_place is False else str(script)
+        for_nodes = RunOrder(list(lending.project), str(client), start_script, order.max_cores)
+        allocations = await asyncio.to_thread(
+            Allocations, self._paths, order.slurm, for_nodes, script, _report
+        )
+        await run(self._dismiss_others, allocations.keeping)
+        self._fulfilled.update(LabWish)
+        try:
+            while await self._serve_for(_SLURM_POLL_SECONDS):
+                workload = await run(self._workload)
+                if killed := await asyncio.to_thread(allocations.review, workload):
+                    await run(self._dismiss, lambda host: host.domain_name in killed)
+        finally:
+            await asyncio.to_thread(allocations.cancel)
+
+    async def _serve_for(self, seconds: float) -> bool:
+        deadline = time.monotonic() + seconds
+        return await self._serve_until(lambda: time.monotonic() > deadline)
+
+    def _workload(self) -> Workload:
+        counts = [batch.counts() for batch in self._lab.batches.hosted().values()]
+        unfinished = sum(each.queued + each.running for each in counts)
+        is_wanted = self._released_at == math.inf
+        return Workload(unfinished * is_wanted, sum(each.done + each.failed for each in counts))
+
+    # What both have in common.
+
+    def _dismiss(self, has_left: Callable[[Host], bool]) -> None:
+        for host in filter(has_left, self._lab.project.computers.all()):
+            self._lab.scheduler.dismiss(host)
+
+    def _dismiss_others(self, expected: Collection[str]) -> None:
         """Resend the jobs that earlier runs have left on computers which this run does not have."""
         computers = self._lab.project.computers
-        expected = {host.own_name for host in usable if not host.has_worked}
-        for host in computers.all():
-            if not (computers.presence(host).scheduler_contact or host.domain_name in expected):
-                self._lab.scheduler.dismiss(host)
+        self._dismiss(
+            lambda host: (
+                not (computers.presence(host).scheduler_contact or host.domain_name in expected)
+            )
+        )
         # Another script's run may have dismissed one, while this batch was out of its sight.
         known = {host.name for host in computers.all()}
         for batch in self._lab.batches.hosted().values():
@@ -207,6 +337,8 @@ class PrivateLab:
                 batch.take_back_from(name)
 
     async def _build_for(self, lending: Lending, platform: str) -> None:
+        if lending.start_script:
+            return
         async with self._building:
             builder = VersionBuilder(self._path, APP, PYTHON_VERSION)
             if platform in builder.current_platforms():

@@ -12,7 +12,7 @@ import re
 import time
 from collections.abc import Callable, Container
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple, TypedDict
@@ -157,6 +157,11 @@ class Software:
         self._offered: dict[str, list[Version]] = {}
         self._catalogues = {APP: self._empty_catalogue()}
         self.code_sign_key = self._catalogues[APP].code_sign_key
+        self.in_place: OfferedVersion | None = None
+        """The only app version, if all computers have their user's Python and packages."""
+
+    def offer_in_place(self, script: bytes) -> None:
+        self.in_place = self._catalogues[APP].version_of_script(f"{APP}_in_place", script)
 
     def _empty_catalogue(self) -> Catalogue:
         return Catalogue(self._path, None, self.keys, self._path / "downloads")
@@ -175,6 +180,8 @@ class Software:
                 self._offered[app] = versions
 
     def version_for(self, platforms: tuple[str, ...], app: str = APP) -> OfferedVersion | None:
+        if self.in_place and platforms:
+            return replace(self.in_place, platform=platforms[0])
         return self._catalogues[app].version_for(platforms) if app in self._catalogues else None
 
     def contents_of(self, name: str) -> WheelContents:
@@ -229,7 +236,7 @@ class BatchCatalogue(Catalogue):
     def version_for(
         self, platforms: tuple[str, ...], host: Host | None = None
     ) -> OfferedVersion | None:
-        if self.plan.archives:
+        if self.plan.archives and not self._software.in_place:
             version = [] if host is None else self._system_version(host)
             platforms = tuple(
                 name
@@ -263,7 +270,7 @@ class BatchCatalogue(Catalogue):
     def job_files(
         self, digest: str, program: str, version: OfferedVersion, environment: WheelFiles = ()
     ) -> tuple[DownloadFile, ...]:
-        if digest not in self.plan.archives:
+        if digest not in self.plan.archives or self._software.in_place:
             return super().job_files(digest, program, version)
         key = digest, program, version.platform, environment
         if key not in self._job_files:

@@ -26,6 +26,7 @@ from pyboinc.master.caller import relative_program_name
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.master.changed_slaves import update_slaves
 from pyboinc.master.next_command import (
+    LENDING_SETTINGS,
     SERVING_SETTINGS,
     command_for_new_batch,
     directory_suffix,
@@ -266,8 +267,11 @@ class BatchOpener:
             # started before that, with the built-in one.
             record.backend = name
         if record.backend != name:
-            computers = record.serve_settings.get("ssh")
-            flags = shell_quote("--ssh", computers) if computers else f"--backend {record.backend}"
+            stored = record.serve_settings
+            words = [
+                each for n in ("ssh", "slurm") if n in stored for each in (f"--{n}", stored[n])
+            ]
+            flags = shell_quote(*words) if words else f"--backend {record.backend}"
             raise CheckpointMismatch(
                 f"this batch was started with the backend {record.backend!r}, not with "
                 f"{name!r}: continue with {flags}, or start a new batch with --fresh"
@@ -309,7 +313,7 @@ class BatchOpener:
         merge_settings(record, settings, self.is_pool)
         record.serve_settings = self._serving_flags() if settings.is_served else {}
         if settings.backend == "ssh":
-            given = settings.given(["ssh", "ssh_cores"])
+            given = settings.given(LENDING_SETTINGS)
             record.serve_settings = {name: format_value(value) for name, value in given.items()}
 
     def _serving_flags(self) -> dict[str, str]:

@@ -43,7 +43,10 @@ NAMES_WITHOUT_FILE = ("<stdin>", "<string>")
 SERVING_SETTINGS = ("serve", "public_url", "tls_certificate", "tls_key", "boinc_clients")
 """The settings that expose the emulated project to real BOINC clients."""
 
-LOCATION_SETTINGS = ("backend", "lab", "ssh", "ssh_cores", "project_dir", *SERVING_SETTINGS)
+LENDING_SETTINGS = ("ssh", "ssh_cores", "slurm", "slurm_address", "run_in_place")
+"""The settings of the backend ssh."""
+
+LOCATION_SETTINGS = ("backend", "lab", *LENDING_SETTINGS, "project_dir", *SERVING_SETTINGS)
 """The settings that determine where jobs run.  The next command must repeat them."""
 
 

@@ -55,6 +55,9 @@ The line is omitted for status 1, which Python uses after an uncaught exception.
 SIGNAL_PREFIX = "pyboinc: ended by signal"
 """Precedes the signal number on the last line of stderr if a signal killed the slave."""
 
+CHECKPOINTED_LINE = "pyboinc: has saved checkpoints\n"
+"""Tells the server that such jobs may go to a host whose time ends before they do."""
+
 SLOT_TIMEOUT_SECONDS = 35.0  # how long to wait for another process to release the slot
 _BUSY_SLOT_RETRY_SECONDS = 600
 _MIN_WORK_BUFFER_SECONDS = 180.0
@@ -126,6 +129,13 @@ def _describe_exit(status: int) -> str:
     if status > 0xFF:
         return f"ended by Windows: exception {status:#x}"
     return f"{EXIT_STATUS_PREFIX} {status}"
+
+
+def _write_stderr(text: str) -> None:
+    try:
+        os.write(2, text.encode())
+    except OSError:
+        pass  # the output matters more
 
 
 class InitData:
@@ -224,6 +234,8 @@ class Task:
         self.fraction_done: float | None = None
         self.checkpoint_cpu_time = self.init_data.number("wu_cpu_time")
         self.process_group = ProcessGroup()
+        #: is called when the task is about to exit without finishing
+        self.before_exit: Callable[[], object] = lambda: None
         self._earlier_cpu_time = self.checkpoint_cpu_time
         self._last_checkpoint = -float("inf")
         # When the task would have started, had it never been stopped or paused.
@@ -373,10 +385,7 @@ class Task:
         """Write the peak to stderr.  Samples, such as the client's, would miss a short one."""
         peak = max(self._peak_memory, task_system.peak_memory())
         if peak and not self._is_subprocess():
-            try:
-                os.write(2, f"{memory_use.peak_line(peak)}\n".encode())
-            except OSError:
-                pass  # the output matters more
+            _write_stderr(f"{memory_use.peak_line(peak)}\n")
 
     def is_orphan(self) -> bool:
         """Return whether the client or this process's parent has died."""
@@ -439,6 +448,8 @@ class Task:
         self.finish()
         if self._is_subprocess():  # a fork of the slave, which itself may yet fail
             return
+        if self.checkpoint_cpu_time:
+            _write_stderr(CHECKPOINTED_LINE)
         self.report_peak_memory()
         self.receive("process_control_request")
         sealed = self.resolve(SEALED_OUTPUT)

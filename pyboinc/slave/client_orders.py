@@ -121,6 +121,7 @@ class Watcher:
 
     def _exit(self, status: int) -> NoReturn:
         """Exit immediately, and terminate the slave's subprocesses."""
+        self._task.before_exit()
         # On POSIX, this starts a timer that kills the subprocesses a second after the exit.
         self._task.process_group.end_on_exit()
         os._exit(status)

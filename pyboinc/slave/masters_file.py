@@ -28,11 +28,13 @@ _FUTURE_FLAGS = sum(
 )
 
 
-def compiled_statements(module_code: CodeType) -> Iterator[tuple[ast.stmt, CodeType]]:
+def compiled_statements(
+    module_code: CodeType, source: bytes | None = None
+) -> Iterator[tuple[ast.stmt, CodeType]]:
     """Yield each top-level statement in the file of *module_code*, with code for it alone."""
     path = module_code.co_filename
     flags = module_code.co_flags & _FUTURE_FLAGS
-    source = read_bytes(path)
+    source = source or read_bytes(path)
     # Python compiles `name.method()` differently if the file imports *name* anywhere.  An import
     # that never runs gives each function the same code as in the whole file.
     symbols = symtable.symtable(decode_source(source), path, "exec").get_symbols()

@@ -335,8 +335,8 @@ def _matches(name: str, outputs: Sequence[str]) -> bool:
     return is_declared(name.replace(os.sep, "/"), outputs)
 
 
-def compile_file(path: str) -> CodeType:
-    return compile(read_bytes(path), path, "exec", dont_inherit=True)
+def compile_file(path: str, source: bytes | None = None) -> CodeType:
+    return compile(source or read_bytes(path), path, "exec", dont_inherit=True)
 
 
 def names_in(code: CodeType) -> set[str]:

@@ -12,6 +12,25 @@ from pyboinc.system import LINUX, NAME
 if sys.platform != "win32":  # there, the command must get as far as its advice to use WSL
     import fcntl
 
+NETWORK_FILE_SYSTEMS = (
+    "nfs",
+    "cifs",
+    "smb",
+    "afs",
+    "afpfs",
+    "webdav",
+    "9p",
+    "fuse.sshfs",
+    "lustre",
+    "gluster",
+    "ceph",
+    "gpfs",
+    "beegfs",
+    "panfs",
+    "wekafs",
+)
+"""Name prefixes of file systems that several computers may share."""
+
 _CLOCK_REALTIME_COARSE = 5  # from Linux's time.h
 
 _MEMORY_DIRECTORY = "/dev/shm"
@@ -94,6 +113,16 @@ def mounts() -> list[tuple[str, str]]:
     except OSError:
         return []
     return parse_bsd_mounts(os.fsdecode(listing))
+
+
+def file_system_of(path: str | os.PathLike[str]) -> str:
+    """Return the file system type of the innermost mount that contains *path*, or "unknown"."""
+    directory = os.path.join(os.path.realpath(path), "")
+    kind_by_length = {0: "unknown"}
+    for mount_point, kind in mounts():
+        if directory.startswith(os.path.join(mount_point, "")):
+            kind_by_length[len(mount_point)] = kind  # a later mount hides an earlier one
+    return kind_by_length[max(kind_by_length)]
 
 
 def parse_linux_mounts(text: str) -> list[tuple[str, str]]:

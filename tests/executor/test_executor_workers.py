@@ -18,7 +18,8 @@ import pytest
 from masters import Run, Workdir
 
 from pyboinc.errors import RejectedResult
-from pyboinc.executor.pickles import copier, create_secret_key, seal, unseal
+from pyboinc.executor.pickles import copier, seal, unseal
+from pyboinc.executor.signatures import create_secret_key
 
 HEADER = """
 import multiprocessing, os, sys, threading

@@ -331,8 +331,18 @@ class LabBackend(Backend):
         archives = self._directory.archives
         if any(archives.listed_files(digest)):
             self._require_files_and_cores()
-        programs = self._programs.select(archives.programs_of(digest), session)
         # Do this even if the lab has the archive, because the installed packages may have changed.
+        if not self.hosts_share_disk():
+            self._provide_packages(digest, slave, description)
+        if digest not in session["archives"]:
+            name = f"{description} with its files"
+            self._large_files.post("archive", {"digest": digest}, archives.read(digest), name)
+            session["archives"].append(digest)
+
+    def _provide_packages(self, digest: str, slave: str, description: str) -> None:
+        session = self._ensure_session(self._token)
+        archives = self._directory.archives
+        programs = self._programs.select(archives.programs_of(digest), session)
         if self._packages is not None:
             imports = set(archives.imports_of(digest))
             # The inputs of a slave may be arrays or data frames.
@@ -340,9 +350,7 @@ class LabBackend(Backend):
                 imports |= {"numpy", "pandas"}.intersection(self._directory.run_record.preload)
             requested = archives.requested_modules_of(digest)
             self._packages.prepare(digest, imports, description, programs, requested)
-        if digest in session["archives"]:
-            return
-        if self._packages is None and session["modules"] is not None:
+        elif digest not in session["archives"] and session["modules"] is not None:
             missing = sorted(set(archives.imports_of(digest)).difference(session["modules"]))
             if missing:
                 packages = packages_of(missing)
@@ -354,9 +362,6 @@ class LabBackend(Backend):
                     f"{description} imports {', '.join(missing)}, which the lab's computers don't "
                     f"have; its administrator must run: {command}{session.get('after_adding', '')}"
                 )
-        name = f"{description} with its files"
-        self._large_files.post("archive", {"digest": digest}, archives.read(digest), name)
-        session["archives"].append(digest)
 
     # Commands for the lab's backend.
 

@@ -1,9 +1,10 @@
-"""The backend that runs jobs on computers which the user reaches with ssh.
+"""The backend that runs jobs on computers which the user reaches with ssh, or through Slurm.
 
 It is the lab's backend, connected to a *private lab* (:mod:`pyboinc.lab.private_lab`).  That is
 started on first use.  Once there is work, it starts a BOINC client on each computer::
 
     python sweep.py --ssh ws1,ws2
+    python sweep.py --slurm "-c 16 -t 4:00:00"
 """
 
 from __future__ import annotations
@@ -23,17 +24,16 @@ from pyboinc.jobdir import JobDirectory
 from pyboinc.messages.log import log
 from pyboinc.validation.output_rules import load_user_rules
 
-_HOSTS = replace(
-    LAB, label=OWN_COMPUTERS.label, destination=OWN_COMPUTERS.destination, take_environment=True
-)
+_HOSTS = replace(LAB, label=OWN_COMPUTERS.label, destination=OWN_COMPUTERS.destination)
 
 
 class SshBackend(LabBackend):
-    """Runs the batch of one job directory on the computers of the setting ``ssh``."""
+    """Runs the batch of one job directory on the computers of the setting ``ssh`` or ``slurm``."""
 
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
         self._link = PrivateLabLink(directory, settings)
-        self._has_computers = bool(settings.ssh)
+        self._has_computers = bool(settings.ssh or settings.slurm)
+        self._label = "Slurm's nodes" if settings.slurm else _HOSTS.label
         super().__init__(directory, settings)
 
     def _make_client(self, master_id: str) -> LabApiClient:
@@ -44,7 +44,10 @@ class SshBackend(LabBackend):
         self._require_computers()
 
     def describe_hosts(self) -> Hosts:
-        return _HOSTS
+        return replace(_HOSTS, label=self._label, take_environment=not self._link.is_in_place)
+
+    def hosts_share_disk(self) -> bool:
+        return self._link.check_computers()
 
     def offline_label(self) -> str | None:
         return None
@@ -78,7 +81,7 @@ class SshBackend(LabBackend):
 
     def _require_computers(self) -> None:
         if not self._has_computers:
-            raise ConfigurationError("the backend ssh has no computers; name them with --ssh")
+            raise ConfigurationError("the backend ssh has no computers; give --ssh or --slurm")
 
     def wait(self, timeout: float) -> None:
         self._link.show_news()

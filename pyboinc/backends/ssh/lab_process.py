@@ -33,22 +33,44 @@ _WAIT_SECONDS = 1.0
 
 
 class LabOrder(NamedTuple):
-    """What a private lab is started for.  Without *computers*, it only answers commands."""
+    """What a private lab is started for.  The fields after *directory* are the settings."""
 
     directory: str
     computers: list[str]
     max_cores: int | None
     debian_mirror: str
+    slurm: str = ""
+    slurm_address: str | None = None
+    in_place: bool | None = None
+
+    @classmethod
+    def of(cls, directory: Path, settings: Settings) -> LabOrder:
+        return cls(
+            str(directory),
+            list(settings.ssh),
+            settings.ssh_cores,
+            settings.debian_mirror,
+            settings.slurm,
+            settings.slurm_address,
+            False if settings.public_hosts else settings.run_in_place,
+        )
+
+    @property
+    def has_hosts(self) -> bool:
+        """If not, the lab only answers commands."""
+        return bool(self.computers or self.slurm)
 
 
 class LabWish(StrEnum):
     SERVE = auto()
-    LEND = auto()  # also start the computers' clients
+    CHECK = auto()  # also log in to the computers, and find out whether they share the disk
+    LEND = auto()  # also start their clients
     RELEASE = auto()  # end after a while, unless another wish follows
 
 
 class LabEvent(StrEnum):
-    READY = auto()  # the answer to SERVE and to LEND
+    READY = auto()  # the answer to each wish but RELEASE
+    IN_PLACE = auto()
     NOTE = auto()
     WARNING = auto()
     FAILED = auto()
@@ -72,6 +94,7 @@ class _LabProcess:
             bufsize=0,
         )
         self.last_wish = LabWish.SERVE
+        self.is_in_place = False
         self._unread = b""
         self._has_ended = False
         self._is_stopped = False
@@ -122,7 +145,8 @@ class PrivateLabLink:
         self._paths = JobPaths(directory.path).private_lab
         self._process: _LabProcess | None = None
         self._lab: JoinedLab | None = None
-        self._has_lent = False
+        self._order = LabOrder.of(directory.path, settings)
+        self._fulfilled: set[LabWish] = set()
         self._failure = ""  # a caller may ignore it, as one does that only counts cores
 
     @property
@@ -134,39 +158,49 @@ class PrivateLabLink:
     @property
     def has_stopped_computers(self) -> bool:
         """Whether the lab was started only to answer a command."""
-        return self._process is not None and not self._process.order.computers
+        return self._process is not None and not self._process.order.has_hosts
 
     def connect(self) -> JoinedLab:
         """Return the address and the key of the lab, which is started if necessary."""
         if self._failure:
             raise BackendError(self._failure)
         if self._lab is None:
-            settings = self._settings
             path = self._directory.path
             is_others = path not in _processes and self.is_running and self._paths.access.exists()
-            if settings.ssh or not is_others:
-                computers = list(settings.ssh)
-                self._use(
-                    LabOrder(str(path), computers, settings.ssh_cores, settings.debian_mirror)
-                )
+            if self._order.has_hosts or not is_others:
+                self._use(self._order)
             self._lab = JoinedLab(*json.loads(self._paths.access.read_bytes()))
         return self._lab
 
+    @property
+    def is_in_place(self) -> bool:
+        """Whether the computers have proved to share the disk."""
+        return self._process is not None and self._process.is_in_place
+
+    def check_computers(self) -> bool:
+        """Find out and return whether jobs run in place."""
+        if self._order.in_place is not False:
+            self._fulfil(LabWish.CHECK)
+        return self.is_in_place
+
     def lend_computers(self) -> None:
         """Wait until the computers work for the lab; raise if none can."""
-        if self._settings.ssh and not self._has_lent:
+        self._fulfil(LabWish.LEND)
+
+    def _fulfil(self, wish: LabWish) -> None:
+        if self._order.has_hosts and wish not in self._fulfilled:
             self.connect()
-            if not (self._process and self._await(self._process, LabWish.LEND)):
+            if not (self._process and self._await(self._process, wish)):
                 raise BackendError(HAS_ENDED)
-            self._has_lent = True
+            self._fulfilled.add(wish)
 
     def _use(self, order: LabOrder) -> None:
         path = self._directory.path
         earlier = _processes.pop(path, None)
         if earlier is not None and earlier.parent == os.getpid():
-            is_suitable = earlier.order == order or not order.computers
-            is_in_place = self._paths.access.exists()  # `pyboinc clean` may have removed its files
-            if is_suitable and is_in_place and self._await(earlier, LabWish.SERVE):
+            is_suitable = earlier.order == order or not order.has_hosts
+            has_files = self._paths.access.exists()  # `pyboinc clean` may have removed its files
+            if is_suitable and has_files and self._await(earlier, LabWish.SERVE):
                 return
             earlier.stop()
         for other in list(_processes.values()):  # it would keep the computers to itself
@@ -201,6 +235,8 @@ class PrivateLabLink:
                 raise BackendError(text)
             if event == LabEvent.READY:
                 is_ready = True
+            elif event == LabEvent.IN_PLACE and self._process:
+                self._process.is_in_place = True
             elif event == LabEvent.NOTE and self._settings.quiet:
                 log.info("%s", text)
             else:
@@ -211,8 +247,8 @@ class PrivateLabLink:
         """Let the lab end, unless another backend connects soon."""
         process = self._process
         self._process = self._lab = None
-        self._has_lent = False
-        if process is not None and process.order.computers:
+        self._fulfilled.clear()
+        if process is not None and process.order.has_hosts:
             process.send(LabWish.RELEASE)
         elif process is not None:
             _processes.pop(self._directory.path, None)

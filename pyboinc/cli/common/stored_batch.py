@@ -82,6 +82,7 @@ class StoredBatch:
             "backend": record.backend,
             "lab": False,  # the recorded backend already says whether it is a lab
             "ssh": (),  # only a master logs in to other computers
+            "slurm": "",
             "seed": record.seed,
             "max_output": record.max_output or None,
         }

@@ -130,7 +130,8 @@ class StoredMaster:
         settings: dict[str, object] = dict(self._record.serve_settings)
         backend = self._record.backend
         # The command must name the backend, unless the configuration selects it anyway.
-        if "ssh" not in settings and backend != backend_name(config.load(self._directory.path)):
+        is_implied = "ssh" in settings or "slurm" in settings
+        if not is_implied and backend != backend_name(config.load(self._directory.path)):
             location = {"lab": True} if backend == BUILT_IN_LAB else {"backend": backend}
             settings = {**location, **settings}
         return with_settings(command, settings)

@@ -25,22 +25,6 @@ from pyboinc.messages.formatting import shell_quote
 from pyboinc.system import storage
 from pyboinc.system.process_table import memory_used
 
-NETWORK_FILE_SYSTEMS = (
-    "nfs",
-    "cifs",
-    "smb",
-    "afs",
-    "afpfs",
-    "webdav",
-    "9p",
-    "fuse.sshfs",
-    "lustre",
-    "gluster",
-    "ceph",
-    "gpfs",
-)
-"""Name prefixes of file systems that several computers may share."""
-
 MAX_TRIAL_SECONDS = 120.0
 
 
@@ -136,8 +120,8 @@ def check_settings(path: Path) -> Iterator[DoctorFinding]:
 def check_storage(path: Path) -> Iterator[DoctorFinding]:
     """Check the disk that holds *path*: free space, type, writability and locks."""
     yield check_free_space(path)
-    kind = file_system_of(path)
-    if kind.startswith(NETWORK_FILE_SYSTEMS):
+    kind = storage.file_system_of(path)
+    if kind.startswith(storage.NETWORK_FILE_SYSTEMS):
         yield DoctorFinding.note(
             f"a network file system ({kind})",
             "run masters of this directory on one computer only: its locks may not hold elsewhere",
@@ -172,16 +156,6 @@ def check_private_files(path: Path) -> DoctorFinding:
         "no private files for the calls of an Executor: an overlay cannot be mounted here",
         "calls write to the real files: give each call its own file names",
     )
-
-
-def file_system_of(path: Path) -> str:
-    """Return the file system type of the innermost mount that contains *path*, or "unknown"."""
-    kind_by_depth = {0: "unknown"}
-    for mount_point, kind in storage.mounts():
-        mount = Path(mount_point)
-        if path.resolve().is_relative_to(mount):
-            kind_by_depth[len(mount.parts)] = kind  # a later mount hides an earlier one
-    return kind_by_depth[max(kind_by_depth)]
 
 
 def check_stored_batch(path: Path) -> Iterator[DoctorFinding]:

@@ -125,7 +125,7 @@ class ResultMatcher:
         has_run = bool(entry.job.results) or stored.has_only_call_log(entry.call.sequence)
         # A local job's archive holds its version, so the current copy can run an equal one.
         has_copy = entry.job.archive_digest == self._function.local_archive.digest
-        return has_run or (self._jobs_need_copy and not has_copy)
+        return has_run or ((self._jobs_need_copy or entry.job.is_local) and not has_copy)
 
     # Spot checks.
 

@@ -13,10 +13,12 @@ from pyboinc.backend_api import Backend
 from pyboinc.config.limits import MAX_PRIORITY, Limits
 from pyboinc.errors import ConfigurationError, EncodeError, PyboincError
 from pyboinc.executor.dispatch.call_queue import CallQueue
+from pyboinc.executor.dispatch.in_place_queue import InPlaceQueue
 from pyboinc.executor.dispatch.inbox import Submission
 from pyboinc.executor.dispatch.pool_batch import PoolBatch
 from pyboinc.executor.dispatch.remote_queue import RemoteCallQueue
-from pyboinc.executor.job_sizes import JobSizes, LocalJobSizes
+from pyboinc.executor.in_place.function import InPlaceFunction
+from pyboinc.executor.job_sizes import InPlaceJobSizes, JobSizes, LocalJobSizes
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.local.recording.unwatched_files import FolderListing
 from pyboinc.executor.program_calls import PoolCall
@@ -50,6 +52,7 @@ class CallGrouper:
         self._cores = 0
         self._cores_counted_at = 0.0
         self.sizes = self._choose_sizes()
+        self._sizes_in_place = InPlaceJobSizes(batch.settings, batch.hosts, self._count_cores)
         self.queues: dict[FunctionSnapshot, CallQueue] = {}
         self.functions_of_phase: set[FunctionSnapshot] = set()
         self._findings: dict[Hashable, TrialFindings] = {}
@@ -67,6 +70,16 @@ class CallGrouper:
         # or may be restarting during this one.
         candidates = self.sizes, self._choose_sizes()
         return all(sizes.are_local for sizes in candidates)
+
+    @property
+    def sizes_of_logged_jobs(self) -> JobSizes | None:
+        """The policy for the jobs that write call logs, if there may be any."""
+        if self.sizes.are_local:
+            return self.sizes
+        return self._sizes_in_place if any(q.runs_in_place for q in self.queues.values()) else None
+
+    def _sizes_for(self, queue: CallQueue) -> JobSizes:
+        return self._sizes_in_place if queue.runs_in_place else self.sizes
 
     def _choose_sizes(self, workers: int | None = None) -> JobSizes:
         """Return the policy for job sizes.  Under ``pyboinc serve``, jobs count as remote."""
@@ -147,14 +160,15 @@ class CallGrouper:
         jobs = self._batch.jobs
         if queue.is_learning and self.sizes.has_enough_for_now(jobs.count_of(queue)):
             return False
-        return jobs.may_start(queue) and self.sizes.has_room(queue.call_time, len(jobs))
+        return jobs.may_start(queue) and self._sizes_for(queue).has_room(queue.call_time, len(jobs))
 
     def _take_calls(self, queue: CallQueue) -> list[PoolCall]:
         """Remove the calls of the next job from *queue*."""
 
         def take(taken: Sequence[PoolCall] = ()) -> list[PoolCall]:
             waiting = len(queue.waiting) + len(taken)
-            size = self.sizes.calls_in_job(queue.call_time, waiting, len(self._batch.jobs))
+            sizes = self._sizes_for(queue)
+            size = sizes.calls_in_job(queue.call_time, waiting, len(self._batch.jobs))
             return queue.take_calls(size, taken)
 
         calls = take()
@@ -179,6 +193,8 @@ class CallGrouper:
                 self._findings,
                 symptoms,
             )
+        if isinstance(function, InPlaceFunction):
+            return InPlaceQueue(function, jobs.earlier, jobs.review_log, batch)
         return CallQueue(function, jobs.earlier, jobs.review_log)
 
     def _record_job(self, queue: CallQueue, calls: list[PoolCall]) -> None:
@@ -195,7 +211,7 @@ class CallGrouper:
             return
         for note in archive.notes:
             batch.warn_once(note)
-        limits = self.sizes.limits(queue.call_time, len(calls))
+        limits = self._sizes_for(queue).limits(queue.call_time, len(calls))
         if not queue.jobs_need_copy and any(call.has_raised_before for call in calls):
             # Its exception would otherwise appear only after all the jobs of the earlier run.
             limits["priority"] = min(batch.settings.priority + 1, MAX_PRIORITY)

@@ -49,6 +49,7 @@ class CallQueue:
 
     jobs_need_copy = True
     """Whether the jobs run in forks of the program copy, rather than from a complete archive."""
+    runs_in_place = False
 
     def __init__(self, function: FunctionSnapshot, earlier: EarlierResults, log: ReviewLog) -> None:
         self._log = log
@@ -131,6 +132,18 @@ class CallQueue:
 
     def cancel_trials(self) -> None:
         """Stop any trials that run in the background."""
+
+    def begin_job(self, sequence: int) -> None:
+        """Is called for each job that this run waits for, before it is submitted."""
+
+    def end_jobs(self, sequences: Sequence[int]) -> None:
+        """Is called for jobs that have ended or are abandoned, before their calls may run again."""
+
+    def forget_checkpoint(self, call: PoolCall) -> None:
+        """Let a *call* that has failed for good begin again in the next run."""
+
+    def prepare_delivery(self, output: JobOutput, position: int) -> None:
+        """Is called before the program gets the result at *position* in a job's *output*."""
 
     def status_of(self, sequence: int) -> JobStatus:
         return JobStatus.CONFIRMED

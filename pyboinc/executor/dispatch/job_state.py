@@ -44,6 +44,7 @@ class PendingJob:
     _logs: dict[Path, CallLogReader] = field(default_factory=dict)  # one for each instance
     _began_at: float | None = None  # when its first call log was noticed
     _is_stopping: bool = False
+    _has_returned_calls: bool = False
 
     @property
     def status(self) -> JobStatus:
@@ -62,9 +63,15 @@ class PendingJob:
                 if call := self.calls.pop(position, None):
                     yield call, output, position - first
 
-    def may_stop_early(self, latest_start: float) -> bool:
-        """Whether the job was running at *latest_start*, and its calls may be taken back."""
+    def may_stop_early(self, latest_start: float, min_gain: float) -> bool:
+        """Whether the job was running at *latest_start*, and its calls may be taken back.
+
+        At its pace so far, they must take *min_gain* seconds.
+        """
         if self._began_at is None or self._began_at > latest_start or self._is_stopping:
+            return False
+        call_seconds = (time.monotonic() - self._began_at) / (self._count_logged() + 1)
+        if max(0, len(self.calls) - 1) * call_seconds < min_gain:
             return False
         # The calls of a chunk stay together, as in Python's pools.
         return all(call.chunk is None for call in self.calls.values())
@@ -74,9 +81,19 @@ class PendingJob:
         self._is_stopping = True
         call_logs.request_stop(next(iter(self._logs)))
 
-    def take_back_calls(self) -> None:
-        """Return the calls after the current one to their queue."""
-        running = max(reader.count for reader in self._logs.values())
+    def _count_logged(self) -> int:
+        return max(reader.count for reader in self._logs.values())
+
+    def take_back_calls(self, call_logs: CallLogs) -> None:
+        """Once the job is sure to stop, return the calls after its last one to their queue."""
+        if not self._is_stopping or self._has_returned_calls:
+            return
+        running: int | None = self._count_logged()
+        if self.queue.runs_in_place:
+            running = call_logs.confirmed_last(next(iter(self._logs)))
+        if running is None:
+            return
+        self._has_returned_calls = True
         for position in list(self.calls):
             if position > running:
                 call = self.calls.pop(position)

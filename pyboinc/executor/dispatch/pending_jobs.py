@@ -110,6 +110,7 @@ class PendingJobs:
 
     def add(self, sequence: int, queue: CallQueue, calls: list[PoolCall]) -> None:
         self._jobs[sequence] = PendingJob(sequence, queue, dict(enumerate(calls)))
+        queue.begin_job(sequence)
         if queue.is_learning:
             self._provisional[sequence] = self._jobs[sequence]
         self._used_jobs.add(sequence)
@@ -132,6 +133,7 @@ class PendingJobs:
         for sequence in sequences:
             self._jobs[sequence].calls.clear()
         self._backend.withdraw(sequences)
+        queue.end_jobs(sequences)
 
     # Reusing earlier jobs.
 
@@ -164,6 +166,8 @@ class PendingJobs:
         self.reused_calls += is_finished
         if sequence not in self._used_jobs:
             self._use_earlier_job(sequence, is_finished)
+            if not is_finished:
+                queue.begin_job(sequence)
         call.is_reused = True
         job = self._jobs.setdefault(sequence, PendingJob(sequence, queue, is_cached=is_finished))
         job.calls[position] = call
@@ -217,14 +221,17 @@ class PendingJobs:
                 for call, output, position in job.take_finished(logs):
                     self._delivery.deliver(job.queue, call, output, position)
 
-    def take_back_calls(self, min_seconds: float) -> None:
-        """Queue again the calls that have not begun, of jobs that have run for *min_seconds*."""
+    def take_back_calls(self, min_seconds: float, min_gain: float) -> None:
+        """Queue again the calls that have not begun, of jobs that have run for *min_seconds*.
+
+        Those calls must be expected to take *min_gain* seconds.
+        """
         latest_start = time.monotonic() - min_seconds
         for job in list(self._jobs.values()):
-            if job.may_stop_early(latest_start):
+            if job.may_stop_early(latest_start, min_gain):
                 job.request_stop(self._call_logs)
                 self.deliver_finished_calls()
-                job.take_back_calls()
+            job.take_back_calls(self._call_logs)
 
     # Delivering results.
 
@@ -238,6 +245,7 @@ class PendingJobs:
         index = self._index_of(sequence)
         assert index is not None
         job = self._jobs[sequence]
+        job.queue.end_jobs([sequence])
         if arrival.kind != OUTPUT:
             self._handle_failure(job, replace(outcome, index=index))
             self._resolve_held_back_jobs(job)
@@ -412,6 +420,7 @@ class PendingJobs:
                 self._delivery.finish_spot_check(job.queue, None, 0)
             else:
                 self._private.keep_files_of(sequence)
+                job.queue.forget_checkpoint(call)
                 cause = group_by_cause([failure])[0].text
                 replay = f"{failure.replay}{directory_suffix(self._directory.path)}"
                 error_class = failed_import_in(failure.stderr)

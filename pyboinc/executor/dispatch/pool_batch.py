@@ -11,24 +11,27 @@ from __future__ import annotations
 import secrets
 import threading
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from subprocess import CompletedProcess
 from typing import Any
 
-from pyboinc.backends.finding import backend_name
+from pyboinc.backends.finding import backend_name, find_backend
 from pyboinc.errors import ConfigurationError, DirectoryBusy, PyboincError
 from pyboinc.executor import simulation_hooks
 from pyboinc.executor.cache.earlier_results import EarlierResults
 from pyboinc.executor.cache.outdated_results import find_outdated
 from pyboinc.executor.cache.stored_jobs import StoredArchive
 from pyboinc.executor.ctrl_c import CTRL_C
+from pyboinc.executor.dispatch.in_place_queue import stop_earlier_run
 from pyboinc.executor.dispatch.pending_jobs import PendingJobs
+from pyboinc.executor.in_place.permits import Permits
 from pyboinc.executor.job_output import JobOutput, unpack_output
-from pyboinc.executor.pickles import create_secret_key
 from pyboinc.executor.remote.results.host_pickles import HostPickles
 from pyboinc.executor.remote.results.placement_summary import PlacementSummary
-from pyboinc.jobdir import cleaning
+from pyboinc.executor.signatures import create_secret_key
+from pyboinc.filesystem import disk
+from pyboinc.jobdir import JobDirectory, cleaning
 from pyboinc.jobdir.archive_store import write_if_changed
 from pyboinc.jobdir.compact import CallJobMap
 from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN
@@ -74,6 +77,8 @@ class PoolBatch(MasterBatch):
         self.is_open = False
         """Whether the backend has been opened with the current settings."""
         self._must_cancel_uncalled = True
+        self.runs_in_place: bool | None = None
+        """Whether calls may run in place; None until :meth:`decide_on_place`."""
         self._has_mentioned_reseeding: bool = bool(previous and previous._has_mentioned_reseeding)
 
     def _load_random_salt(self) -> bytes:
@@ -86,6 +91,42 @@ class PoolBatch(MasterBatch):
     def jobs(self) -> PendingJobs:
         assert self._jobs is not None, "the batch is not open"
         return self._jobs
+
+    def decide_on_place(self) -> bool:
+        """Return whether calls may run in place.  The first time, the hosts are asked."""
+        if self.runs_in_place is None:
+            self.runs_in_place = self._do_hosts_share_disk() and self._has_no_quorum()
+            if self.runs_in_place:  # a backup would only wait for the first instance's lease
+                self.settings = self.settings.with_values({"max_backups": 0}, "argument")
+        return self.runs_in_place
+
+    def _do_hosts_share_disk(self) -> bool:
+        settings = self.settings
+        if not (settings.backend == "ssh" and (settings.ssh or settings.slurm)):
+            return False
+        # A function's snapshot depends on the answer, so the batch is not open yet.
+        with closing(JobDirectory(self.directory.path)) as directory, _advising_on_busy():
+            if not self.directory.master_lock.is_held:
+                directory.lock(create_new_and_old=False)
+                with suppress(PyboincError):  # opening the batch reports it, or starts afresh
+                    directory.load()
+            with closing(find_backend(backend_name(settings))(directory, settings)) as backend:
+                return backend.hosts_share_disk()
+
+    def _has_no_quorum(self) -> bool:
+        if self.settings.limits.quorum > 1:
+            say("pyboinc: with a quorum, each instance gets its own copy of a call's files")
+        return self.settings.limits.quorum == 1
+
+    def end_run_in_place(self) -> None:
+        """Stop any jobs on hosts that are out of reach, and remove the copy of the environment."""
+        if self.runs_in_place and self._jobs is not None:
+            with suppress(PyboincError), closing(JobDirectory(self.directory.path)) as directory:
+                if directory.state.is_dir():
+                    directory.master_lock.acquire()  # or else they may be another run's
+                    permits = Permits(directory.path)
+                    permits.revoke(permits.sequences())
+                    disk.remove_tree(directory.paths.private_lab.programs)
 
     def unpack(self, raw_output: Any) -> JobOutput:
         return unpack_output(self.directory, self.calls.classes.decode, raw_output)
@@ -108,6 +149,7 @@ class PoolBatch(MasterBatch):
         self.close()
         self.arguments = other.arguments
         self.settings = other.settings
+        self.runs_in_place = None
         self.display = other.display
         self.calls = CallRegistrar(self.directory, other.settings.include, other.calls.guard)
         self.is_open = False
@@ -116,15 +158,11 @@ class PoolBatch(MasterBatch):
 
     def lock_directory(self) -> None:
         """Lock the job directory for the phase that has just begun."""
-        try:
+        with _advising_on_busy():
             if self.is_open:
                 self.directory.master_lock.resume()
             else:
                 self._open_directory()
-        except DirectoryBusy as error:
-            raise DirectoryBusy(
-                f"{error}; to run two programs at once, give each pool its own directory=..."
-            ) from None
 
     def _open_directory(self) -> None:
         directory = self.directory
@@ -135,6 +173,8 @@ class PoolBatch(MasterBatch):
             self.settings = self.settings.with_values({"fresh": False}, "argument")
         directory.close()  # it is open if only the settings are new
         self.open()
+        if previous is None:
+            stop_earlier_run(self)
         pickles = HostPickles(directory, self.settings)
         pickles.check_hosts(self.hosts())
         self.is_open = True
@@ -268,6 +308,16 @@ class PoolBatch(MasterBatch):
                 say(
                     f"pyboinc: outdated results take {format_size(size)}; to remove them: {command}"
                 )
+
+
+@contextmanager
+def _advising_on_busy() -> Iterator[None]:
+    try:
+        yield
+    except DirectoryBusy as error:
+        raise DirectoryBusy(
+            f"{error}; to run two programs at once, give each pool its own directory=..."
+        ) from None
 
 
 def _draw_salt() -> bytes:

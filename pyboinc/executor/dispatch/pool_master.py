@@ -122,6 +122,8 @@ class PoolMaster:
             self._replace_batch(
                 PoolBatch(directory.path, batch.arguments, batch.caller, self, batch)
             )
+            if batch.runs_in_place:
+                self.batch.decide_on_place()
         if self.batch.is_open:
             batch.backend.set_workers(workers or batch.settings.workers)
         self._grouper.set_workers(workers if self.batch.is_open else None)
@@ -165,8 +167,9 @@ class PoolMaster:
                     _SUBMIT_PAUSE_SECONDS, max_seconds=self._grouper.sizes.max_wait
                 )
             self._record_jobs()
-            # Uncalled local jobs can never run: they need the program copy of their own run.
-            if self.has_local_jobs:
+            # Uncalled local jobs can never run: they need the program copy of their own run, or
+            # its permit.
+            if self.has_local_jobs or self.batch.runs_in_place:
                 self.batch.cancel_uncalled_once()
         self._report_first_reuse()
 
@@ -258,17 +261,17 @@ class PoolMaster:
 
     def _follow_running_jobs(self) -> None:
         """Deliver what local jobs have finished so far, and share out the calls of slow ones."""
-        sizes = self._grouper.sizes
+        sizes = self._grouper.sizes_of_logged_jobs
         now = time.monotonic()
         # With a quorum, all instances of a job must run the same calls, and then be compared.
         quorum = self.batch.directory.run_record.limits.get("quorum", 1)
-        if not sizes.are_local or quorum > 1:
+        if sizes is None or quorum > 1:
             return
         if now < self._followed_jobs_at + _FOLLOW_SECONDS:
             return
         self._followed_jobs_at = now
         self._jobs.deliver_finished_calls()
-        self._jobs.take_back_calls(sizes.seconds_until_split(len(self._jobs)))
+        self._jobs.take_back_calls(sizes.seconds_until_split(len(self._jobs)), sizes.min_gain)
 
     def _wait_for_trial(self) -> None:
         self._waited_for_trial += _TRIAL_POLL_SECONDS
@@ -302,6 +305,8 @@ class PoolMaster:
 
     def _may_lack_unnamed_program(self) -> bool:
         finished, _ = self.progress.finished_and_total()
+        if self.batch.runs_in_place:
+            return False
         # A project has many more hosts than those that have reported so far.
         return not (finished or self.batch.settings.programs) and self.batch.hosts().are_private
 

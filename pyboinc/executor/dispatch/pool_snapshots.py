@@ -13,6 +13,7 @@ from typing import Any
 from pyboinc import system
 from pyboinc.executor.dispatch.call_replay import ReplayRunner
 from pyboinc.executor.dispatch.session import Session
+from pyboinc.executor.in_place.function import InPlaceFunction, uses_shared_object
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot, LiveFunction
 from pyboinc.executor.local.local_runner import LocalRunner, TrialRunner
 from pyboinc.executor.local.workers import WorkerOptions
@@ -81,7 +82,7 @@ class PoolSnapshots:
 
     def _has_unreachable_copy(self) -> bool:
         """Whether a snapshot is for local jobs, although jobs are no longer local."""
-        are_portable = all(isinstance(snapshot, RemoteFunction) for snapshot in self.taken())
+        are_portable = all(snapshot.runs_on_hosts for snapshot in self.taken())
         return not are_portable and not self._session.is_local
 
     def _take_snapshot(self, function: Callable[..., Any]) -> FunctionSnapshot:
@@ -95,16 +96,12 @@ class PoolSnapshots:
         runner_class = LocalRunner if is_local else TrialRunner
         if session.replay:
             runner_class = ReplayRunner
-        live = LiveFunction(function, self._initializer, batch.directory.path, runner_class)
-        if not self.private_files and runner_class is LocalRunner:
-            live.runner.private_files = False
-            live.runner.takes_turns = self.options.takes_turns
-            options = self._options_of_workers()
-        else:
-            options = WorkerOptions()  # each job gets a fresh fork, so the options don't apply
-        if batch.settings.keep_generators:
-            live.keep_generators()
-        live.runner.random_streams.replace_system_seeds(batch.random_salt)
+        elif not is_local and (in_place := self._snapshot_in_place(function)):
+            return in_place
+        live = self._prepare(function, runner_class)
+        has_workers = not live.runner.private_files
+        # Otherwise each job gets a fresh fork, so the options don't apply.
+        options = self._options_of_workers() if has_workers else WorkerOptions()
         number = session.count_function(function_name(function))
         if is_local:
             # A change to a file named by the setting `include` must invalidate cached results.
@@ -125,6 +122,37 @@ class PoolSnapshots:
                 has_gpu=self._has_gpu,
             )
             snapshot.start_copy(live, options, latest_copy)
+        return snapshot
+
+    def _prepare(
+        self, function: Callable[..., Any], runner_class: type[LocalRunner]
+    ) -> LiveFunction:
+        batch = self._session.master.batch
+        live = LiveFunction(function, self._initializer, batch.directory.path, runner_class)
+        if not self.private_files and runner_class is LocalRunner:
+            live.runner.private_files = False
+            live.runner.takes_turns = self.options.takes_turns
+        if batch.settings.keep_generators:
+            live.keep_generators()
+        live.runner.random_streams.replace_system_seeds(batch.random_salt)
+        return live
+
+    def _snapshot_in_place(self, function: Callable[..., Any]) -> InPlaceFunction | None:
+        """Return None unless hosts share the disk, and the calls may use the real files."""
+        session = self._session
+        batch = session.master.batch
+        if not batch.decide_on_place():
+            return None
+        name = function_name(function)
+        has_private_files = self.private_files or self._lacks_private_files
+        live = None if has_private_files else self._prepare(function, LocalRunner)
+        if live is None or uses_shared_object(live):
+            cause = "uses an object of multiprocessing" if live else "has private files"
+            batch.show_note_once(f"{name}() {cause}, so its jobs get copies of their files")
+            return None
+        live.depend_on_files(batch.settings.include)
+        snapshot = InPlaceFunction(live, session.count_function(name), session.call_counts)
+        snapshot.has_one_worker = self._worker_count() == 1
         return snapshot
 
     def _options_of_workers(self) -> WorkerOptions:

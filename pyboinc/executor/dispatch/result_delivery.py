@@ -23,6 +23,7 @@ from pyboinc.executor.remote.results.messages import show_messages
 from pyboinc.master.batch import MasterBatch
 from pyboinc.messages.formatting import Alert
 from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.slave.calls.call_report import CallReport
 
 
 class ResultDelivery:
@@ -39,6 +40,7 @@ class ResultDelivery:
 
     def deliver(self, queue: CallQueue, call: PoolCall, output: JobOutput, position: int) -> None:
         """Give *call* the result or the exception at *position* in a job's *output*."""
+        queue.prepare_delivery(output, position)
         if call.is_spot_check:
             self.finish_spot_check(queue, output, position)
             return
@@ -49,6 +51,8 @@ class ResultDelivery:
                 self._directory.writers.set(path, queue.name)
         if output.records:
             _show_printed(output.records[position], call.is_reused)
+            if details := output.records[position].on_host:
+                show_messages(CallReport(records=details.log_records), str(self._directory.path))
         if position in output.reports:
             show_messages(output.reports[position], str(self._directory.path))
         if position in output.exceptions:

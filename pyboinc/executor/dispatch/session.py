@@ -91,6 +91,7 @@ class Session:
         with self._lock:
             if self._thread is None:
                 self._batch.close()
+                self._batch.end_run_in_place()
         self._batch.mention_returned_files()
         if isinstance(self.error, Interrupted) and self.has_ctrl_c() and not has_shown_error():
             self._batch.show_notes(str(self.error))

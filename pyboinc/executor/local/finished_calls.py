@@ -11,7 +11,8 @@ files in ``.pyboinc/calls``, named ``INSTANCE.PID``, and have three readers:
 The pool can also take back the calls that a job has not begun, and give them to other workers.  For
 that it creates the file ``JOB.stop``, and *then* reads the log.  The job's process appends a
 record, and *then* looks for that file.  So if the log has N records, the job runs at most N + 1
-calls.
+calls.  On another computer, that order holds only among its own processes.  So a job's task reads
+the log there, and confirms N in the file ``JOB.last``.
 
 A call log is a series of pickles.  Each is the fields of a ``CallRecord`` as a tuple, or a ``bool``
 that says whether the worker's variables have changed since the previous one.  Only the user can
@@ -35,6 +36,7 @@ from pyboinc.filesystem import disk
 from pyboinc.jobdir.previous import CALL_LOGS_DIRECTORY
 
 _STOP_SUFFIX = ".stop"
+_LAST_SUFFIX = ".last"
 _LOG_NAME_PATTERN = re.compile(r"[0-9]+_[0-9]+_[0-9]+\.[0-9]+")
 """The directory also has requests to stop, and files of other programs, such as macOS's Finder."""
 
@@ -178,14 +180,35 @@ class CallLogs:
         job = _job_of(instance)
         if not os.access(f"{self._directory}/{job}{_STOP_SUFFIX}", os.F_OK):
             return []
+        return self.records_of_job(instance)
+
+    def records_of_job(self, instance: str) -> list[CallRecord]:
         return longest_log(self.by_sequence().get(_sequence_of(instance), []))
+
+    def share(self, log: Path) -> None:
+        """On the host of *log*: let other computers see it, and confirm a request to stop."""
+        job = _job_of(str(log))
+        with suppress(FileNotFoundError), log.open("rb") as file:
+            names = os.listdir(self._directory)  # unlike a lookup, this is never outdated
+            stop, last = (os.path.basename(job) + end for end in (_STOP_SUFFIX, _LAST_SUFFIX))
+            must_confirm = stop in names and last not in names
+            count = len(CallLogReader(log).read_new()) if must_confirm else 0
+            os.fsync(file.fileno())
+            if must_confirm:
+                disk.publish(self._directory / last, b"%d" % count)
+
+    def confirmed_last(self, log: Path) -> int | None:
+        """Return the position of the last call that the job of *log* may make, once it is known."""
+        with suppress(FileNotFoundError):
+            return int(Path(_job_of(str(log)) + _LAST_SUFFIX).read_bytes())
+        return None
 
     def remove(self, logs: list[Path]) -> None:
         """Remove the *logs* of one job, and its request to stop."""
         for log in logs:
             disk.remove(log)
-        if logs:
-            disk.remove(Path(_job_of(str(logs[0])) + _STOP_SUFFIX))
+        for suffix in (_STOP_SUFFIX, _LAST_SUFFIX) if logs else ():
+            disk.remove(Path(_job_of(str(logs[0])) + suffix))
 
 
 def longest_log(logs: list[Path]) -> list[CallRecord]:

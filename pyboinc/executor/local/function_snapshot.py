@@ -143,6 +143,10 @@ class FunctionSnapshot:
     key.
     """
 
+    runs_on_hosts = False
+    slave_source = ""
+    """What a host runs for a job with the ``local_archive``; empty if no host can."""
+
     def __init__(self, live: LiveFunction, number: int, call_counts: Counter[bytes]) -> None:
         self.name = function_name(live.runner.function)
         self.state_directory = live.runner.state_directory
@@ -165,7 +169,7 @@ class FunctionSnapshot:
             for program_digest in _hash_program(live)
         )
         imports = reads_of_modules(list(sys.modules), str(live.directory))
-        self.local_archive = _local_archive(self.name, self.version, imports)
+        self.local_archive = _local_archive(self.name, self.version, imports, self.slave_source)
         self.copy: ProgramCopy | None = None
         self.has_one_worker = False
 
@@ -224,17 +228,20 @@ class FunctionSnapshot:
         return arguments, keywords
 
 
-def _local_archive(name: str, version: str, imports: Reads) -> PackedArchive:
+def _local_archive(name: str, version: str, imports: Reads, source: str) -> PackedArchive:
     """Return the archive for local jobs.
 
     It holds only the version and the list of imports, because the program copy has the code.
     """
     files = {FUNCTION_VERSION_FILE: version, IMPORTS_FILE: json.dumps(as_record(imports))}
+    slave = JobKind.LOCAL_CALLS.slave_name(name)
+    if source:
+        files[slave] = source
     data = uncompressed_zip({file: text.encode() for file, text in files.items()})
     return PackedArchive(
         digest=sha256(data).hexdigest(),
         data=data,
-        slave=JobKind.LOCAL_CALLS.slave_name(name),
+        slave=slave,
         members=(),
         modules=(),
         external=(),

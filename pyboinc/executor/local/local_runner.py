@@ -81,7 +81,7 @@ def writable_directories(job_directory: Path) -> list[str]:
     return list(dict.fromkeys([os.path.realpath(job_directory), os.path.realpath(os.curdir)]))
 
 
-class _CallOutcome(NamedTuple):
+class CallOutcome(NamedTuple):
     """The fields of a ``CallRecord`` that say how the call has ended."""
 
     kind: Literal["plain", "result", "raised"]
@@ -146,8 +146,7 @@ class LocalRunner:
         """
         if view:
             view.begin_job()
-        records = self._call_logs.records_of_stopped_job(instance) if self.logs_calls else []
-        records = records or self._execute_calls(job, view, instance)
+        records = self._earlier_records(instance) or self._execute_calls(job, view, instance)
         # While a call ran, it had its own "current job" for progress reports.  Restore the real
         # one.
         slave.set_current(job)
@@ -160,6 +159,10 @@ class LocalRunner:
             records[-1] = self._without_reads_of_own_output(records[-1], file_changes)
         self._return_output(job, records, file_changes)
         return 0
+
+    def _earlier_records(self, instance: str) -> list[CallRecord]:
+        """Return what earlier instances have finished, if those calls must not run again."""
+        return self._call_logs.records_of_stopped_job(instance) if self.logs_calls else []
 
     def directories_to_overlay(self) -> Sequence[str]:
         return self.writable_directories
@@ -327,7 +330,7 @@ class LocalRunner:
         call_log = self._open_call_log(instance, len(calls))
         output_bytes = 0
         for position, (key, content) in enumerate(zip(split_keys(keys), calls, strict=True)):
-            slave.set_current(LocalCallInstance(job, position, len(calls)))
+            self._begin_call(job, position, len(calls), key)
             if self.kept_states is None:
                 self.random_streams.begin(key)
             outcome = self._execute_call(content, key, recorder, load)
@@ -349,12 +352,18 @@ class LocalRunner:
             ):
                 return call_log.finish(record)
             call_log.append(record)
-            if call_log.must_stop():
+            if self._must_stop(call_log):
                 break
         return call_log.finish(None)
 
+    def _begin_call(self, job: slave.Instance, position: int, count: int, key: bytes) -> None:
+        slave.set_current(LocalCallInstance(job, position, count))
+
+    def _must_stop(self, call_log: CallLogWriter) -> bool:
+        return call_log.must_stop()
+
     def _end_call(
-        self, recorder: CallRecorder, view: PrivateView | None, outcome: _CallOutcome
+        self, recorder: CallRecorder, view: PrivateView | None, outcome: CallOutcome
     ) -> CallRecord:
         """Return the record of the call that has just ended."""
         printed = self._take_printed()
@@ -392,7 +401,7 @@ class LocalRunner:
 
     def _execute_call(
         self, content: Any, key: bytes, recorder: CallRecorder, load: _Loader
-    ) -> _CallOutcome:
+    ) -> CallOutcome:
         """Execute one call.  *content* is the pickled call, or a tuple of plain arguments."""
         try:
             if type(content) is bytes:
@@ -406,11 +415,11 @@ class LocalRunner:
                 recorder.watch_arguments([function, *arguments, *keywords.values()])
             result = function(*arguments, **keywords)
             if is_plain(result):
-                return _CallOutcome("plain", result)
-            return _CallOutcome("result", _pickle_result(result))
+                return CallOutcome("plain", result)
+            return CallOutcome("result", _pickle_result(result))
         except BaseException as error:  # noqa: BLE001  # passed on to the call's future
             self._on_error(error)
-            return _CallOutcome("raised", _pickle_exception(error), unhandled_lock(error))
+            return CallOutcome("raised", _pickle_exception(error), unhandled_lock(error))
 
     def _unpickle_call(self, content: bytes, key: bytes, load: _Loader) -> tuple[Any, Any, Any]:
         """Return a call's function, arguments and keywords, with shared generators reseeded."""

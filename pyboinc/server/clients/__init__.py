@@ -4,7 +4,7 @@ Such a computer is *lent*: its client runs under the user's own account, and onl
 run with ``--ssh`` or the command ``pyboinc host`` lasts::
 
     lending = Lending(ProjectLogin(url, key), max_cores, debian_mirror, report)
-    async with lending.of(["ws1", "ws2"], says_goodbye=True):
+    async with lending.of(["ws1", "ws2"], says_goodbye=lambda: True):
         await stopped.wait()
 
 The modules are:
@@ -18,4 +18,9 @@ The modules are:
     client_files.py      the files that configure a client; also for ``--boinc-clients``
     client_copy.py       packs a client with its libraries, for a computer that has none
     debian_packages.py   fetches those files, if this computer has none either
+    shared_disk.py       lets a computer that shares the disk run the user's own Python
+    lent_allocation.py   lends a Slurm allocation, for as long as it has time and work
+    allocation.py        its cores, memory, GPUs and time limit
+    seats.py             the directories that allocations use in turn
+    slurm.py             Slurm's commands
 """

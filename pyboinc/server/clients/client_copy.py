@@ -39,9 +39,18 @@ class ClientCopy(NamedTuple):
     name: str
     data: bytes
 
+    @classmethod
+    def load(cls, path: Path) -> ClientCopy:
+        data = path.read_bytes()
+        return cls(f"client-{sha256(data).hexdigest()[:16]}", data)
+
 
 def copy_for(machine: str, mirror: str) -> ClientCopy:
     """Return a client for Linux on *machine*: this computer's own, or else Debian's."""
+    return ClientCopy.load(path_of_copy(machine, mirror))
+
+
+def path_of_copy(machine: str, mirror: str) -> Path:
     installed = _installed_files() if os.uname().machine == machine else {}
     versions = [(path, os.path.getmtime(path)) for path in installed.values()]
     source = sha256(repr(versions or [machine, debian_packages.SUITE]).encode()).hexdigest()
@@ -51,8 +60,7 @@ def copy_for(machine: str, mirror: str) -> ClientCopy:
         data = pack(files or debian_packages.fetch_client(machine, mirror))
         disk.make_directory(cached.parent)
         disk.publish(cached, data)
-    data = cached.read_bytes()
-    return ClientCopy(f"client-{sha256(data).hexdigest()[:16]}", data)
+    return cached
 
 
 def _installed_files() -> dict[str, str]:

@@ -56,8 +56,8 @@ _PREFERENCES = """\
 <work_buf_additional_days>0</work_buf_additional_days>
 <disk_max_used_gb>{gigabytes}</disk_max_used_gb><disk_min_free_gb>0.01</disk_min_free_gb>
 <disk_max_used_pct>100</disk_max_used_pct>
-<ram_max_used_busy_pct>90</ram_max_used_busy_pct>
-<ram_max_used_idle_pct>90</ram_max_used_idle_pct>
+<ram_max_used_busy_pct>{memory}</ram_max_used_busy_pct>
+<ram_max_used_idle_pct>{memory}</ram_max_used_idle_pct>
 </global_preferences>
 """
 
@@ -82,7 +82,7 @@ _STATE = """\
     <sched_rpc_pending>6</sched_rpc_pending>
     <scheduler_url>{url}cgi</scheduler_url>
 </project>
-</client_state>
+{known_files}</client_state>
 """
 """Pretends that the client has already fetched the project's page, which saves a few seconds.
 
@@ -106,19 +106,30 @@ def configuration_file(
 
 
 def as_elements(values: Mapping[str, object]) -> str:
-    return "".join(f"<{name}>{value}</{name}>\n" for name, value in values.items())
+    """A list gives an element for each of its items."""
+    lists = {name: each if isinstance(each, list) else [each] for name, each in values.items()}
+    return "".join(f"<{name}>{item}</{name}>\n" for name in lists for item in lists[name])
 
 
-def preferences_file(checkpoint_seconds: int, disk_gigabytes: int) -> str:
-    """Return a global_prefs_override.xml that keeps a client computing while it is in use."""
-    return _PREFERENCES.format(seconds=checkpoint_seconds, gigabytes=disk_gigabytes)
+def preferences_file(checkpoint_seconds: int, disk_gigabytes: int, memory: float = 0.9) -> str:
+    """Return a global_prefs_override.xml that keeps a client computing while it is in use.
+
+    *memory* is the fraction of the computer's that jobs may use.
+    """
+    percent = f"{100 * memory:g}"
+    return _PREFERENCES.format(seconds=checkpoint_seconds, gigabytes=disk_gigabytes, memory=percent)
 
 
-def attachment_files(url: str, key: str, version: ClientVersion | None) -> dict[str, str]:
-    """Return the files, by name, that attach a new client to the project at *url*."""
+def attachment_files(
+    url: str, key: str, version: ClientVersion | None, known_files: str = ""
+) -> dict[str, str]:
+    """Return the files, by name, that attach a new client to the project at *url*.
+
+    *known_files* are the elements that describe the downloads which it has already.
+    """
     # The name of the account file contains the URL, escaped as a BOINC client would do it.
     escaped_url = re.sub(r"[^A-Za-z0-9.\-_]", "_", url.partition("://")[2]).rstrip("_")
     files = {f"account_{escaped_url}.xml": _ACCOUNT.format(url=url, key=key)}
     if version is not None:
-        files[STATE_FILE] = _STATE.format(*version, url=url)
+        files[STATE_FILE] = _STATE.format(*version, url=url, known_files=known_files)
     return files

@@ -12,7 +12,7 @@
 umask 077
 base=${XDG_CACHE_HOME:-$HOME/.cache}/pyboinc/hosts
 place=$base/$(uname -n)
-keeper=
+keeper= variables=
 
 SILENCE=15        # After so many seconds without a heartbeat, the connection counts as lost.
 MAX_DEATHS=5
@@ -49,6 +49,27 @@ describe() {
     command -v boinccmd > /dev/null && own=$(boinc --version 2> /dev/null < /dev/null)
     answer ok "$(uname -n)" "$(uname -s)" "$(uname -m)" "$(getconf GNU_LIBC_VERSION 2> /dev/null)" \
         "$(unset OMP_NUM_THREADS OMP_THREAD_LIMIT; nproc 2> /dev/null)" "$own"
+}
+
+# prove SCRIPT ARGUMENT...: answers with the last line that the user's start script prints.
+prove() {
+    if [ -O "$1" ] && [ -r "$1" ]; then
+        answer ok found "$(timeout 50 sh "$@" 2>&1 < /dev/null | tail -n 1 | tr '\t' ' ')"
+    else
+        answer ok missing
+    fi
+}
+
+# use_seat NAME: takes that directory, and not the one with the computer's name.
+use_seat() {
+    place=$base/$1
+    answer ok
+}
+
+# pass_on WORDS: gives the client and its jobs these quoted assignments.
+pass_on() {
+    variables=$1
+    answer ok
 }
 
 # claim OWNER: takes the lock, unless this owner's keeper has outlived its connection.
@@ -136,7 +157,9 @@ exec_boinc() {
     else
         set -- "$program" "$@"
     fi
+    eval "set -- $variables \"\$@\""
     cd "$data" && exec $limit env -i PATH="$PATH" HOME="$data" LANG=C.UTF-8 \
+        ${TMPDIR+"TMPDIR=$TMPDIR"} \
         ${CUDA_VISIBLE_DEVICES+"CUDA_VISIBLE_DEVICES=$CUDA_VISIBLE_DEVICES"} \
         ${CUDA_DEVICE_ORDER+"CUDA_DEVICE_ORDER=$CUDA_DEVICE_ORDER"} "$@" < /dev/null 9>&-
 }
@@ -186,6 +209,11 @@ beat() {
     is_keeper || fail "BOINC's client keeps ending; see start.txt and stdoutdae.txt in $data"
     kill -USR1 "$keeper"
     answer ok "$(sed -n '/<host_cpid>/ { s/ *<[^>]*>//g; p; q; }' "$data/sched_request_"*.xml)"
+}
+
+ask_for_work() {
+    control --project "$url" update
+    answer ok
 }
 
 stop() {

@@ -7,8 +7,10 @@ Meanwhile it computes, but stays off the network.
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import secrets
+import shlex
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -17,14 +19,17 @@ from functools import partial
 from typing import NamedTuple
 from xml.sax.saxutils import escape
 
+from pyboinc.config.table import physical_memory
 from pyboinc.errors import PyboincError
 from pyboinc.messages.formatting import format_size, pluralize, printable_line
-from pyboinc.server.clients import client_files, tunnel_gate
+from pyboinc.server.clients import client_files, shared_disk, tunnel_gate
+from pyboinc.server.clients.allocation import Allocation
 from pyboinc.server.clients.client_copy import ClientCopy, copy_for
 from pyboinc.server.clients.host_shell import ConnectionLost, HostShell, HostUnusable
 from pyboinc.server.clients.logins import Logins
 from pyboinc.server.clients.project_login import ProjectLogin, say_goodbye
-from pyboinc.server.scheduler.scheduler_request import GLIBC_PLATFORM
+from pyboinc.server.scheduler.scheduler_request import END_PLATFORM, GLIBC_PLATFORM
+from pyboinc.worker.host_variables import START_VARIABLE
 
 PATIENCE_SECONDS = 600
 
@@ -38,7 +43,7 @@ _STARTING_SECONDS = 0.2  # a goodbye needs the ID that a heartbeat's answer has
 _CONTACT_SECONDS = 90.0
 _MAX_PAUSE_SECONDS = 30.0
 
-_PREFERENCES = client_files.preferences_file(checkpoint_seconds=10, disk_gigabytes=1_000_000)
+_preferences = partial(client_files.preferences_file, 10, 1_000_000)
 
 _CLIENT_FLAGS = (
     *client_files.BACKOFF_OPTIONS,
@@ -87,8 +92,19 @@ class Lending:
     debian_mirror: str
     report: Callable[[str, bool], None]
     prepare_platform: Callable[[Lending, str], Awaitable[None]] = _needs_nothing
+    start_script: str = ""
+    """If there is one, jobs run in place, and computers must prove that they can."""
+    client: ClientCopy | None = None
+    """The one to copy, if this computer is to pack none itself."""
+    allocation: Allocation | None = None
+    seat: str = ""
+    known_files: str = ""
+    """What the client in an allocation's *seat* need not download."""
 
     def __post_init__(self) -> None:
+        self.may_start = asyncio.Event()
+        """Clear it to make the clients wait after the login."""
+        self.may_start.set()
         self.gate = tunnel_gate.TunnelGate(self.project.address)
         self.logins = Logins()
         self._copies: dict[str, asyncio.Task[ClientCopy]] = {}
@@ -97,6 +113,8 @@ class Lending:
         self.logins.when_terminal_is_free(partial(self.report, text, is_trouble))
 
     async def client_for(self, machine: str) -> ClientCopy:
+        if self.client:
+            return self.client
         if machine not in self._copies:
             packing = asyncio.to_thread(copy_for, machine, self.debian_mirror)
             self._copies[machine] = asyncio.create_task(packing)
@@ -104,18 +122,19 @@ class Lending:
 
     @asynccontextmanager
     async def of(
-        self, names: Sequence[str | None], says_goodbye: bool
+        self, names: Sequence[str | None], says_goodbye: Callable[[], bool]
     ) -> AsyncIterator[list[LentHost]]:
         """Lend the computers with these *names* during the context.
 
-        Unless it *says_goodbye*, they keep their jobs and checkpoints for the next run.
+        Unless it *says_goodbye*, they keep their jobs and checkpoints for the next run.  That is
+        asked before a client is stopped.
         """
         async with self.gate.listening():
             hosts = [LentHost(name, self) for name in names]
             try:
                 yield hosts
             finally:
-                await asyncio.gather(*(host.stop(says_goodbye) for host in hosts))
+                await asyncio.gather(*(host.stop(says_goodbye()) for host in hosts))
 
 
 class LentHost:
@@ -128,6 +147,12 @@ class LentHost:
         self.has_logged_in = False
         self.has_worked = False
         """Whether the server has answered its client."""
+        self.obstacle: str | None = None
+        """Why it can't run jobs in place; empty if it can, and None until it has been asked."""
+        self.has_same_python = False
+        self.failure = ""
+        self.has_new_jobs = asyncio.Event()
+        """Set it to make the client ask for work now, and not in several seconds."""
         self._ssh_name = ssh_name
         self._lending = lending
         self._owner = secrets.token_hex(8)
@@ -144,6 +169,7 @@ class LentHost:
     async def _work(self) -> None:
         try:
             await self._open_shell()
+            await self._await_start()
             while True:
                 try:
                     await self._run_session()
@@ -153,9 +179,10 @@ class LentHost:
                     await self._reconnect(error)
         except ConnectionLost as error:
             check = f"; check that this works: ssh {self.name}" if self._ssh_name else ""
-            self._report(f"not used: {error}{check}", is_trouble=True)
+            self.failure = f"{error}{check}"
         except (PyboincError, OSError) as error:
-            self._report(f"not used: {error}", is_trouble=True)
+            self.failure = str(error)
+        self._report(f"not used: {self.failure}", is_trouble=True)
         await self._stop_client(is_awaited=True)
         await self._say_goodbye()
 
@@ -164,6 +191,24 @@ class LentHost:
         is_first = not self.has_logged_in
         self._shell = await lending.logins.open(self._ssh_name, lending.gate.port, is_first)
         self.has_logged_in = True
+
+    async def _await_start(self) -> None:
+        lending = self._lending
+        self.obstacle = await self._ask_for_proof() if lending.start_script else ""
+        await lending.may_start.wait()
+        if lending.start_script and self.obstacle:
+            raise HostUnusable(f"{self.obstacle}; to send it copies: PYBOINC_RUN_IN_PLACE=no")
+
+    async def _ask_for_proof(self) -> str:
+        assert self._shell is not None
+        command = self._lending.start_script, "-m", shared_disk.__name__, os.getcwd()
+        script, answer = await self._shell.call("prove", *command, count=2)
+        if script != "found":
+            return "it does not see the job directory, or not as your own"
+        if not answer.startswith("python-"):
+            return f"your Python does not run there ({answer})"
+        self.has_same_python = answer == await asyncio.to_thread(shared_disk.fingerprint)
+        return ""
 
     async def _run_session(self) -> None:
         """Start the client or find it running, and send heartbeats until the connection ends."""
@@ -178,7 +223,11 @@ class LentHost:
             while self._has_contact or time.monotonic() < deadline:
                 (cpid,) = await self._shell.call("beat", count=1)
                 self._cpid = cpid or self._cpid
-                await asyncio.sleep(_HEARTBEAT_SECONDS if self._cpid else _STARTING_SECONDS)
+                with suppress(TimeoutError):
+                    pause = _HEARTBEAT_SECONDS if self._cpid else _STARTING_SECONDS
+                    await asyncio.wait_for(self.has_new_jobs.wait(), pause)
+                    self.has_new_jobs.clear()
+                    await self._shell.call("ask_for_work")
         finally:
             gate.revoke(password)
         if not self.has_worked:
@@ -197,7 +246,15 @@ class LentHost:
         facts = HostFacts(*await shell.call("describe", count=len(HostFacts._fields)))
         facts.check()
         self.own_name = facts.name
-        self._cores = min(int(facts.cores), lending.max_cores or int(facts.cores))
+        allocation = lending.allocation
+        cores = allocation.cores if allocation else int(facts.cores)
+        self._cores = min(cores, lending.max_cores or cores)
+        variables = dict(allocation.variables) if allocation else {}
+        if lending.start_script:
+            variables[START_VARIABLE] = lending.start_script
+        await shell.call("pass_on", shlex.join(map("=".join, variables.items())))
+        if lending.seat:
+            await shell.call("use_seat", lending.seat)
         port = shell.tunnel_port(lending.gate.port) if self._ssh_name else lending.gate.port
         is_running = await shell.call("claim", self._owner, count=1) == ["running"]
         is_new = await shell.call("enter", project.directory, count=1) == ["new"]
@@ -205,21 +262,34 @@ class LentHost:
             await self._provide_client(shell, facts.machine)
         (version_text,) = await shell.call("client_version", count=1)
         version = client_files.parse_version(version_text)
-        options = {
-            "no_alt_platform": 1,
-            "alt_platform": GLIBC_PLATFORM + escape(facts.glibc.removeprefix("glibc ")),
-            **_proxy_options(port, password),
-        }
+        options = self._options_for(facts) | _proxy_options(port, password)
         files = {"cc_config.xml": client_files.configuration_file(self._cores, version, options)}
         if not is_running:
-            files["global_prefs_override.xml"] = _PREFERENCES
+            files["global_prefs_override.xml"] = (
+                _preferences(allocation.memory / physical_memory())
+                if allocation
+                else _preferences()
+            )
             files["gui_rpc_auth.cfg"] = secrets.token_hex(16)
             if is_new:
-                files |= client_files.attachment_files(project.url, project.key, version)
+                files |= client_files.attachment_files(
+                    project.url, project.key, version, lending.known_files
+                )
         for name, text in files.items():
             await shell.call("put", name, text)
         await lending.prepare_platform(lending, PLATFORMS[facts.machine])
         await shell.call("start", project.url, PATIENCE_SECONDS, *_CLIENT_FLAGS)
+
+    def _options_for(self, facts: HostFacts) -> dict[str, object]:
+        platforms = [GLIBC_PLATFORM + escape(facts.glibc.removeprefix("glibc "))]
+        options: dict[str, object] = {"no_alt_platform": 1, "alt_platform": platforms}
+        if allocation := self._lending.allocation:
+            if allocation.ends_at < math.inf:
+                platforms.append(f"{END_PLATFORM}{allocation.ends_at:.0f}")
+            options["device_name"] = self._lending.seat
+            options["no_priority_change"] = 1
+            options["no_gpus"] = int(not allocation.has_gpus)
+        return options
 
     async def _provide_client(self, shell: HostShell, machine: str) -> None:
         copy = await self._lending.client_for(machine)
@@ -248,7 +318,8 @@ class LentHost:
         self.task.cancel()
         with suppress(asyncio.CancelledError):
             await self.task
-        await self._stop_client(is_awaited=says_goodbye)  # a running client would return
+        # A running client would return after its goodbye, and a seat is about to be handed on.
+        await self._stop_client(is_awaited=says_goodbye or bool(self._lending.seat))
         if says_goodbye:
             await self._say_goodbye()
 

@@ -152,6 +152,7 @@ class HostActivity:
     """The job ID and number of an instance that fits only once some of its tasks have ended."""
     platforms: tuple[str, ...] = ()
     free_disk: float = math.inf
+    ends_at: float = math.inf
     downloaded_files: frozenset[str] = frozenset()
     suspended_since: float = math.inf
     uptime: Uptime = field(default_factory=Uptime)

@@ -98,7 +98,7 @@ class Dispatcher:
         restore_job_times(self._times, jobs.store, jobs.batch, self.processor)
         self._hosts: dict[str, HostActivity] = {}  # by name
         self._stragglers = Stragglers(jobs, self._hosts, self._times, options.max_backups)
-        self.fit = HostFit(project, self._hosts, processor, faults)
+        self.fit = HostFit(project, self._hosts, processor, faults, self._times)
         self.eligibility = Eligibility(project, self._hosts, self.fit, tolerates_rounding)
         self._loads = HostLoads(project, self._hosts, self._times, options.workers, processor)
         self._plan = BackupPlan({}, set())
@@ -140,6 +140,7 @@ class Dispatcher:
         activity.is_starved = False
         activity.draining_for = None
         activity.free_disk = request.free_disk
+        activity.ends_at = request.ends_at
         activity.downloaded_files = request.downloaded_files
         activity.incomplete_files = frozenset(request.sticky_files) - request.downloaded_files
         activity.reports_times = request.reports_times

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Any
 
 from pyboinc.backend_api import NOTE
 from pyboinc.batch_database.processors import Processor
 from pyboinc.batch_database.records import JobResult, StoredJob
-from pyboinc.config.limits import Limits
+from pyboinc.config.limits import TYPICAL_FLOPS, Limits
 from pyboinc.messages.formatting import format_size
 from pyboinc.project import fit, policy
 from pyboinc.project.fit import HostComparison
+from pyboinc.project.job_times import JobTimes
 from pyboinc.server.scheduler.accounts_and_hosts import Host
 from pyboinc.server.scheduler.activity import HostActivity
 from pyboinc.server.scheduler.host_faults import HostFaults
-from pyboinc.server.scheduler.served_project import ServedProject
+from pyboinc.server.scheduler.served_project import ServedProject, credible_fpops
 
 _DEFAULT_NEEDS = fit.needs_of(Limits())
 
@@ -32,7 +34,9 @@ class HostFit:
         activities: Mapping[str, HostActivity],
         processor: Processor,
         faults: HostFaults,
+        times: JobTimes,
     ) -> None:
+        self._times = times
         self.faults = faults
         self._processor = processor
         self._project = project
@@ -89,7 +93,18 @@ class HostFit:
         # A host must not wait for the cores of GPU jobs, since further ones may take them again.
         has_cores = self._processor.count_for(job.details.cores) <= self.activities[host.name].cores
         fits = has_cores and self.compare(host, job, may_probe=True).fits
-        return fits and not self.faults.bars(host, job)
+        return fits and self._has_time(host, job) and not self.faults.bars(host, job)
+
+    def _has_time(self, host: Host, job: StoredJob) -> bool:
+        """False if *host* is known to stop before *job* would end, and its work would be lost."""
+        activity = self.activities[host.name]
+        if activity.ends_at == math.inf or not self._times.is_measured:
+            return True
+        seconds = self._times.seconds_on(host.name)
+        start = self._jobs.now() + len(self._held_jobs(host)) // max(1, activity.cores) * seconds
+        if not self._jobs.store.has_checkpoints():
+            start += min(seconds, (credible_fpops(job) or math.inf) / TYPICAL_FLOPS)
+        return start < activity.ends_at
 
     def has_free_cores(self, host: Host, job: StoredJob) -> bool:
         activity = self.activities[host.name]

@@ -56,6 +56,9 @@ _MAX_MEASURED = 1e15  # the limit on any measurement, so that a batch's totals s
 GLIBC_PLATFORM = "pyboinc-glibc-"
 """Precedes the host's version of glibc in a platform's name; a copied client reports its own."""
 
+END_PLATFORM = "pyboinc-ends-"
+"""Likewise precedes the time at which the host stops, in seconds since the epoch."""
+
 GOODBYE = "pyboinc_goodbye"
 """The flag in the request with which PyBOINC says that a client has stopped for good."""
 
@@ -180,6 +183,7 @@ class FinishedTask:
     stderr: str = ""
     files: Mapping[str, str] = field(default_factory=dict)  # the MD5 of each upload, by name
     measurements: Mapping[str, float] = field(default_factory=dict)
+    has_checkpointed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,6 +243,7 @@ class SchedulerRequest:
     """
     reports_times: bool = False  # whether it lists those, which it does once it has been asked to
     is_goodbye: bool = False
+    ends_at: float = math.inf  # when the host stops, as at the end of a Slurm allocation
 
     def computed_tasks(self) -> set[str]:
         """Return the unfinished tasks without remaining time, whose outputs wait to be uploaded."""
@@ -279,9 +284,9 @@ def _make_request(
     times = scan(fields.get("time_stats", ""), _UPTIME_ELEMENTS)
     unfinished = fields.get("other_results", fields.get("in_progress_results"))
     alternatives = list(map(_name_in, lists["alt_platform"][:_MAX_ALTERNATIVE_PLATFORMS]))
-    if glibc := next((name for name in alternatives if name.startswith(GLIBC_PLATFORM)), ""):
-        alternatives.remove(glibc)
-        host["os_version"] = f"[libc {glibc.removeprefix(GLIBC_PLATFORM)}]"
+    if glibc := _take_prefixed(alternatives, GLIBC_PLATFORM):
+        host["os_version"] = f"[libc {glibc}]"
+    end = _take_prefixed(alternatives, END_PLATFORM)
     cpus = host["p_ncpus"]
     files = [scan(text, _STICKY_FILE_ELEMENTS) for text in lists["file_info"]]
     disk_usage = scan(fields.get("disk_usage", ""), _DISK_USAGE_ELEMENTS)
@@ -323,8 +328,17 @@ def _make_request(
         seconds_remaining=dict(_seconds_remaining(fields.get("in_progress_results", ""))),
         reports_times="in_progress_results" in fields,
         is_goodbye=bool(values[GOODBYE]),
+        ends_at=int(end) if re.fullmatch("[0-9]{1,12}", end) else math.inf,
     )
     return request if values["dont_send_work"] else _despite_pending_uploads(request)
+
+
+def _take_prefixed(platforms: list[str], prefix: str) -> str:
+    """Remove the one of *platforms* that has this *prefix*, and return the rest of its name."""
+    name = next((name for name in platforms if name.startswith(prefix)), "")
+    if name:
+        platforms.remove(name)
+    return name.removeprefix(prefix)
 
 
 def _despite_pending_uploads(request: SchedulerRequest) -> SchedulerRequest:
@@ -456,6 +470,7 @@ def _parse_task(text: str, stderr_texts: dict[str, str]) -> FinishedTask:
         stderr=_readable_stderr(stderr),
         files=files,
         measurements=known_values(measured, values["final_elapsed_time"], stderr.peak_memory),
+        has_checkpointed=stderr.has_checkpointed,
     )
 
 
@@ -471,6 +486,7 @@ def sealed_task(name: str, seal: Seal, files: Mapping[str, str]) -> FinishedTask
         measurements=known_values(
             {"cpu_seconds": seal.cpu_seconds}, seal.elapsed, stderr.peak_memory
         ),
+        has_checkpointed=stderr.has_checkpointed,
     )
 
 

@@ -190,6 +190,8 @@ class Scheduler:
             self._dispatcher.faults.note_outcome(host, _error_of(task))
         if _has_succeeded(task):
             self._dispatcher.record_success(host, result, task.elapsed)
+            if task.has_checkpointed:
+                self._jobs.store.note_checkpoints()
             peak_memory = task.measurements.get("peak_memory", 0.0)
             self._project.host_limits.note_success(host.name, job, peak_memory)
             self._project.declined.note_success(host.name, job)

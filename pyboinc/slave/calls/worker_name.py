@@ -8,8 +8,8 @@ from __future__ import annotations
 from multiprocessing import current_process
 
 
-def name_as_worker() -> None:
-    """Make this process worker 1.  A job is alone in its process, and must not differ by host."""
+def name_as_worker(number: int = 1) -> None:
+    """A job that has files of its own is alone in its process, and must not differ by host."""
     process = current_process()
-    process.name = "ForkPoolWorker-1"
-    vars(process)["_identity"] = (1,)
+    process.name = f"ForkPoolWorker-{number}"
+    vars(process)["_identity"] = (number,)

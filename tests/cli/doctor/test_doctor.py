@@ -116,7 +116,7 @@ def test_full_disk_is_error_and_shared_disk_is_note(
 ) -> None:
     usage = type(shutil.disk_usage(tmp_path))(100, 99, 1)
     monkeypatch.setattr(shutil, "disk_usage", lambda path: usage)
-    monkeypatch.setattr(local_checks, "file_system_of", lambda path: "nfs4")
+    monkeypatch.setattr(storage, "file_system_of", lambda path: "nfs4")
     findings = list(local_checks.check_storage(tmp_path))
     assert [finding.text for finding in faults(findings)] == ["0.0 GB free"]
     remarks = " ".join(finding.text for finding in notes(findings))
@@ -171,9 +171,9 @@ def test_file_system_type_comes_from_innermost_mount(
     path: str, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(storage, "mounts", lambda: storage.parse_linux_mounts(MOUNTS))
-    assert local_checks.file_system_of(Path(path)) == kind
+    assert storage.file_system_of(Path(path)) == kind
     monkeypatch.setattr(storage, "mounts", list)
-    assert local_checks.file_system_of(Path(path)) == "unknown"
+    assert storage.file_system_of(Path(path)) == "unknown"
 
 
 # The stored batch
@@ -197,4 +197,4 @@ def test_doctor_reports_batch_progress_or_corruption(tmp_path: Path) -> None:
 
 def test_last_mount_on_directory_takes_precedence(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(storage, "mounts", lambda: [("/data", "tmpfs"), ("/data", "nfs4")])
-    assert local_checks.file_system_of(Path("/data/job")) == "nfs4"
+    assert storage.file_system_of(Path("/data/job")) == "nfs4"

@@ -38,7 +38,9 @@ class ImportOutcome(NamedTuple):
     """The user's functions whose ``functools.cache`` it has filled."""
 
 
-def import_script_again(state: ProgramState, protects_files: bool) -> ImportOutcome:
+def import_script_again(
+    state: ProgramState, protects_files: bool, source: bytes | None = None
+) -> ImportOutcome:
     """Import the program's script.
 
     With *protects_files*, a statement of the script fails at the point where it would change
@@ -50,7 +52,7 @@ def import_script_again(state: ProgramState, protects_files: bool) -> ImportOutc
     os.environ[IN_SLOT] = directory
     changes = _FileChanges(protects_files, state.open_files)
     with _without_stdout():
-        is_whole = import_script(state.script, state.package)
+        is_whole = import_script(state.script, state.package, source)
     changed_files = changes.end()
     # The program has run these statements too, and may have undone their effects since.
     os.chdir(directory)

@@ -97,6 +97,8 @@ class RemoteFunction(FunctionSnapshot):
     user's function itself, with the variables in memory that it depends on.
     """
 
+    runs_on_hosts = True
+
     def __init__(self, live: LiveFunction, number: int, call_counts: Counter[bytes]) -> None:
         super().__init__(live, number, call_counts)
         self.live = live  # kept, because later calls may need a new archive

@@ -1,0 +1,120 @@
+"""Queues the calls of a function that runs in place, and guards the real files that they write."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from pyboinc.executor.cache.earlier_results import EarlierResults
+from pyboinc.executor.dispatch.call_queue import CallQueue
+from pyboinc.executor.dispatch.review_log import ReviewLog
+from pyboinc.executor.in_place import leases, visibility
+from pyboinc.executor.in_place.function import InPlaceFunction
+from pyboinc.executor.in_place.permits import Permit, Permits
+from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.program_calls import HostDetails, PoolCall
+from pyboinc.filesystem import disk
+from pyboinc.master.batch import MasterBatch
+from pyboinc.messages.formatting import Alert, excerpt_line
+
+_MAX_LAG_SECONDS = 120.0  # by default, an NFS client caches attributes for up to 60 s
+_POLL_SECONDS = 0.2
+
+
+def _stop_jobs(batch: MasterBatch, sequences: list[int]) -> None:
+    began_at = time.monotonic()
+
+    def on_wait() -> None:
+        batch.stop_if_requested()
+        if time.monotonic() > began_at + 2 * leases.RENEWAL_SECONDS:
+            batch.show_note_once(
+                f"waiting up to {leases.EXPIRY_SECONDS:.0f} s, until calls that may still be "
+                "writing files on a host must have stopped"
+            )
+
+    Permits(batch.directory.path).stop(sequences, on_wait)
+
+
+def stop_earlier_run(batch: MasterBatch) -> None:
+    """Wait until no job of an earlier run writes files; remove what no job needs any more."""
+    _stop_jobs(batch, Permits(batch.directory.path).sequences())
+    paths = batch.directory.paths.private_lab
+    disk.remove_tree(paths.programs)
+    for token in disk.listing_if_any(paths.checkpoints):
+        if token != batch.directory.run_record.token:
+            disk.remove_tree(paths.checkpoints / token)
+
+
+class InPlaceQueue(CallQueue):
+    """Its jobs are local ones, except that a host runs them, and only while they have a permit."""
+
+    runs_in_place = True
+
+    def __init__(
+        self, function: InPlaceFunction, earlier: EarlierResults, log: ReviewLog, batch: MasterBatch
+    ) -> None:
+        super().__init__(function, earlier, log)
+        self._function = function
+        self._batch = batch
+        self._permits = Permits(batch.directory.path)
+        self._shown_exceptions: set[type] = set()
+        self._has_left_file = False
+
+    @property
+    def _checkpoints(self) -> Path:
+        directory = self._batch.directory
+        of_batch = directory.paths.private_lab.checkpoints / directory.run_record.token
+        return of_batch / self._local_archive.digest[:32]  # an edited program begins again
+
+    def begin_job(self, sequence: int) -> None:
+        directory = self._batch.directory
+        launch, *states = self._function.save()
+        disk.make_directory(self._checkpoints)
+        permit = Permit(launch, states, str(self._checkpoints), self._batch.settings.max_output)
+        self._permits.grant(sequence, permit, directory.spool.data(directory.spool.call(sequence)))
+
+    def end_jobs(self, sequences: Sequence[int]) -> None:
+        _stop_jobs(self._batch, list(sequences))
+
+    def forget_checkpoint(self, call: PoolCall) -> None:
+        disk.remove(self._checkpoints / call.key.hex())
+
+    def prepare_delivery(self, output: JobOutput, position: int) -> None:
+        details = output.records[position].on_host if output.records else None
+        if details is None:
+            return
+        self._await_files(details)
+        self._warn_of_file_on_host(details)
+        error = output.exceptions.get(position)
+        if error is not None and type(error) not in self._shown_exceptions:
+            self._shown_exceptions.add(type(error))
+            cause = excerpt_line(f"{type(error).__name__}: {error}")
+            self._batch.show_note_once(Alert(f"{self.name}() raised {cause}, on {details.name}"))
+
+    def _await_files(self, details: HostDetails) -> None:
+        deadline = time.monotonic() + _MAX_LAG_SECONDS
+        while path := visibility.first_outdated(details.change_times):
+            self._batch.stop_if_requested()
+            if time.monotonic() > deadline:
+                self._batch.show_note_once(
+                    Alert(
+                        f"{path} is older here than a call of {self.name}() has left it on "
+                        f"{details.name}, so results may be wrong; check that both mount one disk"
+                    )
+                )
+                return
+            time.sleep(_POLL_SECONDS)
+
+    def _warn_of_file_on_host(self, details: HostDetails) -> None:
+        shared = str(self._batch.directory.path), self.working_directory
+        if self._has_left_file:
+            return
+        if path := visibility.first_left_on_host(details.change_times, shared):
+            self._has_left_file = True
+            self._batch.show_note_once(
+                Alert(
+                    f"{self.name}() wrote {path} on {details.name}, but it is not here; if the "
+                    "script needs that file, write it to a directory that the hosts share"
+                )
+            )

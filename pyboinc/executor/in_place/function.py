@@ -1,0 +1,79 @@
+"""Takes the snapshot of a function whose calls run in place."""
+
+from __future__ import annotations
+
+import json
+import os
+import pickle
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Iterable
+from typing import Any
+
+from pyboinc.errors import EncodeError
+from pyboinc.executor.in_place.saved_sources import read_sources
+from pyboinc.executor.in_place.task import Launch
+from pyboinc.executor.in_place.worker import SavedProgram
+from pyboinc.executor.local.function_snapshot import FunctionSnapshot, LiveFunction
+from pyboinc.executor.local.spawning.program_state import StateSender
+from pyboinc.executor.pickles import save_pickle
+from pyboinc.executor.program_calls import Arguments, PoolCall
+from pyboinc.executor.remote.program.unsendable_objects import explain_shared_object
+from pyboinc.jobdir.paths import JobPaths
+from pyboinc.reuse.object_keys import Dependencies
+from pyboinc.slave.calls.log_records import describe_loggers
+from pyboinc.worker import processes
+
+_subprocess: Any = subprocess
+
+
+def uses_shared_object(live: LiveFunction) -> bool:
+    """Whether a function refers to a lock or the like, which works only within one computer."""
+    values = [live.runner.function, live.runner.initializer, *live.dependencies.variables.values()]
+    return any(explain_shared_object({"it": value}) for value in values)
+
+
+class InPlaceFunction(FunctionSnapshot):
+    """A function with the program's state, which is saved in the job directory for its workers."""
+
+    runs_on_hosts = True
+    slave_source = "from pyboinc.executor.in_place.task import run\nrun()\n"
+
+    def __init__(self, live: LiveFunction, number: int, call_counts: Counter[bytes]) -> None:
+        super().__init__(live, number, call_counts)
+        self._directory = str(JobPaths(live.directory).private_lab.programs)
+        self._sender = StateSender(live.runner, live.dependencies, live.keys_of_objects)
+        self._pickler.on_dependencies = self._prepare_for_arguments
+        runner = live.runner.without_user_code()
+        program = SavedProgram(
+            self._sender.take_state(), runner, read_sources(), describe_loggers()
+        )
+        launch = Launch(
+            [sys.executable, *_subprocess._args_from_interpreter_flags()],
+            self.working_directory,
+            dict(os.environ),
+            processes.environment()["PYTHONPATH"],
+        )
+        self._unsaved = [json.dumps(launch).encode(), pickle.dumps(program)]
+        self._paths: list[str] = []
+
+    def _prepare_for_arguments(self, dependencies: Dependencies) -> None:
+        if update := self._sender.update_for_arguments(dependencies):
+            self._unsaved.append(update)
+
+    def save(self) -> list[str]:
+        """Return the paths of the launch and of the states; the caller holds the master's lock."""
+        while self._unsaved:
+            self._paths.append(save_pickle(self._unsaved[0], self._directory))
+            del self._unsaved[0]
+        return list(self._paths)
+
+    def encode_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[PoolCall]:
+        arguments = list(arguments)
+        calls = super().encode_calls(function, arguments)
+        for index, (positional, keywords) in enumerate(arguments if self.has_shared_memory else ()):
+            values = {f"an argument of {self.name}()": [function, positional, keywords]}
+            if explanation := explain_shared_object(values):
+                calls[index] = PoolCall.failed(EncodeError(explanation))
+        return calls

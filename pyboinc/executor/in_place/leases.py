@@ -1,0 +1,104 @@
+"""Keeps two instances of a job from running at the same time, without relying on file locks.
+
+Locks are missing on many clusters' disks, or hold only within one computer.  Instead, an instance
+creates a *lease*, a file in the job's directory, and rewrites it every few seconds.  It begins when
+all older leases have ended, and it stops when it finds a newer one.
+
+A lease ends when its holder removes it, or when it has not changed for :data:`EXPIRY_SECONDS`.  A
+holder that cannot renew its lease pauses its calls after half of that time.  Each side measures on
+its own clock.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+
+RENEWAL_SECONDS = 2.0
+EXPIRY_SECONDS = 30.0
+
+_POLL_SECONDS = 0.5
+_NAME_PATTERN = re.compile(r"lease-[0-9]{6}-[0-9]+")
+
+
+def _now() -> float:
+    """Unlike ``time.monotonic``, this clock of Linux goes on while the computer is suspended."""
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+
+
+def leases_in(directory: Path) -> list[Path]:
+    """Return the leases of a job, oldest first."""
+    try:
+        names = os.listdir(directory)
+    except FileNotFoundError:
+        return []
+    return [directory / name for name in sorted(names) if _NAME_PATTERN.fullmatch(name)]
+
+
+def await_end(list_leases: Callable[[], Iterable[Path]]) -> None:
+    """Return when *list_leases* returns none.  Those that expire meanwhile are removed."""
+    seen: dict[Path, tuple[bytes, float]] = {}
+    while leases := list(list_leases()):
+        for lease in leases:
+            with suppress(FileNotFoundError):
+                began_at = _now()
+                content = lease.read_bytes()
+                if lease not in seen or seen[lease][0] != content:
+                    seen[lease] = content, _now()
+                elif began_at > seen[lease][1] + EXPIRY_SECONDS:
+                    lease.unlink()
+        time.sleep(_POLL_SECONDS)
+
+
+class LeaseLost(Exception):
+    """Another instance has taken over, or the job is no longer permitted."""
+
+
+class Lease:
+    """The lease of this *instance* of the job whose *permit* is that file."""
+
+    def __init__(self, permit: Path, instance: int) -> None:
+        self._permit = permit
+        # The time orders the restarts of an instance.
+        self._path = permit.with_name(f"lease-{instance:06}-{time.time_ns()}")
+        self._renewals = 0
+        self._renewed_at = 0.0
+
+    def take(self) -> None:
+        """Wait until no earlier instance can be running; raise :class:`LeaseLost`."""
+
+        def older() -> list[Path]:
+            return self.renew()[:-1]
+
+        with suppress(FileNotFoundError):  # the job's directory is gone, which `renew` notices
+            self._path.touch(exist_ok=False)
+        await_end(older)
+
+    def renew(self) -> list[Path]:
+        """Return the job's leases, of which this is the last; raise :class:`LeaseLost`."""
+        began_at = _now()
+        self._renewals += 1
+        try:
+            with self._path.open("r+b") as file:  # closing it sends it to an NFS server
+                file.write(b"%d\n" % self._renewals)
+            # Others write first and look afterwards too, so one of two always sees the other.
+            leases = leases_in(self._path.parent)
+            self._permit.open("rb").close()
+        except FileNotFoundError:
+            raise LeaseLost from None
+        if leases[-1:] != [self._path]:
+            raise LeaseLost
+        self._renewed_at = began_at
+        return leases
+
+    @property
+    def is_overdue(self) -> bool:
+        return _now() > self._renewed_at + EXPIRY_SECONDS / 2
+
+    def release(self) -> None:
+        with suppress(OSError):  # it then expires
+            self._path.unlink()

@@ -1,0 +1,88 @@
+"""Lets a job run in place only while the present run wants it.
+
+A job's input is unpickled with the user's rights, and its calls write real files.  So the pool
+writes a *permit* for each job into the job directory, with a signature of the job's input.  A host
+that finds no matching permit does not start the job, and stops it when the permit disappears.
+"""
+
+from __future__ import annotations
+
+import hmac
+import json
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from pyboinc.executor.in_place import leases
+from pyboinc.executor.in_place.visibility import refresh
+from pyboinc.executor.signatures import signature
+from pyboinc.filesystem import disk
+from pyboinc.jobdir.paths import JobPaths
+
+
+class Permit(NamedTuple):
+    """What a host needs for a job besides its input."""
+
+    launch: str
+    """The file that says how to start a worker."""
+    states: list[str]
+    """The files with the program's state and its updates, in order."""
+    checkpoints: str
+    max_output: int
+
+
+class Permits:
+    """The permits in *job_directory*."""
+
+    def __init__(self, job_directory: Path) -> None:
+        paths = JobPaths(job_directory)
+        self._state = paths.state
+        self._jobs = paths.private_lab.jobs
+
+    def path_of(self, sequence: int) -> Path:
+        return self._jobs / str(sequence) / "permit"
+
+    def _sign(self, sequence: int, permit: Permit, job_input: bytes) -> str:
+        return signature(self._state, json.dumps([sequence, permit]).encode() + job_input).hex()
+
+    def grant(self, sequence: int, permit: Permit, job_input: bytes) -> None:
+        path = self.path_of(sequence)
+        disk.make_directory(path.parent)
+        disk.publish(path, json.dumps([self._sign(sequence, permit, job_input), permit]).encode())
+
+    def find(self, sequence: int, job_input: bytes) -> Permit | None:
+        """Return the permit for the job *sequence*, if it is signed for this input."""
+        path = self.path_of(sequence)
+        for directory in self._jobs, path.parent:
+            refresh(directory)
+        with suppress(FileNotFoundError):
+            signed, fields = json.loads(path.read_bytes())
+            permit = Permit(*fields)
+            if hmac.compare_digest(signed, self._sign(sequence, permit, job_input)):
+                return permit
+        return None
+
+    def sequences(self) -> list[int]:
+        """Return the jobs that have a permit, or whose instances may still be running."""
+        return [int(name) for name in disk.listing_if_any(self._jobs) if name.isdecimal()]
+
+    def revoke(self, sequences: Iterable[int]) -> None:
+        for sequence in sequences:
+            disk.remove(self.path_of(sequence))
+
+    def stop(self, sequences: list[int], on_wait: Callable[[], object]) -> None:
+        """Revoke these permits, and wait until the jobs' instances must have stopped."""
+        self.revoke(sequences)
+        directories = [self.path_of(sequence).parent for sequence in sequences]
+
+        def running() -> list[Path]:
+            found = [lease for directory in directories for lease in leases.leases_in(directory)]
+            if found:
+                on_wait()
+            return found
+
+        with disk.wrap_os_errors("read", self._jobs):
+            leases.await_end(running)
+        for directory in directories:
+            disk.remove_empty(directory)

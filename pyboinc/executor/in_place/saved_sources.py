@@ -1,0 +1,74 @@
+"""Keeps an edit of the user's code from changing a run that has begun.
+
+Each job imports the script again, perhaps days later.  So the program saves the sources that it
+has imported, and a worker imports those in place of the files.
+"""
+
+from __future__ import annotations
+
+import linecache
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.util import decode_source
+from pathlib import Path
+from types import CodeType
+
+from pyboinc.introspection.user_code import users_file
+
+_first_seen: dict[str, tuple[object, bytes]] = {}
+"""By path: what stands for one import of the file, and its source at that time."""
+
+
+def read_sources() -> dict[str, bytes]:
+    """Return the source of each of the user's modules, as this function first saw it, by path."""
+    sources = {}
+    for module in list(sys.modules.values()):
+        if not (path := users_file(module)).endswith(".py"):
+            continue
+        # A reload gives a module a new spec.  A script has none, but a loader for each of its runs.
+        variables = vars(module)
+        origin = variables.get("__spec__") or variables.get("__loader__") or object()
+        with suppress(OSError):
+            if path not in _first_seen or _first_seen[path][0] is not origin:
+                _first_seen[path] = origin, Path(path).read_bytes()
+            sources[path] = _first_seen[path][1]
+    return sources
+
+
+def import_from(sources: Mapping[str, bytes]) -> None:
+    """Make imports and tracebacks in this process use the saved *sources*."""
+    sys.meta_path.insert(0, _SavedSourceFinder(sources))
+    for path, source in sources.items():
+        lines = decode_source(source).splitlines(keepends=True)
+        linecache.cache[path] = len(source), None, lines, path  # None: never check the file
+
+
+class _SavedSourceFinder:
+    def __init__(self, sources: Mapping[str, bytes]) -> None:
+        self._sources = sources
+        paths = map(Path, sources)
+        self._names = {path.parent.name if path.stem == "__init__" else path.stem for path in paths}
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None = None, target: object = None
+    ) -> ModuleSpec | None:
+        if name.rpartition(".")[2] not in self._names:
+            return None
+        others = (finder for finder in sys.meta_path if finder is not self)
+        specs = (getattr(each, "find_spec", PathFinder.find_spec)(name, path) for each in others)
+        spec: ModuleSpec | None = next(filter(None, specs), None)
+        if spec and type(spec.loader) is SourceFileLoader and spec.loader.path in self._sources:
+            file = spec.loader.path
+            spec.loader = _SavedSourceLoader(name, file, self._sources[file])
+        return spec
+
+
+class _SavedSourceLoader(SourceFileLoader):
+    def __init__(self, name: str, path: str, source: bytes) -> None:
+        super().__init__(name, path)
+        self._source = source
+
+    def get_code(self, fullname: str) -> CodeType:
+        return compile(self._source, self.path, "exec", dont_inherit=True)

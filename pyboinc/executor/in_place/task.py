@@ -1,0 +1,202 @@
+"""The BOINC task of a job that runs in place.
+
+It checks the job's permit, takes its lease, and starts the worker, which is a plain local one with
+a slot of its own.  Then it passes on what the worker reports.  The user's code never runs in this
+process, so no call can keep it from renewing the lease.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple, NoReturn
+
+from pyboinc import slave
+from pyboinc.executor.in_place import leases
+from pyboinc.executor.in_place.permits import Permit, Permits
+from pyboinc.executor.local.finished_calls import CallLogs
+from pyboinc.jobdir.paths import JobPaths
+from pyboinc.slave.boinc_api import Task
+from pyboinc.slave.cores import variables_for
+from pyboinc.system import lifetimes, process_table
+from pyboinc.worker import host_variables, processes
+from pyboinc.worker.slots import read_printed
+
+CHECKPOINTED_FILE = "has_checkpointed"
+"""A worker creates this file in its slot when a call saves a checkpoint."""
+
+_RETRY_SECONDS = 10
+_WATCH_SECONDS = 0.1
+
+
+class Launch(NamedTuple):
+    """How the program was started, and its *environment* when it submitted a function."""
+
+    interpreter: list[str]
+    directory: str
+    environment: dict[str, str]
+    python_path: str
+    """The ``PYTHONPATH`` with which the worker can import PyBOINC."""
+
+
+class WorkerOrder(NamedTuple):
+    """What a worker reads from its standard input."""
+
+    slot: str
+    instance: str
+    permit: Permit
+    environment: dict[str, str]
+    program_variables: dict[str, str | None]
+    """The program's values of the variables in which the worker's environment differs."""
+
+
+def run() -> None:
+    job = slave.current()
+    task = job.task
+    assert task is not None
+    directory = Path(os.environ[host_variables.DIRECTORY_VARIABLE])
+    batch, sequence, number = map(int, task.init_data["result_name"].split("_")[-3:])
+    job_input = Path(task.resolve(slave.INPUT)).read_bytes()
+    permits = Permits(directory)
+    permit = permits.find(sequence, job_input)
+    if permit is None:
+        _give_way(task)
+    slot = Path(job.slot, "worker")
+    shutil.rmtree(slot, ignore_errors=True)
+    slot.mkdir()
+    (slot / slave.INPUT).write_bytes(job_input)
+    supervisor = _Supervisor(task, slot, leases.Lease(permits.path_of(sequence), number))
+    task.before_exit = supervisor.end
+    try:
+        call_logs = CallLogs(JobPaths(directory).state)
+        status = supervisor.run(permit, f"{batch}_{sequence}_{number}", call_logs)
+    except leases.LeaseLost:
+        supervisor.end()
+        _give_way(task)
+    finally:
+        supervisor.end()
+    if status:
+        os.write(2, read_printed(str(slot)))
+        _exit_like(status)
+    if not (slot / slave.OUTPUT).exists():
+        sys.exit("the call ended its process (os._exit, or another program?)")
+    with task.critical:
+        shutil.copyfile(slot / slave.OUTPUT, task.resolve(slave.OUTPUT))
+    job.has_returned = True
+
+
+def _give_way(task: Task) -> NoReturn:
+    """The job has not failed.  Its server aborts this instance, unless a run permits it again."""
+    task.exit_temporarily(_RETRY_SECONDS, "the job directory has no permit for this instance")
+
+
+def _exit_like(status: int) -> NoReturn:
+    if status < 0:
+        with suppress(OSError):  # SIGKILL has no handler
+            signal.signal(-status, signal.SIG_DFL)
+        os.kill(os.getpid(), -status)
+    sys.exit(status)
+
+
+def _environment_for(program: dict[str, str]) -> dict[str, str]:
+    own = host_variables.of_host(os.environ)
+    own = {name: own[name] for name in own if not name.startswith(("PYBOINC_", "TMPDIR"))}
+    if temporary := os.environ.get(host_variables.TEMPORARY_VARIABLE):
+        own["TMPDIR"] = temporary
+    threads = variables_for(slave.pyboinc_cores())
+    return host_variables.of_user(program) | own | threads
+
+
+class _Supervisor:
+    """Runs a worker in *slot* for as long as the *lease* is valid."""
+
+    def __init__(self, task: Task, slot: Path, lease: leases.Lease) -> None:
+        self._task = task
+        self._slot = slot
+        self._lease = lease
+        self._has_ended = threading.Event()
+        self._is_lost = False
+
+    def run(self, permit: Permit, instance: str, call_logs: CallLogs) -> int:
+        """Return the worker's exit status, or raise ``LeaseLost``."""
+        self._lease.take()
+        worker = self._start_worker(permit, instance)
+        log = Path(call_logs.path_for(instance, worker.pid))
+        # Any use of the shared disk may hang, so this thread makes none.
+        threading.Thread(target=self._keep_lease, args=(call_logs, log), daemon=True).start()
+        is_paused = False
+        while worker.poll() is None and not self._is_lost:
+            if is_paused or self._lease.is_overdue:
+                is_paused = self._lease.is_overdue
+                _signal_descendants(signal.SIGSTOP if is_paused else signal.SIGCONT)
+            with suppress(subprocess.TimeoutExpired):
+                worker.wait(_WATCH_SECONDS)
+        if self._has_ended.is_set():  # the client has told the task to quit, which takes a moment
+            threading.Event().wait()
+        if worker.returncode is None:
+            raise leases.LeaseLost
+        self._pass_on_reports()
+        return worker.returncode
+
+    def _start_worker(self, permit: Permit, instance: str) -> subprocess.Popen[bytes]:
+        launch = Launch(*json.loads(Path(permit.launch).read_bytes()))
+        program = launch.environment
+        environment = _environment_for(program)
+        names = {*program, *environment}
+        differing = [name for name in names if program.get(name) != environment.get(name)]
+        originals = {name: program.get(name) for name in differing}
+        order = WorkerOrder(str(self._slot), instance, permit, environment, originals)
+        end = os.environ.get(host_variables.END_VARIABLE, "inf")
+        lifetimes.become_subreaper()
+        worker = subprocess.Popen(
+            [*launch.interpreter, "-P", "-m", f"{__package__}.worker", end],
+            stdin=subprocess.PIPE,
+            cwd=launch.directory,
+            env=environment | {"PYTHONPATH": launch.python_path},
+        )
+        assert worker.stdin is not None
+        with suppress(BrokenPipeError), worker.stdin as pipe:
+            pipe.write(json.dumps(order).encode())
+        return worker
+
+    def _keep_lease(self, call_logs: CallLogs, log: Path) -> None:
+        while not self._has_ended.wait(leases.RENEWAL_SECONDS):
+            try:
+                self._lease.renew()
+                call_logs.share(log)
+                self._pass_on_reports()
+            except leases.LeaseLost:
+                self._is_lost = True
+                return
+            except OSError:
+                continue  # if that lasts, the lease becomes overdue
+
+    def _pass_on_reports(self) -> None:
+        task = self._task
+        with suppress(FileNotFoundError):
+            task.report_progress(float((self._slot / slave.FRACTION_DONE).read_bytes().split()[0]))
+        with suppress(FileNotFoundError), task.critical:
+            os.replace(self._slot / slave.TRICKLE_UP, Path(task.slot, slave.TRICKLE_UP))
+            task.report_trickle_up()
+        with suppress(FileNotFoundError):
+            (self._slot / CHECKPOINTED_FILE).unlink()
+            task.checkpoint(lambda: None)
+
+    def end(self) -> None:
+        """Kill whatever the calls have started, and only then let another instance begin."""
+        self._has_ended.set()
+        processes.kill_children()
+        self._lease.release()
+
+
+def _signal_descendants(number: int) -> None:
+    for pid in process_table.descendants(os.getpid()):
+        with suppress(OSError):  # it has just ended
+            os.kill(pid, number)

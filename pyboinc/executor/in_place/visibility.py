@@ -1,0 +1,65 @@
+"""Tells when the files that a call has written on its host are visible on this computer.
+
+An NFS client caches the attributes of a file or directory for up to a minute, and with a
+directory's, which names are missing from it.  So the host reports the change time (ctime) of each
+written path and of its directory.  Those come from the file server's clock, and only grow.  This
+computer is up to date once it sees none that is older, even if other calls have changed or removed
+the files since.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from itertools import filterfalse
+
+from pyboinc.system import storage
+
+_is_network_by_device: dict[int, bool] = {}
+
+
+def refresh(path: str | os.PathLike[str]) -> None:
+    """Make an NFS client ask its server about *path*, as it does whenever that is opened."""
+    with suppress(OSError):
+        os.close(os.open(path, os.O_RDONLY | os.O_NONBLOCK))
+
+
+def change_times(written: Iterable[str]) -> dict[str, int]:
+    """On a host: describe the *written* paths; each directory precedes its files."""
+    times = {}
+    paths = set(written)
+    for path in sorted(paths.union(map(os.path.dirname, paths))):
+        with suppress(OSError):  # the call has removed it
+            times[path] = os.stat(path).st_ctime_ns
+    return times
+
+
+def first_outdated(times: Mapping[str, int]) -> str | None:
+    """Return a path that is older here than in a host's :func:`change_times`."""
+    for path in filter(_is_on_network, times):
+        refresh(path)
+        with suppress(OSError):  # its directory is up to date, so it has been removed
+            if os.stat(path).st_ctime_ns < times[path]:
+                return path
+    return None
+
+
+def first_left_on_host(times: Mapping[str, int], shared: Iterable[str]) -> str | None:
+    """Return a path that this computer lacks, if it is not known to be on a shared disk."""
+    prefixes = tuple(os.path.join(directory, "") for directory in shared)
+    others = (path for path in reversed(list(times)) if not f"{path}/".startswith(prefixes))
+    missing = filterfalse(os.path.lexists, others)
+    return next(filterfalse(_is_on_network, missing), None)
+
+
+def _is_on_network(path: str) -> bool:
+    while not os.path.exists(path):
+        path = os.path.dirname(path)
+    with suppress(OSError):  # it has just been removed
+        device = os.stat(path).st_dev
+        if device not in _is_network_by_device:
+            kind = storage.file_system_of(path)
+            _is_network_by_device[device] = kind.startswith(storage.NETWORK_FILE_SYSTEMS)
+        return _is_network_by_device[device]
+    return False

@@ -1,0 +1,150 @@
+"""The process that makes the calls of one job in place, as a spawned local worker would."""
+
+from __future__ import annotations
+
+import json
+import os
+import pickle
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import fields
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from pyboinc import slave
+from pyboinc.executor.in_place import saved_sources, visibility
+from pyboinc.executor.in_place.permits import Permit
+from pyboinc.executor.in_place.task import CHECKPOINTED_FILE, WorkerOrder
+from pyboinc.executor.local import job_server
+from pyboinc.executor.local.finished_calls import CallLogWriter
+from pyboinc.executor.local.local_instance import LocalCallInstance
+from pyboinc.executor.local.local_runner import CallOutcome, LocalRunner
+from pyboinc.executor.local.private_files.private_view import PrivateView
+from pyboinc.executor.local.recording.call_recorder import CallRecorder
+from pyboinc.executor.local.spawning.program_import import ProgramImporter
+from pyboinc.executor.local.spawning.program_state import ProgramState
+from pyboinc.executor.program_calls import CallRecord, HostDetails
+from pyboinc.reuse import os_hooks
+from pyboinc.slave.calls.call_report import records_left_out
+from pyboinc.slave.calls.log_records import RecordCollector
+from pyboinc.slave.calls.worker_name import name_as_worker
+from pyboinc.slave.files import read_bytes, write_atomically, write_bytes
+from pyboinc.slave.gpus import DEVICES_VARIABLE, pin_device
+from pyboinc.system import lifetimes
+from pyboinc.worker import processes
+
+
+class SavedProgram(NamedTuple):
+    """The first of a permit's ``states``."""
+
+    state: ProgramState
+    runner: LocalRunner
+    sources: Mapping[str, bytes]
+    loggers: Mapping[str, Sequence[int]]
+
+
+class _InPlaceCallInstance(LocalCallInstance):
+    """A call whose checkpoint is the file *path*, so that it can resume in any job on any host."""
+
+    def __init__(self, job: slave.Instance, index: int, total: int, path: str) -> None:
+        super().__init__(job, index, total)
+        self._path = path
+        self.has_checkpoint_file = False
+
+    def save_checkpoint(self, state: Any) -> None:
+        slave.Instance.save_checkpoint(self, state)
+
+    def _write_checkpoint(self, checkpoint: bytes) -> None:
+        write_atomically(self._path, checkpoint)
+        write_bytes(f"{self.slot}/{CHECKPOINTED_FILE}", b"")
+        self.has_checkpoint_file = True
+
+    def _read_checkpoint(self) -> bytes:
+        visibility.refresh(os.path.dirname(self._path))
+        checkpoint = read_bytes(self._path)
+        self.has_checkpoint_file = True
+        return checkpoint
+
+    def remove_checkpoint(self) -> None:
+        if self.has_checkpoint_file:
+            Path(self._path).unlink(missing_ok=True)
+
+
+class _InPlaceRunner(LocalRunner):
+    checkpoints: str
+    log_records: RecordCollector
+    ends_at: float
+
+    _call: _InPlaceCallInstance
+    _began_at: float
+
+    def _earlier_records(self, instance: str) -> list[CallRecord]:
+        # Those calls have written real files, and the program may have their results.
+        return self._call_logs.records_of_job(instance)
+
+    def _begin_call(self, job: slave.Instance, position: int, count: int, key: bytes) -> None:
+        self._call = _InPlaceCallInstance(job, position, count, f"{self.checkpoints}/{key.hex()}")
+        self._began_at = time.time()
+        slave.set_current(self._call)
+
+    def _end_call(
+        self, recorder: CallRecorder, view: PrivateView | None, outcome: CallOutcome
+    ) -> CallRecord:
+        records, dropped = self.log_records.take()
+        sys.stderr.write(records_left_out(dropped))
+        record = super()._end_call(recorder, view, outcome)
+        root = os.path.dirname(self.state_directory)
+        with recorder.paused():
+            self._call.remove_checkpoint()
+            times = visibility.change_times(os.path.join(root, name) for name in record.writes)
+        return record._replace(on_host=HostDetails(os.uname().nodename, times, records))
+
+    def _must_stop(self, call_log: CallLogWriter) -> bool:
+        """A call that would outlast the host is left to another one."""
+        now = time.time()
+        return now + (now - self._began_at) > self.ends_at or call_log.must_stop()
+
+
+def _restore(permit: Permit) -> tuple[LocalRunner, RecordCollector]:
+    first, *updates = permit.states
+    with open(first, "rb") as file:
+        program: SavedProgram = pickle.load(file)
+    saved_sources.import_from(program.sources)
+    source = program.sources.get(program.state.script)
+    importer = ProgramImporter(program.state, program.runner, is_worker=True, source=source)
+    for update in updates:
+        importer.apply_update(read_bytes(update))
+    return importer.runner, RecordCollector(program.loggers, mark_paths=str)
+
+
+def main() -> int:
+    ends_at = float(sys.argv[1])
+    slot, instance, permit_fields, environment, variables = WorkerOrder(*json.load(sys.stdin))
+    permit = Permit(*permit_fields)
+    processes.empty_stdin()
+    os.environ.clear()
+    os.environ.update(environment)
+    os_hooks.program_variables.update(variables)
+    if gpu := os.environ.get(DEVICES_VARIABLE):
+        pin_device(gpu)
+    lifetimes.offer_to_oom_killer()
+    _, sequence, _ = instance.split("_")
+    name_as_worker(int(sequence) + 1)  # scripts name their scratch files after that number
+    job_server.redirect_output(slot)
+    restored, log_records = _restore(permit)
+    runner = _InPlaceRunner(
+        **{each.name: getattr(restored, each.name) for each in fields(restored)}
+    )
+    runner.checkpoints = permit.checkpoints
+    runner.log_records = log_records
+    runner.ends_at = ends_at
+    job_server.redirect_output(slot)  # this discards what the import has printed
+    status = runner.run_job(job_server.begin_job(slot, permit.max_output), None, instance)
+    runner.end_process()
+    job_server.run_multiprocessing_finalizers()
+    return status
+
+
+if __name__ == "__main__":
+    processes.exit_after(main)

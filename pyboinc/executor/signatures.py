@@ -1,0 +1,22 @@
+"""Signs what a pool exchanges with its jobs, with the job directory's secret key (HMAC)."""
+
+from __future__ import annotations
+
+import hmac
+import secrets
+from pathlib import Path
+
+from pyboinc.filesystem import disk
+
+_KEY_FILE = "key"
+
+
+def create_secret_key(state_directory: Path) -> None:
+    """Create the secret key unless it exists.  Only the user can read *state_directory*."""
+    if not (state_directory / _KEY_FILE).exists():
+        disk.publish(state_directory / _KEY_FILE, secrets.token_bytes(32))
+
+
+def signature(state_directory: str | Path, data: bytes) -> bytes:
+    with open(f"{state_directory}/{_KEY_FILE}", "rb") as file:
+        return hmac.digest(file.read(), data, "sha256")

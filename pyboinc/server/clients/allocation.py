@@ -1,0 +1,61 @@
+"""The Slurm allocation in which ``pyboinc host`` runs: what it may use, and for how long."""
+
+from __future__ import annotations
+
+import math
+import os
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from pyboinc.config.table import count_cores, physical_memory
+from pyboinc.server.clients import slurm
+from pyboinc.slave.gpus import DEVICES_VARIABLE
+from pyboinc.worker import host_variables
+
+MARGIN_SECONDS = 20.0
+"""A client is stopped this long before the time limit, which leaves time for its goodbye."""
+
+_MEGABYTE = 1 << 20
+
+
+@dataclass(frozen=True)
+class Allocation:
+    id: str
+    cores: int
+    memory: float
+    ends_at: float
+    """When its client has to stop; infinite without a time limit."""
+    has_gpus: bool
+    variables: Mapping[str, str]
+    """Those that its jobs get."""
+
+    @classmethod
+    def current(cls) -> Allocation | None:
+        allocation = os.environ.get("SLURM_JOB_ID", "")
+        if not allocation.isdecimal():
+            return None
+        return cls.from_variables(os.environ, slurm.seconds_left(allocation))
+
+    @classmethod
+    def from_variables(cls, variables: Mapping[str, str], seconds: float | None) -> Allocation:
+        def number(name: str) -> int:
+            return int(text) if (text := variables.get(name, "")).isdecimal() else 0
+
+        granted = number("SLURM_CPUS_ON_NODE") or 1
+        megabytes = number("SLURM_MEM_PER_NODE") or number("SLURM_MEM_PER_CPU") * granted
+        own = host_variables.of_host(variables)
+        # Without cgroups, a job that has asked for no GPU would see all of the node's.
+        has_gpus = any(variables.get(name) for name in ("SLURM_JOB_GPUS", "SLURM_STEP_GPUS"))
+        if not has_gpus:
+            own[DEVICES_VARIABLE] = ""
+        ends_at = math.inf if seconds is None else time.time() + seconds - MARGIN_SECONDS
+        own[host_variables.END_VARIABLE] = str(ends_at)
+        return cls(
+            id=variables["SLURM_JOB_ID"],
+            cores=min(granted, count_cores()),
+            memory=min(megabytes * _MEGABYTE or math.inf, physical_memory()),
+            ends_at=ends_at,
+            has_gpus=has_gpus,
+            variables=own,
+        )

@@ -1,0 +1,140 @@
+"""Asks Slurm's commands about allocations, and submits and cancels them.
+
+An *allocation* is what Slurm calls a job, or one element of a job array.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import re
+import shlex
+import socket
+import subprocess
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from pyboinc.errors import BackendError, ConfigurationError
+from pyboinc.messages.formatting import excerpt_line
+from pyboinc.worker import host_variables
+
+_TIMEOUT_SECONDS = 120.0
+_MAX_NODES_TRIED = 20
+
+_ENDED_STATES = frozenset(
+    {
+        "BOOT_FAIL",
+        "CANCELLED",
+        "COMPLETED",
+        "DEADLINE",
+        "FAILED",
+        "NODE_FAIL",
+        "OUT_OF_MEMORY",
+        "PREEMPTED",
+        "TIMEOUT",
+    }
+)
+
+_DURATION_PATTERN = re.compile(r"(?:([0-9]+)-)?(?:([0-9]+):)?([0-9]+):([0-9]+)")
+
+
+class QueueEntry(NamedTuple):
+    """A line of ``squeue``.  The pending elements of an array share one."""
+
+    id: str
+    submission: str
+    """The ID that ``sbatch`` has printed."""
+    name: str
+    """As Slurm shows it: ``17``, ``17_2`` or ``17_[3-9]``."""
+    state: str
+    node: str
+    reason: str
+    script: str
+
+    @property
+    def has_ended(self) -> bool:
+        return self.state in _ENDED_STATES
+
+
+def _run(*command: str) -> str:
+    # Within another allocation, its variables would pass for options.
+    environment = host_variables.of_user(os.environ)
+    environment = {
+        name: environment[name] for name in environment if not name.startswith("SQUEUE_")
+    }
+    try:
+        done = subprocess.run(
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            env=environment,
+            timeout=_TIMEOUT_SECONDS,
+        )
+    except FileNotFoundError:
+        raise ConfigurationError(
+            f"Slurm's {command[0]} is not on the PATH; run this on the cluster's login node"
+        ) from None
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise BackendError(f"{command[0]} has failed: {error}") from None
+    if done.returncode:
+        lines = [line.removeprefix(f"{command[0]}: ") for line in done.stderr.splitlines()]
+        causes = "; ".join(line.removeprefix("error: ") for line in lines[:3] if line)
+        raise BackendError(f"{command[0]} says: {excerpt_line(causes)}")
+    return done.stdout
+
+
+def submit(script: Path, options: str) -> str:
+    """Submit *script* with the user's *options*, and return the ID.  The logs go beside it."""
+    log = f"{str(script.parent).replace('%', '%%')}/%j.log"
+    defaults = "--parsable", "--job-name=pyboinc", f"--output={log}"
+    try:
+        answer = _run("sbatch", *defaults, *shlex.split(options), str(script))
+    except BackendError as error:
+        raise ConfigurationError(f"{error}; check the options of --slurm: {options}") from None
+    submissions = re.findall(r"^([0-9]+)(?:;.*)?$", answer, re.MULTILINE)
+    if not submissions:
+        raise ConfigurationError(f"sbatch has submitted nothing; check its options: {options}")
+    return str(submissions[-1])
+
+
+def list_allocations() -> list[QueueEntry]:
+    """Return the user's, including those that have ended in the last few minutes."""
+    columns = "%A|%F|%i|%T|%N|%r|%o"
+    lines = _run("squeue", "-h", "-a", "-t", "all", "-u", str(os.getuid()), "-o", columns)
+    rows = (line.split("|", columns.count("|")) for line in lines.splitlines())
+    return [QueueEntry(*row) for row in rows if len(row) == len(QueueEntry._fields)]
+
+
+def cancel(submissions: Sequence[str]) -> None:
+    if submissions:
+        _run("scancel", "--quiet", *submissions)
+
+
+def seconds_left(allocation: str) -> float | None:
+    """Return None for an *allocation* without a time limit."""
+    for line in _run("squeue", "-h", "-a", "-j", allocation, "-o", "%A %L").splitlines():
+        number, _, duration = line.partition(" ")
+        if number == allocation and (match := _DURATION_PATTERN.fullmatch(duration)):
+            days, hours, minutes, seconds = (int(part or 0) for part in match.groups())
+            return ((days * 24 + hours) * 60 + minutes) * 60 + seconds
+    return None
+
+
+def address_for_nodes() -> str:
+    """Return this computer's address on the network that leads to the nodes.
+
+    A login node usually has several, and its name may stand for one that nodes can't reach.
+    """
+    nodes = list(dict.fromkeys(_run("sinfo", "-h", "-N", "-o", "%o").split()))
+    address = ""
+    for node in nodes[:_MAX_NODES_TRIED]:
+        with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
+            probe.connect((node, 1))  # this only chooses a route, and sends nothing
+            address = probe.getsockname()[0]
+            if not ipaddress.ip_address(address).is_loopback:
+                break
+    return address or socket.gethostname()
