@@ -31,7 +31,9 @@ PYTHONS = $(shell printf ':%s' /usr/bin $(wildcard $(or $(PYENV_ROOT),$(HOME)/.p
 NEEDED = strace:strace mariadb-install-db:mariadb-server-core my_print_defaults:mariadb-client-core \
 	php:php-cli objcopy:binutils cc:gcc cc:libc6-dev boinc:boinc-client chromium:chromium \
 	chromedriver:chromium-driver /usr/bin/python3:python3 git:git \
-	ssh:openssh-client /usr/sbin/sshd:openssh-server zsh:zsh lsof:lsof bwrap:bubblewrap wine:wine wine:wine64 x86_64-w64-mingw32-gcc:gcc-mingw-w64-x86-64
+	ssh:openssh-client /usr/sbin/sshd:openssh-server zsh:zsh lsof:lsof bwrap:bubblewrap \
+	/usr/sbin/slurmctld:slurmctld /usr/sbin/slurmd:slurmd sbatch:slurm-client /usr/sbin/munged:munge \
+	wine:wine wine:wine64 x86_64-w64-mingw32-gcc:gcc-mingw-w64-x86-64
 
 .PHONY: demo test test-all test-rest test-part test-macos tiers quick docs needed compiled sweep flakes mutants clean
 

@@ -5,7 +5,8 @@
 Each figure is the whole program, in a new directory.  Dask starts its two workers, and a served
 project its server and its client.  The lab is running already, and its client has worked before.
 With --ssh, calls also run in place on that host, which must share this disk and should be this
-computer; each such run logs in and starts its own server and client.  The interpreter needs the package distributed.  A timeline shows when each core ran a call.
+computer; each such run logs in and starts its own server and client.
+The interpreter needs the package distributed.  A timeline shows when each core ran a call.
 """
 
 from __future__ import annotations

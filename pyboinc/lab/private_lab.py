@@ -17,8 +17,8 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
 
@@ -71,6 +71,14 @@ def _emit(event: LabEvent, text: str = "") -> None:
 
 def _report(text: str, is_trouble: bool) -> None:
     _emit(LabEvent.WARNING if is_trouble else LabEvent.NOTE, text)
+
+
+@contextmanager
+def _reporting_failure() -> Iterator[None]:
+    try:
+        yield
+    except (PyboincError, OSError) as error:
+        _emit(LabEvent.FAILED, str(error))
 
 
 def _usable_among(hosts: Sequence[LentHost]) -> list[LentHost]:
@@ -166,8 +174,9 @@ class PrivateLab:
                 self._publish_access()
                 await lab.batches.ready.wait()
                 self._polling = polling
-                if await self._serve_until(lambda: bool(self._unanswered)):
-                    await (self._use_slurm if order.slurm else self._use_ssh)(lending)
+                with _reporting_failure():  # before the script finds that the lab is gone
+                    if await self._serve_until(lambda: bool(self._unanswered)):
+                        await (self._use_slurm if order.slurm else self._use_ssh)(lending)
         finally:
             disk.remove(self._paths.access)
             disk.remove_tree(self._paths.start)  # it has the user's environment
@@ -356,10 +365,8 @@ def main(order: str, token: str, parent: str) -> None:
     # The terminal's signals are for the script.  This process and ssh still have to stop clients.
     for number in (signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
-    try:
+    with _reporting_failure():
         asyncio.run(PrivateLab(LabOrder(*json.loads(order)), token, int(parent)).serve())
-    except (PyboincError, OSError) as error:
-        _emit(LabEvent.FAILED, str(error))
 
 
 if __name__ == "__main__":

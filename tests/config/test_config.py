@@ -39,6 +39,9 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
     "lab": st.just(False),  # True would conflict with the values of "backend"
     "ssh": st.just(()),  # likewise
     "ssh_cores": st.integers(1, 1000),
+    "slurm": st.just(""),  # likewise
+    "slurm_address": st.sampled_from(["login1", "10.0.0.1"]),
+    "run_in_place": st.booleans(),
     "debian_mirror": st.sampled_from(["https://mirror.example.org/debian/", "file:///srv/debian/"]),
     "project_dir": st.sampled_from([Path("/srv/project"), Path("here")]),
     "app": st.sampled_from(["other_app", "stars"]),
@@ -857,13 +860,30 @@ def test_reading_settings_loads_nothing_slow(tmp_path: Path) -> None:
         (["--backend", "simulated"], {"PYBOINC_SSH": "ws1"}, "simulated"),
         (["--boinc-clients=1"], {"PYBOINC_SSH": "ws1"}, "local"),
         (["--lab"], {"PYBOINC_SSH": "ws1"}, "lab"),
+        (["--slurm", "-c 4"], {}, "ssh"),
+        (["--backend", "simulated"], {"PYBOINC_SLURM": "-c 4"}, "simulated"),
     ],
 )
 def test_ssh_only_sets_the_default_backend(argv, environ, backend):
     assert config.load(NOWHERE, argv=argv, environ=environ).backend == backend
 
 
-@pytest.mark.parametrize("environ", [{"PYBOINC_BACKEND": "local"}, {"PYBOINC_LAB": "1"}])
+@pytest.mark.parametrize(
+    "options", ["-p short -c 16", "--mem 32G -t 5", "--time=5", "--comment 'a b'"]
+)
+def test_options_for_sbatch_may_begin_with_dashes(options):
+    assert config.load(NOWHERE, argv=["--slurm", options], environ={}).slurm == options
+
+
+@pytest.mark.parametrize("rest", [[], ["--fresh"], ["--seed=1"], ["-J 'open"]])
+def test_slurm_flag_without_usable_options_is_refused(rest):
+    with pytest.raises(ConfigurationError, match="needs a value|is not a list of options"):
+        config.load(NOWHERE, argv=["--slurm", *rest], environ={})
+
+
+@pytest.mark.parametrize(
+    "environ", [{"PYBOINC_BACKEND": "local"}, {"PYBOINC_LAB": "1"}, {"PYBOINC_SLURM": "-c 4"}]
+)
 def test_ssh_flag_is_never_ignored(environ):
     with pytest.raises(ConfigurationError, match="leave one of them out"):
         config.load(NOWHERE, argv=["--ssh", "ws1"], environ=environ)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 from lab_bench import finish_tasks
 
-from pyboinc.server.scheduler.scheduler_request import GLIBC_PLATFORM, GOODBYE
+from pyboinc.server.scheduler.scheduler_request import END_PLATFORM, GLIBC_PLATFORM, GOODBYE
+from pyboinc.slave.boinc_api import CHECKPOINTED_LINE
 
 GOODBYE_FLAG = f"<{GOODBYE}>1</{GOODBYE}>"
 
@@ -86,3 +89,24 @@ def test_hosts_own_glibc_counts_and_not_that_of_its_copied_client(bench):
     bench.client(platforms=platforms, os_version="Debian [6.1|libc 2.36]").ask()
     (system,) = bench.call(bench.project.computers.systems)
     assert (system.platforms, system.version) == ({"x86_64-pc-linux-gnu"}, [2, 31])
+
+
+@pytest.mark.parametrize(
+    ("seconds_left", "stderr", "gets_job"),
+    [(100, "", True), (0.5, "", False), (0.5, CHECKPOINTED_LINE, True)],
+)
+def test_host_gets_no_job_that_is_known_to_outlast_it(
+    bench, monkeypatch, seconds_left, stderr, gets_job
+):
+    batch = bench.submit("ann", 2)
+    first = bench.client(cpus=1)
+    first.ask()
+    finish_tasks(first)  # a job counts as a second at least
+    first.reports[0].stderr = stderr
+    first.ask(seconds=0)
+    now = round(time.time()) + 0.5
+    monkeypatch.setattr(batch.hosted.project.jobs, "now", lambda: now)
+    platforms = "x86_64-pc-linux-gnu", f"{END_PLATFORM}{int(now + seconds_left)}"
+    ending = bench.client(platforms=platforms)
+    ending.ask()
+    assert bool(ending.tasks) == gets_job

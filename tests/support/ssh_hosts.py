@@ -33,8 +33,8 @@ _PROGRAMS = (
 
 _SERVER = """\
 ListenAddress 127.0.0.1:{port}
-HostKey /keys/host
-AuthorizedKeysFile /keys/authorized
+HostKey {keys}/host
+AuthorizedKeysFile {keys}/authorized
 StrictModes no
 PidFile none
 """
@@ -57,9 +57,13 @@ Host *
 
 
 class SshHost:
-    """The host ``ws1``, whose files are in the new *directory*.  It shares only the network."""
+    """The host ``ws1``, whose files are in the new *directory*.
 
-    def __init__(self, directory: Path) -> None:
+    It shares the network, and with *shares_disk* all files but those in /tmp.
+    """
+
+    def __init__(self, directory: Path, shares_disk: bool = False) -> None:
+        self._shares_disk = shares_disk
         self.home = directory / "home"
         self.place = self.home / ".cache/pyboinc/hosts" / HOST_NAME
         self.bin = directory / "bin"
@@ -72,9 +76,10 @@ class SshHost:
             command = ["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", keys / name]
             subprocess.run(command, check=True)
         self.allow_logins(True)
-        (keys / "server").write_text(_SERVER.format(port=self._port))
+        (keys / "server").write_text(_SERVER.format(port=self._port, keys=keys))
         (keys / "client").write_text(_CLIENT.format(port=self._port, keys=keys))
-        (keys / "passwd").write_text("ann:x:1234:1234::/home/ann:/bin/sh\n")
+        home = self.home if shares_disk else "/home/ann"
+        (keys / "passwd").write_text(f"ann:x:1234:1234::{home}:/bin/sh\n")
         ssh = self.bin / "ssh"
         ssh.write_text(
             f'#!/bin/sh\necho $$ >> {keys}/pids\nexec {shutil.which("ssh")} -F {keys}/client "$@"\n'
@@ -89,7 +94,7 @@ class SshHost:
             _SSHD: _SSHD,
             "/bin/sync": "/bin/true",  # the real one would wait for the files of all other tests
             "/etc/passwd": str(keys / "passwd"),
-            "/keys": str(keys),
+            str(keys): str(keys),
         }
         """The original of each of the host's files."""
 
@@ -125,10 +130,16 @@ class SshHost:
     def running(self) -> Iterator[SshHost]:
         options = ["--unshare-all", "--share-net", "--die-with-parent", "--hostname", HOST_NAME]
         options += ["--uid", "1234", "--gid", "1234", "--clearenv"]
-        for path, original in self.files.items():
-            options += ["--ro-bind", original, path]
-        options += ["--proc", "/proc", "--dev", "/dev", "--bind", str(self.home), "/home/ann"]
-        command = ["bwrap", *options, "--remount-ro", "/", _SSHD, "-D", "-f", "/keys/server"]
+        if self._shares_disk:
+            options += ["--bind", "/", "/", "--tmpfs", "/tmp"]
+            options += ["--ro-bind", str(self._keys / "passwd"), "/etc/passwd"]
+            options += ["--proc", "/proc", "--dev", "/dev"]
+        else:
+            for path, original in self.files.items():
+                options += ["--ro-bind", original, path]
+            options += ["--proc", "/proc", "--dev", "/dev", "--bind", str(self.home), "/home/ann"]
+            options += ["--remount-ro", "/"]
+        command = ["bwrap", *options, _SSHD, "-D", "-f", str(self._keys / "server")]
         with subprocess.Popen(command, start_new_session=True) as server:
             try:
                 until(self._is_listening)

@@ -65,7 +65,7 @@ class InPlaceQueue(CallQueue):
     def _checkpoints(self) -> Path:
         directory = self._batch.directory
         of_batch = directory.paths.private_lab.checkpoints / directory.run_record.token
-        return of_batch / self._local_archive.digest[:32]  # an edited program begins again
+        return of_batch / self._function.sources_digest  # an edited program begins again
 
     def begin_job(self, sequence: int) -> None:
         directory = self._batch.directory

@@ -21,6 +21,7 @@ from pyboinc.executor.pickles import save_pickle
 from pyboinc.executor.program_calls import Arguments, PoolCall
 from pyboinc.executor.remote.program.unsendable_objects import explain_shared_object
 from pyboinc.jobdir.paths import JobPaths
+from pyboinc.reuse.hashing import digest
 from pyboinc.reuse.object_keys import Dependencies
 from pyboinc.slave.calls.log_records import describe_loggers
 from pyboinc.worker import processes
@@ -49,6 +50,7 @@ class InPlaceFunction(FunctionSnapshot):
         program = SavedProgram(
             self._sender.take_state(), runner, read_sources(), describe_loggers()
         )
+        self.sources_digest = digest(*sorted(program.sources.values())).hex()
         launch = Launch(
             [sys.executable, *_subprocess._args_from_interpreter_flags()],
             self.working_directory,

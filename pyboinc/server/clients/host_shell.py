@@ -115,11 +115,14 @@ class HostShell:
         with suppress(ConnectionError, TimeoutError):  # reading the answer tells why
             for start in range(0, len(data), _CHUNK_BYTES):
                 self._input.write(data[start : start + _CHUNK_BYTES])
-                await asyncio.wait_for(self._input.drain(), _ANSWER_SECONDS)
+                async with asyncio.timeout(_ANSWER_SECONDS):
+                    await self._input.drain()
 
     async def _read_answer(self, seconds: float | None = _ANSWER_SECONDS) -> list[str]:
         try:
-            status, *fields = await asyncio.wait_for(self._read_fields(), seconds)
+            # Python 3.11's wait_for() loses a cancellation that arrives together with the answer.
+            async with asyncio.timeout(seconds):
+                status, *fields = await self._read_fields()
         except TimeoutError:
             raise ConnectionLost(f"no answer within {seconds:.0f} s") from None
         if status != "ok":

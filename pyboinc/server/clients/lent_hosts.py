@@ -225,7 +225,9 @@ class LentHost:
                 self._cpid = cpid or self._cpid
                 with suppress(TimeoutError):
                     pause = _HEARTBEAT_SECONDS if self._cpid else _STARTING_SECONDS
-                    await asyncio.wait_for(self.has_new_jobs.wait(), pause)
+                    async with asyncio.timeout(pause):
+                        await self.has_new_jobs.wait()
+                if self.has_new_jobs.is_set():
                     self.has_new_jobs.clear()
                     await self._shell.call("ask_for_work")
         finally:

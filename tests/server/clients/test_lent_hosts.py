@@ -53,7 +53,7 @@ def lend(name, meanwhile=lambda host: host.task):
     async def run():
         project = ProjectLogin("http://pyboinc.invalid/", "account-key", "http://127.0.0.1:1/")
         lending = Lending(project, None, "", lambda text, _: reports.append(text))
-        async with lending.of([name], says_goodbye=True) as (host,):
+        async with lending.of([name], says_goodbye=lambda: True) as (host,):
             await asyncio.wait_for(meanwhile(host), 60)
 
     asyncio.run(run())

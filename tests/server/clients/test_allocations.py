@@ -1,0 +1,96 @@
+"""What a Slurm allocation lends, and the seats that allocations use in turn."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+
+from pyboinc.server.clients import allocation, slurm
+from pyboinc.server.clients.allocation import Allocation
+from pyboinc.server.clients.seats import Seat
+
+STATE = """\
+<client_state>
+<file>
+    <name>wheel</name>
+    <status>1</status>
+    <sticky/>
+</file>
+<file>
+    <name>partial</name>
+    <status>0</status>
+    <sticky/>
+</file>
+<file>
+    <name>input</name>
+    <status>1</status>
+</file>
+<active_task>
+</client_state>
+"""
+
+
+@pytest.mark.parametrize(
+    ("variables", "cores", "megabytes", "gpus"),
+    [
+        ({"SLURM_CPUS_ON_NODE": "4", "SLURM_MEM_PER_NODE": "500"}, 4, 500, ""),
+        ({"SLURM_CPUS_ON_NODE": "4", "SLURM_MEM_PER_CPU": "100"}, 4, 400, ""),
+        ({"SLURM_CPUS_ON_NODE": "99", "SLURM_MEM_PER_NODE": "0"}, 8, 1000, ""),
+        ({"CUDA_VISIBLE_DEVICES": "0,1"}, 1, 1000, ""),  # inherited from the login node
+        ({"CUDA_VISIBLE_DEVICES": "2", "SLURM_JOB_GPUS": "2"}, 1, 1000, "2"),
+    ],
+)
+def test_allocation_lends_only_what_it_has(monkeypatch, variables, cores, megabytes, gpus):
+    monkeypatch.setattr(allocation, "count_cores", lambda: 8)
+    monkeypatch.setattr(allocation, "physical_memory", lambda: 1000 << 20)
+    lent = Allocation.from_variables({"SLURM_JOB_ID": "5", "SECRET": "x", **variables}, None)
+    assert (lent.cores, lent.memory, lent.ends_at) == (cores, megabytes << 20, math.inf)
+    assert (lent.variables["CUDA_VISIBLE_DEVICES"], lent.has_gpus) == (gpus, bool(gpus))
+    assert lent.variables["SLURM_JOB_ID"] == "5" and "SECRET" not in lent.variables
+
+
+@pytest.mark.parametrize(
+    ("left", "seconds"),
+    [("1:59", 119), ("3:00:01", 10_801), ("2-01:00:00", 176_400), ("UNLIMITED", None)],
+)
+def test_time_left_is_read_for_the_right_element_of_an_array(monkeypatch, left, seconds):
+    monkeypatch.setattr(slurm, "_run", lambda *command: f"51 0:05\n5 {left}\n")
+    assert slurm.seconds_left("5") == seconds
+
+
+@pytest.fixture
+def hosts(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    return tmp_path / "pyboinc/hosts"
+
+
+def test_seat_is_reused_only_after_its_allocation_has_ended(hosts):
+    first, second = (Seat.claim("project", number, ended=()) for number in "12")
+    assert Seat.claim("project", "3", ended=()).name == "slurm-3"
+    first.release()
+    assert Seat.claim("project", "4", ended=()).name == first.name
+    assert Seat.claim("project", "5", ended={"2"}).name == second.name
+    assert Seat.holders() == {"3", "4", "5"}
+
+
+def test_seat_with_a_checkpoint_is_taken_first(hosts):
+    for seat in [Seat.claim("project", number, ended=()) for number in "12"]:
+        seat.release()
+    (hosts / "slurm-2/project/slots/0").mkdir(parents=True)
+    (hosts / "slurm-2/project/slots/0/checkpoint").write_text("state")
+    assert Seat.claim("project", "3", ended=()).name == "slurm-2"
+
+
+def test_seat_links_the_complete_lasting_downloads_of_a_working_one(hosts):
+    first, second = (Seat.claim("project", number, ended=()) for number in "12")
+    assert first.leads(()) and not second.leads(()) and second.leads({"1"})
+    assert second.link_downloads() is None
+    files = hosts / "slurm-1/project/projects/lab"
+    files.mkdir(parents=True)
+    for name in "wheel", "partial", "input":
+        (files / name).touch()
+    (hosts / "slurm-1/project/client_state.xml").write_text(STATE)
+    assert second.link_downloads().count("<name>") == 1
+    (linked,) = (hosts / "slurm-2/project/projects/lab").iterdir()
+    assert linked.samefile(files / "wheel")

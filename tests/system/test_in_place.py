@@ -1,0 +1,125 @@
+"""Runs scripts in place, through a real ``sshd`` and a real client that share the test's disk."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+from clients import until
+from masters import Workdir, finish
+from ssh_hosts import HOST_NAME, SSH_HOST, SshHost
+
+pytestmark = SSH_HOST
+
+STUDY = (sys.executable, "study.py")
+
+# Call 1 saves a checkpoint, and ends once the test has made the file "go".
+SCRIPT = """
+import logging, os, socket, subprocess, sys, time
+from fractions import Fraction
+import pyboinc, model
+
+class Result:  # a host that is sent copies could not return this
+    def __init__(self, value):
+        self.value = iter([value])
+
+def study(number):
+    start = pyboinc.pyboinc_load_checkpoint() or "fresh"
+    subprocess.run(["sh", "-c", f"echo {number} {start} >> started"], check=True)
+    if number == 1:
+        pyboinc.pyboinc_save_checkpoint("resumed")
+        pyboinc.pyboinc_fraction_done(0.5)
+        while not os.access("go", os.F_OK):
+            time.sleep(0.1)
+    print("printed", number)
+    logging.info("logged %d", number)
+    return Result((FACTOR * model.f(number), socket.gethostname(), os.environ["COLOUR"]))
+
+def fail(number):
+    with open("/tmp/left-by-a-call", "w"):
+        raise ValueError("it fails")
+
+if __name__ == "__main__":
+    FACTOR = Fraction(1, 2)
+    logging.basicConfig(level=logging.INFO, stream=sys.stdout, format="%(message)s")
+    with pyboinc.ProcessPoolExecutor() as pool:
+        for result in pool.map(study, range(3)):
+            print(*next(result.value), flush=True)
+        print(pool.submit(study, 3).result() and pool.submit(fail, 0).exception())
+"""
+MODEL = "def f(number):\n    return 2 * number\n"
+
+
+@pytest.fixture
+def host(shared_with_trials: Path) -> Iterator[SshHost]:
+    with SshHost(shared_with_trials / "host", shares_disk=True).running() as host:
+        yield host
+
+
+@pytest.fixture
+def environ(shared_with_trials: Path, host: SshHost) -> dict[str, str]:
+    return {
+        "PATH": f"{host.bin}:{os.environ['PATH']}",
+        "XDG_CACHE_HOME": str(shared_with_trials / "cache"),
+        "PYBOINC_SSH": "ws1",
+        "PYBOINC_SSH_CORES": "1",
+        "COLOUR": "it's blue",
+    }
+
+
+def test_calls_in_place_resume_after_a_kill_and_ignore_an_edit(shared_with_trials, environ):
+    workdir = Workdir(shared_with_trials / "study", {"study.py": SCRIPT, "model.py": MODEL})
+    started = workdir / "started"
+    started.touch()
+
+    first = workdir.start(environ=environ, command=STUDY)
+    until(lambda: list(workdir.path.glob(".pyboinc/ssh/checkpoints/*/*/*")), seconds=180)
+    os.kill(first.pid, signal.SIGKILL)
+    assert "jobs run in place" in finish(first).stderr
+
+    second = workdir.start(environ=environ, command=STUDY)
+    until(lambda: "1 resumed" in started.read_text(), seconds=180)
+    (workdir / "model.py").write_text("def f(number):\n    return -1\n")
+    (workdir / "study.py").write_text("not Python (")
+    (workdir / "go").touch()
+    run = finish(second, 180)
+
+    assert run.code == 0, run
+    lines = run.stdout.splitlines()
+    assert [line for line in lines if HOST_NAME in line] == [
+        f"{number} {HOST_NAME} it's blue" for number in range(3)
+    ]
+    assert {f"{how} {n}" for how in ("printed", "logged") for n in range(4)} <= set(lines)
+    assert started.read_text().splitlines()[-3:] == ["1 resumed", "2 fresh", "3 fresh"]
+    assert f"fail() raised ValueError: it fails, on {HOST_NAME}" in run.stderr
+    assert f"wrote /tmp/left-by-a-call on {HOST_NAME}, but it is not here" in run.stderr
+    workdir.wait_for_processes()
+    state = workdir / ".pyboinc/ssh"
+    for pattern in "checkpoints/*/*/*", "jobs/*", "programs", "start":
+        assert not list(state.glob(pattern)), pattern
+
+
+def test_slaves_use_the_users_python_and_keep_their_slots(shared_with_trials, environ):
+    slave = (
+        "import os, sys\nfrom app_types import *\nfrom pyboinc import *\n"
+        f"assert sys.executable == {sys.executable!r} and '/slots/' in os.getcwd()\n"
+        f"assert os.path.exists({__file__!r})\n"
+    )
+    workdir = Workdir(shared_with_trials / "study")
+    (workdir / "app_slave.py").write_text(slave + (workdir / "app_slave.py").read_text())
+    workdir.timeout = 180
+    run = workdir.run(environ=environ)
+    assert run.code == 0 and "jobs run in place" in run.stderr and "packing" not in run.stderr, run
+
+
+def test_host_without_the_job_directory_is_not_used_in_place(environ):
+    with TemporaryDirectory(dir="/tmp") as directory:
+        workdir = Workdir(Path(directory))
+        run = workdir.run("--run-in-place", "yes", environ=environ)
+        workdir.wait_for_processes()
+    assert run.code == 3 and "ws1: not used: it does not see the job directory" in run.stderr, run
