@@ -160,15 +160,20 @@ class CredentialGuard:
     """Raises an error if a credential is about to be sent to other computers.
 
     *allowed* is the setting ``allow_credentials``.  *sends_jobs* is a function that returns whether
-    jobs leave this computer; if they don't, the guard is inactive.  For example::
+    jobs leave this computer; if they don't, the guard is inactive.  A simulation passes *warn*,
+    which then receives the error's text instead.  For example::
 
         guard = CredentialGuard(allowed=["account.txt"], sends_jobs=lambda: True)
         guard.check(CredentialSearch().in_file(name, content))
     """
 
     def __init__(
-        self, allowed: Sequence[str] = (), sends_jobs: Callable[[], bool] = lambda: False
+        self,
+        allowed: Sequence[str] = (),
+        sends_jobs: Callable[[], bool] = lambda: False,
+        warn: Callable[[str], None] | None = None,
     ) -> None:
+        self._warn = warn
         self._allowed = {os.path.normpath(name) for name in allowed}
         self._sends_jobs = sends_jobs
         self._is_active: bool | None = None
@@ -176,7 +181,7 @@ class CredentialGuard:
     @property
     def is_active(self) -> bool:
         if self._is_active is None:
-            self._is_active = self._sends_jobs()
+            self._is_active = self._warn is not None or self._sends_jobs()
         return self._is_active
 
     def refresh(self) -> None:
@@ -203,13 +208,20 @@ class CredentialGuard:
             printable_line(redact(f"{finding.place} holds {finding.kind}"))
             for finding in refused.values()
         ]
-        places = shorten_list(lines, _MAX_PLACES_SHOWN, "\n  ")
         names = ",".join(dict.fromkeys(finding.name for finding in refused.values()))
+        allowing = f"allow it with PYBOINC_ALLOW_CREDENTIALS={shell_quote(names)}"
+        if self._warn is not None:
+            self._allowed.update(os.path.normpath(each.name) for each in refused.values())
+            self._warn(
+                f"a run on other computers would stop, because {shorten_list(lines)}; keep that "
+                f"out of what the jobs get, or {allowing}"
+            )
+            return
+        places = shorten_list(lines, _MAX_PLACES_SHOWN, "\n  ")
         raise ConfigurationError(
             f"a credential is not sent to other computers, where others could read it:\n"
             f"  {places}\n"
-            "Keep it out of what the jobs get, or allow it with "
-            f"PYBOINC_ALLOW_CREDENTIALS={shell_quote(names)}"
+            f"Keep it out of what the jobs get, or {allowing}"
         )
 
 

@@ -119,7 +119,8 @@ class MasterBatch:
         sharing = config.FlagSharing(is_pool, find_backend)
         self.settings = config.load(path, arguments=arguments, argv=argv, sharing=sharing)
         self.directory = JobDirectory(path)
-        guard = CredentialGuard(self.settings.allow_credentials, self.sends_jobs)
+        warn = self.warn_once if self.settings.backend == "simulated" else None
+        guard = CredentialGuard(self.settings.allow_credentials, self.sends_jobs, warn)
         self.calls = CallRegistrar(self.directory, self.settings.include, guard)
         if not is_pool:
             _require_inside_working_directory(self.settings.outputs)

@@ -78,6 +78,14 @@ def write_bytes(path: str, data: bytes) -> None:
         file.write(data)
 
 
+saved_sources: dict[str, bytes] = {}
+"""The code that stands for these files of the user's, who may have edited them since."""
+
+
+def read_source(path: str) -> bytes:
+    return saved_sources[path] if path in saved_sources else read_bytes(path)
+
+
 def write_atomically(path: str, data: bytes) -> None:
     """Write the file *path* so that a crash of this process never leaves it half written."""
     write_bytes(path + ".tmp", data)

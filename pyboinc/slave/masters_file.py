@@ -21,20 +21,18 @@ from typing import Iterator
 
 from pyboinc.errors import NoMasterHere
 from pyboinc.slave import MASTER_MARK
-from pyboinc.slave.files import read_bytes
+from pyboinc.slave.files import read_source
 
 _FUTURE_FLAGS = sum(
     getattr(__future__, name).compiler_flag for name in __future__.all_feature_names
 )
 
 
-def compiled_statements(
-    module_code: CodeType, source: bytes | None = None
-) -> Iterator[tuple[ast.stmt, CodeType]]:
+def compiled_statements(module_code: CodeType) -> Iterator[tuple[ast.stmt, CodeType]]:
     """Yield each top-level statement in the file of *module_code*, with code for it alone."""
     path = module_code.co_filename
     flags = module_code.co_flags & _FUTURE_FLAGS
-    source = source or read_bytes(path)
+    source = read_source(path)
     # Python compiles `name.method()` differently if the file imports *name* anywhere.  An import
     # that never runs gives each function the same code as in the whole file.
     symbols = symtable.symtable(decode_source(source), path, "exec").get_symbols()

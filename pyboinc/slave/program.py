@@ -22,6 +22,7 @@ from pyboinc.slave.files import (
     PROGRAMS_MEMBER,
     copy_or_link,
     read_bytes,
+    read_source,
 )
 
 TYPE_CHECKING = False
@@ -335,8 +336,8 @@ def _matches(name: str, outputs: Sequence[str]) -> bool:
     return is_declared(name.replace(os.sep, "/"), outputs)
 
 
-def compile_file(path: str, source: bytes | None = None) -> CodeType:
-    return compile(source or read_bytes(path), path, "exec", dont_inherit=True)
+def compile_file(path: str) -> CodeType:
+    return compile(read_source(path), path, "exec", dont_inherit=True)
 
 
 def names_in(code: CodeType) -> set[str]:

@@ -24,6 +24,8 @@ import logging, os, socket, subprocess, sys, time
 from fractions import Fraction
 import pyboinc, model
 
+os.system("echo once >> imported")
+
 class Result:  # a host that is sent copies could not return this
     def __init__(self, value):
         self.value = iter([value])
@@ -49,7 +51,7 @@ if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, stream=sys.stdout, format="%(message)s")
     with pyboinc.ProcessPoolExecutor() as pool:
         for result in pool.map(study, range(3)):
-            print(*next(result.value), flush=True)
+            sys.stdout.write("%s %s %s\\n" % next(result.value))
         print(pool.submit(study, 3).result() and pool.submit(fail, 0).exception())
 """
 MODEL = "def f(number):\n    return 2 * number\n"
@@ -96,8 +98,10 @@ def test_calls_in_place_resume_after_a_kill_and_ignore_an_edit(shared_with_trial
     ]
     assert {f"{how} {n}" for how in ("printed", "logged") for n in range(4)} <= set(lines)
     assert started.read_text().splitlines()[-3:] == ["1 resumed", "2 fresh", "3 fresh"]
+    assert (workdir / "imported").read_text() == "once\n" * 2, "no job repeats the command"
     assert f"fail() raised ValueError: it fails, on {HOST_NAME}" in run.stderr
     assert f"wrote /tmp/left-by-a-call on {HOST_NAME}, but it is not here" in run.stderr
+    assert run.stderr.count("it is not here") == 1
     workdir.wait_for_processes()
     state = workdir / ".pyboinc/ssh"
     for pattern in "checkpoints/*/*/*", "jobs/*", "programs", "start":

@@ -110,7 +110,8 @@ class PoolSnapshots:
             snapshot = FunctionSnapshot(live, number, session.call_counts)
         else:
             snapshot = RemoteFunction(live, number, session.call_counts)
-            snapshot.searches_arguments = batch.sends_jobs()
+            batch.calls.guard.refresh()
+            snapshot.searches_arguments = batch.calls.guard.is_active
         snapshot.has_one_worker = self._worker_count() == 1
         if session.replay:
             session.replay.run_if_requested(snapshot, live.runner)

@@ -23,6 +23,7 @@ from pyboinc.executor.remote.program.unsendable_objects import explain_shared_ob
 from pyboinc.jobdir.paths import JobPaths
 from pyboinc.reuse.hashing import digest
 from pyboinc.reuse.object_keys import Dependencies
+from pyboinc.slave import files
 from pyboinc.slave.calls.log_records import describe_loggers
 from pyboinc.worker import processes
 
@@ -44,13 +45,13 @@ class InPlaceFunction(FunctionSnapshot):
     def __init__(self, live: LiveFunction, number: int, call_counts: Counter[bytes]) -> None:
         super().__init__(live, number, call_counts)
         self._directory = str(JobPaths(live.directory).private_lab.programs)
+        sources = read_sources()
+        files.saved_sources.update(sources)  # a pickled function names its place in the source
         self._sender = StateSender(live.runner, live.dependencies, live.keys_of_objects)
         self._pickler.on_dependencies = self._prepare_for_arguments
         runner = live.runner.without_user_code()
-        program = SavedProgram(
-            self._sender.take_state(), runner, read_sources(), describe_loggers()
-        )
-        self.sources_digest = digest(*sorted(program.sources.values())).hex()
+        program = SavedProgram(self._sender.take_state(), runner, sources, describe_loggers())
+        self.sources_digest = digest(*sorted(sources.values())).hex()
         launch = Launch(
             [sys.executable, *_subprocess._args_from_interpreter_flags()],
             self.working_directory,

@@ -16,6 +16,8 @@ from pathlib import Path
 from types import CodeType
 
 from pyboinc.introspection.user_code import users_file
+from pyboinc.slave import files
+from pyboinc.slave.program import compile_file
 
 _first_seen: dict[str, tuple[object, bytes]] = {}
 """By path: what stands for one import of the file, and its source at that time."""
@@ -39,6 +41,7 @@ def read_sources() -> dict[str, bytes]:
 
 def import_from(sources: Mapping[str, bytes]) -> None:
     """Make imports and tracebacks in this process use the saved *sources*."""
+    files.saved_sources.update(sources)
     sys.meta_path.insert(0, _SavedSourceFinder(sources))
     for path, source in sources.items():
         lines = decode_source(source).splitlines(keepends=True)
@@ -60,15 +63,10 @@ class _SavedSourceFinder:
         specs = (getattr(each, "find_spec", PathFinder.find_spec)(name, path) for each in others)
         spec: ModuleSpec | None = next(filter(None, specs), None)
         if spec and type(spec.loader) is SourceFileLoader and spec.loader.path in self._sources:
-            file = spec.loader.path
-            spec.loader = _SavedSourceLoader(name, file, self._sources[file])
+            spec.loader = _SavedSourceLoader(name, spec.loader.path)
         return spec
 
 
 class _SavedSourceLoader(SourceFileLoader):
-    def __init__(self, name: str, path: str, source: bytes) -> None:
-        super().__init__(name, path)
-        self._source = source
-
     def get_code(self, fullname: str) -> CodeType:
-        return compile(self._source, self.path, "exec", dont_inherit=True)
+        return compile_file(self.path)

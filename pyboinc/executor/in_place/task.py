@@ -22,7 +22,7 @@ from pyboinc import slave
 from pyboinc.executor.in_place import leases
 from pyboinc.executor.in_place.permits import Permit, Permits
 from pyboinc.executor.local.finished_calls import CallLogs
-from pyboinc.jobdir.paths import JobPaths
+from pyboinc.jobdir.paths import STATE_DIRECTORY, JobPaths
 from pyboinc.slave.boinc_api import Task
 from pyboinc.slave.cores import variables_for
 from pyboinc.system import lifetimes, process_table
@@ -68,7 +68,7 @@ def run() -> None:
     permit = permits.find(sequence, job_input)
     if permit is None:
         _give_way(task)
-    slot = Path(job.slot, "worker")
+    slot = Path(job.slot, STATE_DIRECTORY)  # no call is taken to depend on files under that name
     shutil.rmtree(slot, ignore_errors=True)
     slot.mkdir()
     (slot / slave.INPUT).write_bytes(job_input)

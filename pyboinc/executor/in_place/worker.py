@@ -24,6 +24,7 @@ from pyboinc.executor.local.private_files.private_view import PrivateView
 from pyboinc.executor.local.recording.call_recorder import CallRecorder
 from pyboinc.executor.local.spawning.program_import import ProgramImporter
 from pyboinc.executor.local.spawning.program_state import ProgramState
+from pyboinc.executor.local.spawning.repeated_import import refusing_programs
 from pyboinc.executor.program_calls import CallRecord, HostDetails
 from pyboinc.reuse import os_hooks
 from pyboinc.slave.calls.call_report import records_left_out
@@ -111,8 +112,8 @@ def _restore(permit: Permit) -> tuple[LocalRunner, RecordCollector]:
     with open(first, "rb") as file:
         program: SavedProgram = pickle.load(file)
     saved_sources.import_from(program.sources)
-    source = program.sources.get(program.state.script)
-    importer = ProgramImporter(program.state, program.runner, is_worker=True, source=source)
+    with refusing_programs():
+        importer = ProgramImporter(program.state, program.runner, is_worker=True)
     for update in updates:
         importer.apply_update(read_bytes(update))
     return importer.runner, RecordCollector(program.loggers, mark_paths=str)

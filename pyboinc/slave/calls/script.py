@@ -225,14 +225,14 @@ def _names_defined_by(statement: ast.stmt) -> Iterator[str]:
             yield "*"  # such as setup(), which may assign anything
 
 
-def _run_statements(module: ModuleType, path: str, source: bytes | None = None) -> bool:
+def _run_statements(module: ModuleType, path: str) -> bool:
     """Execute the file *path* in *module*, up to the statement that creates an executor.
 
     A statement that fails, for example by reading a file that only the user's computer has, is
     skipped.  The variables that it would have set are supplied by the archive.  Return whether
     the end of the file was reached.
     """
-    for statement, code in compiled_statements(compile_file(path, source), source):
+    for statement, code in compiled_statements(compile_file(path)):
         try:
             exec(code, module.__dict__)
         except NoMasterHere:  # raised by Executor() inside a job
@@ -243,11 +243,10 @@ def _run_statements(module: ModuleType, path: str, source: bytes | None = None) 
     return True
 
 
-def import_script(path: str, package: str = "", source: bytes | None = None) -> bool:
+def import_script(path: str, package: str = "") -> bool:
     """Import the user's script as ``__main__``; *path* is empty for a notebook.
 
     Return whether the import reached the end.  It stops at a pool that has no main guard.
-    *source* takes the place of the file's content.
     """
     # Under this name, which multiprocessing uses too, `if __name__ == "__main__"` is skipped.
     main = ModuleType("__mp_main__")
@@ -255,7 +254,7 @@ def import_script(path: str, package: str = "", source: bytes | None = None) -> 
     main.__package__ = package
     if path:
         main.__file__ = path
-    is_whole = bool(path) and _run_statements(main, path, source)
+    is_whole = bool(path) and _run_statements(main, path)
     _move_to_main(main, set())
     return is_whole
 

@@ -312,3 +312,12 @@ def test_job_larger_than_every_simulated_host_runs_with_a_note(tmp_path: Path) -
     report = simulate(write_program(tmp_path, make_program(slave)), *flags)
     assert (report["passed"], report["answer"]) == (True, ["answer [(1, 200)]"])
     assert "the 200 cores that a job needs" in check_of(report, "limits")["not_checked"][0]
+
+
+def test_credential_that_would_stop_a_real_run_gets_a_warning(tmp_path: Path) -> None:
+    token = "ghp_" + "a1B2c3D4e5F6" * 3
+    files = make_program(f"TOKEN = {token!r}\noutput = number")
+    report = simulate(write_program(tmp_path, files), "--select=baseline")
+    (finding,) = map(str, report["findings"])
+    assert "a run on other computers would stop, because app_slave.py" in finding
+    assert check_of(report, "baseline")["status"] == "warning" and token not in finding

@@ -11,9 +11,9 @@ import ast
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from pathlib import Path
 
 from pyboinc.introspection.user_code import users_file
+from pyboinc.slave.files import read_source
 
 
 def assigned_only_by_imports(names: Iterable[str]) -> set[str]:
@@ -22,7 +22,7 @@ def assigned_only_by_imports(names: Iterable[str]) -> set[str]:
     for module in (sys.modules["__main__"], *list(sys.modules.values())):
         if remaining and (path := users_file(module)).endswith(".py"):
             with suppress(OSError, SyntaxError, ValueError):
-                remaining.difference_update(_assigned_later(ast.parse(Path(path).read_bytes())))
+                remaining.difference_update(_assigned_later(ast.parse(read_source(path))))
     return remaining
 
 

@@ -47,16 +47,13 @@ class ProgramImporter:
     """Restores *state* in this process; *runner* is the program's, without its functions.
 
     Afterwards, ``runner`` has the pool's first function and its initializer.  *is_worker* is
-    false in a program copy on Linux, whose import is neither restricted nor checked.  A *source*
-    is imported in place of the script's file.
+    false in a program copy on Linux, whose import is neither restricted nor checked.
     """
 
-    def __init__(
-        self, state: ProgramState, runner: LocalRunner, is_worker: bool, source: bytes | None = None
-    ) -> None:
+    def __init__(self, state: ProgramState, runner: LocalRunner, is_worker: bool) -> None:
         sys.path[:] = state.import_path
         sys.argv[:] = state.arguments
-        imported = import_script_again(state, protects_files=is_worker, source=source)
+        imported = import_script_again(state, protects_files=is_worker)
         self._process = runner.process
         self._is_worker = is_worker
         if is_worker:

@@ -16,8 +16,10 @@ from contextlib import contextmanager
 from types import FunctionType
 from typing import Any, NamedTuple
 
-from pyboinc import file_events
+from pyboinc import file_events, process_hooks
 from pyboinc.executor.local.spawning.program_state import ProgramState
+from pyboinc.introspection.user_code import is_users_file
+from pyboinc.reuse.native_code import PROCESS_EVENTS
 from pyboinc.reuse.object_keys import is_users_module
 from pyboinc.reuse.recorder import is_hidden_path, may_be_data
 from pyboinc.slave.calls.script import import_script
@@ -38,9 +40,7 @@ class ImportOutcome(NamedTuple):
     """The user's functions whose ``functools.cache`` it has filled."""
 
 
-def import_script_again(
-    state: ProgramState, protects_files: bool, source: bytes | None = None
-) -> ImportOutcome:
+def import_script_again(state: ProgramState, protects_files: bool) -> ImportOutcome:
     """Import the program's script.
 
     With *protects_files*, a statement of the script fails at the point where it would change
@@ -52,7 +52,7 @@ def import_script_again(
     os.environ[IN_SLOT] = directory
     changes = _FileChanges(protects_files, state.open_files)
     with _without_stdout():
-        is_whole = import_script(state.script, state.package, source)
+        is_whole = import_script(state.script, state.package)
     changed_files = changes.end()
     # The program has run these statements too, and may have undone their effects since.
     os.chdir(directory)
@@ -70,6 +70,29 @@ def import_script_again(
         [*map(os.path.relpath, paths)] for paths in (changed_files, changes.refused)
     )
     return ImportOutcome(is_whole, changed, protected, users_caches)
+
+
+@contextmanager
+def refusing_programs() -> Iterator[None]:
+    """Make a statement of the script fail where the user's code would start a program.
+
+    Nothing could keep that from changing files again, as ``rm -r results`` would.
+    """
+    is_active = True
+
+    def on_event(event: str, _: object) -> None:
+        if is_active and not _is_in_import_of_module():
+            frame: Any = sys._getframe().f_back
+            while frame.f_globals.get("__name__") in (process_hooks.__name__, "subprocess", "os"):
+                frame = frame.f_back
+            if is_users_file(frame.f_code.co_filename):
+                raise PermissionError(errno.EACCES, "the program has run this command already")
+
+    process_hooks.subscribe(on_event, *PROCESS_EVENTS)
+    try:
+        yield
+    finally:
+        is_active = False
 
 
 @contextmanager

@@ -85,8 +85,15 @@ def read_import_listing(directory: str) -> ImportListing:
 
 
 def describe_functions(functions: Mapping[DottedName, FunctionType]) -> dict[DottedName, str]:
-    """Describe the program's *functions* as they are now, for :func:`find_replaced`."""
-    return {name: _describe(function) for name, function in functions.items()}
+    """Describe the program's *functions* as they are now, for :func:`find_replaced`.
+
+    PyBOINC's own are left out, because ``pyboinc run`` adds them to a script that has no import.
+    """
+    return {
+        name: _describe(function)
+        for name, function in functions.items()
+        if not str(function.__module__).startswith("pyboinc.")
+    }
 
 
 def describe_numbers(variables: Iterable[DottedName]) -> dict[DottedName, str]:
