@@ -239,6 +239,11 @@ class Settings:
         return self.origin("workers") == _POOL_SIZE_ORIGIN
 
     @property
+    def lends_computers(self) -> bool:
+        """Whether this run starts clients under the user's account, over ssh or through Slurm."""
+        return self.backend == "ssh" and bool(self.ssh or self.slurm)
+
+    @property
     def is_served(self) -> bool:
         """Whether the local backend hands its jobs to real BOINC clients."""
         return bool(self.boinc_clients or self.serve or self.public_url or self.tls_certificate)

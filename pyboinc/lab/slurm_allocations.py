@@ -21,7 +21,7 @@ from pyboinc.messages.formatting import pluralize, printable_line
 from pyboinc.server.clients import slurm
 from pyboinc.server.clients.lent_allocation import AllocationReport, RunOrder, Stage
 from pyboinc.server.clients.seats import checkpoint_marks
-from pyboinc.server.clients.slurm import QueueEntry
+from pyboinc.server.clients.slurm import SlurmEntry
 
 _MIN_QUERY_SECONDS = 2.0
 _MAX_QUERY_SECONDS = 30.0  # administrators ask that squeue is not called more often for long
@@ -75,7 +75,7 @@ class Allocations:
         self._shown: set[str] = set()
         self._submission = ""
         self._earlier: set[str] = set()  # the allocations of earlier rounds
-        self._entries: dict[str, QueueEntry] = {}
+        self._entries: dict[str, SlurmEntry] = {}
         self._submitted_at = self._next_query_at = 0.0
         self._finished_before = 0
         self._checkpoints = self._saved_in_place()
@@ -91,7 +91,7 @@ class Allocations:
         text = f"#!/bin/sh\nexec {shlex.join([*command, str(order_file)])}\n"
         disk.publish(self._script, text.encode())
 
-    def _own_entries(self) -> list[QueueEntry]:
+    def _own_entries(self) -> list[SlurmEntry]:
         return [each for each in slurm.list_allocations() if each.script == str(self._script)]
 
     def cancel(self) -> None:

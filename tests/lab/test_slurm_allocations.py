@@ -14,7 +14,7 @@ from pyboinc.lab import slurm_allocations
 from pyboinc.lab.slurm_allocations import Allocations, Workload
 from pyboinc.server.clients import slurm
 from pyboinc.server.clients.lent_allocation import AllocationReport, RunOrder, Stage
-from pyboinc.server.clients.slurm import QueueEntry
+from pyboinc.server.clients.slurm import SlurmEntry
 
 
 class Bench:
@@ -40,7 +40,7 @@ class Bench:
 
     def _submit(self, script, options):
         number = str(next(self._numbers))
-        self.queue[number] = QueueEntry(*[number] * 3, "PENDING", "", "Priority", str(script))
+        self.queue[number] = SlurmEntry(*[number] * 3, "PENDING", "", "Priority", str(script))
         return number
 
     def end(self, state, **report):
@@ -115,6 +115,6 @@ def test_seat_of_a_killed_allocation_is_named_once(bench):
 
 def test_next_run_cancels_only_its_own_leftovers(bench):
     bench.review()
-    bench.queue["9"] = QueueEntry("9", "9", "9", "RUNNING", "node1", "None", "/home/ann/other.sh")
+    bench.queue["9"] = SlurmEntry("9", "9", "9", "RUNNING", "node1", "None", "/home/ann/other.sh")
     bench.begin_run()
     assert bench.cancelled == ["1"]

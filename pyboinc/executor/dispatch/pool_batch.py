@@ -102,7 +102,7 @@ class PoolBatch(MasterBatch):
 
     def _do_hosts_share_disk(self) -> bool:
         settings = self.settings
-        if not (settings.backend == "ssh" and (settings.ssh or settings.slurm)):
+        if not settings.lends_computers:
             return False
         # A function's snapshot depends on the answer, so the batch is not open yet.
         with closing(JobDirectory(self.directory.path)) as directory, _advising_on_busy():

@@ -13,7 +13,7 @@ from typing import Any
 
 from pyboinc.errors import EncodeError
 from pyboinc.executor.in_place.saved_sources import read_sources
-from pyboinc.executor.in_place.task import Launch
+from pyboinc.executor.in_place.task import WorkerLaunch
 from pyboinc.executor.in_place.worker import SavedProgram
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot, LiveFunction
 from pyboinc.executor.local.spawning.program_state import StateSender
@@ -52,7 +52,7 @@ class InPlaceFunction(FunctionSnapshot):
         runner = live.runner.without_user_code()
         program = SavedProgram(self._sender.take_state(), runner, sources, describe_loggers())
         self.sources_digest = digest(*sorted(sources.values())).hex()
-        launch = Launch(
+        launch = WorkerLaunch(
             [sys.executable, *_subprocess._args_from_interpreter_flags()],
             self.working_directory,
             dict(os.environ),

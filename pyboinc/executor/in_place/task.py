@@ -36,7 +36,7 @@ _RETRY_SECONDS = 10
 _WATCH_SECONDS = 0.1
 
 
-class Launch(NamedTuple):
+class WorkerLaunch(NamedTuple):
     """How the program was started, and its *environment* when it submitted a function."""
 
     interpreter: list[str]
@@ -146,7 +146,7 @@ class _Supervisor:
         return worker.returncode
 
     def _start_worker(self, permit: Permit, instance: str) -> subprocess.Popen[bytes]:
-        launch = Launch(*json.loads(Path(permit.launch).read_bytes()))
+        launch = WorkerLaunch(*json.loads(Path(permit.launch).read_bytes()))
         program = launch.environment
         environment = _environment_for(program)
         names = {*program, *environment}

@@ -40,7 +40,7 @@ _ENDED_STATES = frozenset(
 _DURATION_PATTERN = re.compile(r"(?:([0-9]+)-)?(?:([0-9]+):)?([0-9]+):([0-9]+)")
 
 
-class QueueEntry(NamedTuple):
+class SlurmEntry(NamedTuple):
     """A line of ``squeue``.  The pending elements of an array share one."""
 
     id: str
@@ -101,12 +101,12 @@ def submit(script: Path, options: str) -> str:
     return str(submissions[-1])
 
 
-def list_allocations() -> list[QueueEntry]:
+def list_allocations() -> list[SlurmEntry]:
     """Return the user's, including those that have ended in the last few minutes."""
     columns = "%A|%F|%i|%T|%N|%r|%o"
     lines = _run("squeue", "-h", "-a", "-t", "all", "-u", str(os.getuid()), "-o", columns)
     rows = (line.split("|", columns.count("|")) for line in lines.splitlines())
-    return [QueueEntry(*row) for row in rows if len(row) == len(QueueEntry._fields)]
+    return [SlurmEntry(*row) for row in rows if len(row) == len(SlurmEntry._fields)]
 
 
 def cancel(submissions: Sequence[str]) -> None:
