@@ -126,7 +126,7 @@ class Settings:
     lab: bool
     ssh: tuple[str, ...]
     ssh_cores: int | None
-    slurm: str
+    slurm: str | None
     slurm_address: str | None
     run_in_place: bool | None
     debian_mirror: str
@@ -319,6 +319,8 @@ def _choose_backend(values: Mapping[str, Any], origins: Mapping[str, str]) -> tu
     """Return the name of the backend that runs the jobs, and the origin of that choice."""
     # In a script or a file, `ssh` and `slurm` only set the default, so that it can be simulated.
     rivals = [name for name in _RIVALS_OF_SSH if values[name] and values[name] != "ssh"]
+    if origins["slurm"] == "--slurm" and not values["slurm"]:
+        raise ConfigurationError('--slurm has no options; give for example --slurm "-c 16"')
     logins = [name for name in ("ssh", "slurm") if values[name]]
     flags = [name for name in logins if origins[name].startswith("--")]
     if len(logins) > 1 or (flags and rivals):

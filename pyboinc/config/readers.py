@@ -219,15 +219,15 @@ def computers(value: object) -> tuple[str, ...]:
         raise ValueError("is not a list of computers; give for example ws1,ann@ws2") from None
 
 
-def options(value: object) -> str:
+def options(value: object) -> str | None:
     """Read another program's options, as they would be typed in a shell, or as a list."""
     import shlex  # slow to import
 
     if isinstance(value, list | tuple):
-        return shlex.join(map(str, value))
+        return shlex.join(map(str, value)) or None
     if isinstance(value, str):
         with suppress(ValueError):  # a quotation mark is not closed
-            return shlex.join(shlex.split(value))
+            return shlex.join(shlex.split(value)) or None
     raise ValueError('is not a list of options; give for example "-c 16 -t 4:00:00"')
 
 

@@ -148,7 +148,7 @@ SETTINGS: tuple[Setting, ...] = (
     Setting(
         "slurm",
         readers.options,
-        default="",
+        default=None,
         help="run the jobs in Slurm allocations, which are submitted with these options of sbatch",
         metavar="OPTIONS",
         yields_to_program=True,

@@ -222,10 +222,11 @@ class PrivateLab:
         directory = Path(self._order.directory)
         return shared_disk.write_start_script(directory, archive_public_key(self._path))
 
-    async def _run_in_place(self, reason: str) -> None:
+    async def _run_in_place(self, hosts: Sequence[LentHost] = (), reason: str = "") -> None:
         software = self._lab.project.software
         await self._lab.project.run(software.offer_in_place, shared_disk.APP_SCRIPT)
-        _emit(LabEvent.IN_PLACE)
+        cores = {host.name: host.cores for host in hosts if not host.obstacle}
+        _emit(LabEvent.IN_PLACE, json.dumps(cores))
         _report(f"jobs run in place, with your own Python and files{reason}", is_trouble=False)
 
     # Computers that ssh reaches.
@@ -249,10 +250,10 @@ class PrivateLab:
         asked = [host for host in hosts if host.obstacle is not None]
         others = [host for host in asked if not host.has_same_python]
         if self._order.in_place:
-            return await self._run_in_place("")
+            return await self._run_in_place(asked)
         if asked and not others:
             names = shorten_list([host.name for host in asked])
-            return await self._run_in_place(f", since this disk is shared with {names}")
+            return await self._run_in_place(asked, f", since this disk is shared with {names}")
         lending.start_script = ""
         for host in others:
             cause = host.obstacle or "your Python has another version or other packages there"
@@ -298,7 +299,7 @@ class PrivateLab:
         if order.in_place is False:
             await self._build_for(lending, PLATFORMS[machine])
         else:
-            await self._run_in_place("")
+            await self._run_in_place()
         client = await asyncio.to_thread(path_of_copy, machine, order.debian_mirror)
         start_script = "" if order.in_place is False else str(script)
         for_nodes = RunOrder(list(lending.project), str(client), start_script, order.max_cores)

@@ -128,12 +128,13 @@ class Allocations:
             if workload.unfinished:
                 self._submit(workload)
             return set()
+        earlier = self._reports()  # so that Slurm's answer is the newer one
         is_fresh = self._query()
         reports = self._reports()
         self._show_news(reports)
         if not is_fresh:
             return set()
-        killed = self._note_silent_ends(reports)
+        killed = self._note_silent_ends(reports, earlier)
         failures = self._failures(reports)
         for failure in failures:
             self._show_once(failure, is_trouble=True)
@@ -187,12 +188,15 @@ class Allocations:
                 self._has_worked = True
                 self._show(f"{report.node}: working, with {pluralize(report.cores, 'core')}", False)
 
-    def _note_silent_ends(self, reports: dict[str, AllocationReport]) -> set[str]:
-        """End the reports of allocations that were killed, and return their seats."""
+    def _note_silent_ends(
+        self, reports: dict[str, AllocationReport], earlier: Collection[str]
+    ) -> set[str]:
+        """End the reports of allocations that were killed or requeued, and return their seats."""
         seats = set()
         for allocation, report in reports.items():
             entry = self._entries.get(allocation)
-            if entry is not None and entry.has_ended and not report.has_ended:
+            is_requeued = entry is not None and entry.state == "PENDING" and allocation in earlier
+            if entry is not None and (entry.has_ended or is_requeued) and not report.has_ended:
                 reports[allocation] = ended = report._replace(stage=Stage.STOPPED)
                 disk.publish(self._directory / f"{allocation}.json", json.dumps(ended).encode())
                 seats.add(report.seat)

@@ -28,7 +28,7 @@ _NAMES = frozenset(
         "TMPDIR",
     }
 )
-_OF_THE_CLUSTER = "SLURM_CONF", "SLURM_CONF_SERVER"
+_OF_THE_CLUSTER = "SLURM_CLUSTERS", "SLURM_CONF", "SLURM_CONF_SERVER"
 
 
 def describes_host(name: str) -> bool:

@@ -39,7 +39,7 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
     "lab": st.just(False),  # True would conflict with the values of "backend"
     "ssh": st.just(()),  # likewise
     "ssh_cores": st.integers(1, 1000),
-    "slurm": st.just(""),  # likewise
+    "slurm": st.none(),  # likewise
     "slurm_address": st.sampled_from(["login1", "10.0.0.1"]),
     "run_in_place": st.booleans(),
     "debian_mirror": st.sampled_from(["https://mirror.example.org/debian/", "file:///srv/debian/"]),
@@ -875,9 +875,11 @@ def test_options_for_sbatch_may_begin_with_dashes(options):
     assert config.load(NOWHERE, argv=["--slurm", options], environ={}).slurm == options
 
 
-@pytest.mark.parametrize("rest", [[], ["--fresh"], ["--seed=1"], ["-J 'open"]])
+@pytest.mark.parametrize("rest", [[], ["--fresh"], ["--seed=1"], ["-J 'open"], [""]])
 def test_slurm_flag_without_usable_options_is_refused(rest):
-    with pytest.raises(ConfigurationError, match="needs a value|is not a list of options"):
+    with pytest.raises(
+        ConfigurationError, match="needs a value|not a list of options|has no options"
+    ):
         config.load(NOWHERE, argv=["--slurm", *rest], environ={})
 
 

@@ -107,9 +107,10 @@ def test_round_without_progress_ends_the_run_with_its_cause(bench, state, report
     assert text in " ".join([*bench.shown, str(error.value)]) and len(bench.queue) == 1
 
 
-def test_seat_of_a_killed_allocation_is_named_once(bench):
+@pytest.mark.parametrize("state", ["NODE_FAIL", "PENDING"])
+def test_seat_of_a_killed_or_requeued_allocation_is_named_once(bench, state):
     bench.review()
-    bench.end("NODE_FAIL", stage=Stage.WORKING)
+    bench.end(state, stage=Stage.WORKING)
     assert [bench.review(finished=1), bench.review(finished=1)] == [{"slurm-1"}, set()]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import inspect
 import re
 from collections.abc import Iterator
 from importlib import import_module
@@ -13,8 +14,10 @@ import pytest
 from click.testing import CliRunner
 from source import ROOT
 
+from pyboinc import ProcessPoolExecutor
 from pyboinc.cli import COMMANDS
 from pyboinc.cli.docs import command as docs_command
+from pyboinc.config.table import BY_FLAG, BY_NAME, SETTINGS_BY_VARIABLE
 
 # A command ends at punctuation, or at a word that is neither a flag nor a value in capitals.
 _COMMAND_PATTERN = re.compile(rf"pyboinc ({'|'.join(COMMANDS)})((?: (?:--[a-z-]+|[A-Z_]+\b))+)")
@@ -96,3 +99,31 @@ def test_messages_name_only_pages_that_an_installed_user_has() -> None:
     assert pages <= {page.stem for page in ROOT.glob("docs/*.md")}
     for section in re.findall(r"pyboinc docs (\w+#[\w-]+)", messages):
         assert CliRunner().invoke(docs_command, [section]).stdout.startswith("##"), section
+
+
+def settings_advised_in(message: str) -> Iterator[tuple[str, object]]:
+    """Yield the name and the value, or None, of each setting that *message* says to give."""
+    for variable, value in re.findall(r"\b(PYBOINC_[A-Z_]+)=([\w.]*)", message):
+        setting = SETTINGS_BY_VARIABLE.get(variable)
+        yield setting.name if setting else variable, None if value in ("", "VALUE") else value
+    keywords = r"(?:give (?:the pool|it|each pool its own)|:) ([a-z_]+)=(True|False|\"\w+\")?"
+    for name, value in re.findall(keywords, message):
+        yield name, ast.literal_eval(value) if value else None
+
+
+@pytest.mark.unmeasured
+def test_pools_advise_only_settings_that_any_script_accepts() -> None:
+    """A script's own parser may reject a flag, but not a keyword of its pool or a variable."""
+    paths = [
+        *(ROOT / "pyboinc/executor").rglob("*.py"),
+        ROOT / "pyboinc/archive/credential_guard.py",
+    ]
+    messages = [text for path in paths for text in messages_in(path) if " " in text]
+    advised = {each for text in messages for each in settings_advised_in(text)}
+    assert len(advised) > 10
+    for name, value in advised:
+        assert name in BY_NAME or name in inspect.signature(ProcessPoolExecutor).parameters
+        if name in BY_NAME and value is not None:
+            BY_NAME[name].read(value)
+    without_commands = (re.sub(r"pyboinc [a-z]+( --[a-z-]+)+", "", text) for text in messages)
+    assert [text for text in without_commands if set(text.split()) & BY_FLAG.keys()] == []

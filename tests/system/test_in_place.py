@@ -32,7 +32,7 @@ class Result:  # a host that is sent copies could not return this
 
 def study(number):
     start = pyboinc.pyboinc_load_checkpoint() or "fresh"
-    subprocess.run(["sh", "-c", f"echo {number} {start} >> started"], check=True)
+    subprocess.run(["sh", "-c", f"echo {number} {start} >> started; touch made"], check=True)
     if number == 1:
         pyboinc.pyboinc_save_checkpoint("resumed")
         pyboinc.pyboinc_fraction_done(0.5)
@@ -99,6 +99,7 @@ def test_calls_in_place_resume_after_a_kill_and_ignore_an_edit(shared_with_trial
     assert {f"{how} {n}" for how in ("printed", "logged") for n in range(4)} <= set(lines)
     assert started.read_text().splitlines()[-3:] == ["1 resumed", "2 fresh", "3 fresh"]
     assert (workdir / "imported").read_text() == "once\n" * 2, "no job repeats the command"
+    assert (workdir / "imported").stat().st_mode == (workdir / "made").stat().st_mode
     assert f"fail() raised ValueError: it fails, on {HOST_NAME}" in run.stderr
     assert f"wrote /tmp/left-by-a-call on {HOST_NAME}, but it is not here" in run.stderr
     assert run.stderr.count("it is not here") == 1
@@ -127,3 +128,32 @@ def test_host_without_the_job_directory_is_not_used_in_place(environ):
         run = workdir.run("--run-in-place", "yes", environ=environ)
         workdir.wait_for_processes()
     assert run.code == 3 and "ws1: not used: it does not see the job directory" in run.stderr, run
+
+
+def test_checkpoint_is_ignored_after_a_change_of_a_file_that_its_call_read(
+    shared_with_trials, environ
+):
+    script = """
+import os, signal, pyboinc
+
+def study():
+    if (factor := pyboinc.pyboinc_load_checkpoint()) is None:
+        with open("factor.txt") as file:
+            factor = file.read()
+        pyboinc.pyboinc_save_checkpoint(factor)
+    while factor == "1":
+        open("saved", "w").close()
+        signal.pause()
+    return factor
+
+with pyboinc.Pool() as pool:
+    print(pool.apply(study))
+"""
+    workdir = Workdir(shared_with_trials / "study", {"study.py": script, "factor.txt": "1"})
+    first = workdir.start(environ=environ, command=STUDY)
+    until((workdir / "saved").exists, seconds=180)
+    os.kill(first.pid, signal.SIGKILL)
+    finish(first)
+    (workdir / "factor.txt").write_text("100")
+    run = finish(workdir.start(environ=environ, command=STUDY), 180)
+    assert run.stdout == "100\n" and "factor.txt has changed" in run.stderr, run

@@ -54,12 +54,21 @@ class SshBackend(LabBackend):
 
     def begin_batch(self, token: str) -> str:
         if not self._directory.run_record.abandoned:  # otherwise it is only to be cancelled
-            self._link.lend_computers()
+            self._lend_if_packages_need_it()
         return super().begin_batch(token)
 
     def submit(self, first: int, last: int) -> None:
-        self._link.lend_computers()
+        self._lend_if_packages_need_it()
         super().submit(first, last)
+
+    def _lend_if_packages_need_it(self) -> None:
+        """In place, the jobs come first: a client that finds none asks again only seconds later."""
+        if not self.hosts_share_disk():
+            self._link.lend_computers()
+
+    def host_cores(self, since: float) -> dict[str, int]:
+        self._link.check_computers()
+        return self._link.expected_cores or super().host_cores(since)
 
     def start(self) -> None:
         self._require_computers()

@@ -50,7 +50,7 @@ class LabOrder(NamedTuple):
             list(settings.ssh),
             settings.ssh_cores,
             settings.debian_mirror,
-            settings.slurm,
+            settings.slurm or "",
             settings.slurm_address,
             False if settings.public_hosts else settings.run_in_place,
         )
@@ -70,7 +70,7 @@ class LabWish(StrEnum):
 
 class LabEvent(StrEnum):
     READY = auto()  # the answer to each wish but RELEASE
-    IN_PLACE = auto()
+    IN_PLACE = auto()  # its text has the cores of each computer, in JSON
     NOTE = auto()
     WARNING = auto()
     FAILED = auto()
@@ -95,6 +95,7 @@ class _LabProcess:
         )
         self.last_wish = LabWish.SERVE
         self.is_in_place = False
+        self.expected_cores: dict[str, int] = {}
         self._unread = b""
         self._has_ended = False
         self._is_stopped = False
@@ -177,6 +178,12 @@ class PrivateLabLink:
         """Whether the computers have proved to share the disk."""
         return self._process is not None and self._process.is_in_place
 
+    @property
+    def expected_cores(self) -> dict[str, int]:
+        """The cores of the computers that share the disk, for as long as they have no clients."""
+        has_clients = LabWish.LEND in self._fulfilled
+        return self._process.expected_cores if self._process and not has_clients else {}
+
     def check_computers(self) -> bool:
         """Find out and return whether jobs run in place."""
         if self._order.in_place is not False:
@@ -237,6 +244,7 @@ class PrivateLabLink:
                 is_ready = True
             elif event == LabEvent.IN_PLACE and self._process:
                 self._process.is_in_place = True
+                self._process.expected_cores = json.loads(text)
             elif event == LabEvent.NOTE and self._settings.quiet:
                 log.info("%s", text)
             else:

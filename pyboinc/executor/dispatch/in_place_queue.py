@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -60,6 +61,7 @@ class InPlaceQueue(CallQueue):
         self._permits = Permits(batch.directory.path)
         self._shown_exceptions: set[type] = set()
         self._has_left_file = False
+        self._run = secrets.token_hex(8)
 
     @property
     def _checkpoints(self) -> Path:
@@ -71,7 +73,8 @@ class InPlaceQueue(CallQueue):
         directory = self._batch.directory
         launch, *states = self._function.save()
         disk.make_directory(self._checkpoints)
-        permit = Permit(launch, states, str(self._checkpoints), self._batch.settings.max_output)
+        max_output = self._batch.settings.max_output
+        permit = Permit(launch, states, str(self._checkpoints), max_output, self._run)
         self._permits.grant(sequence, permit, directory.spool.data(directory.spool.call(sequence)))
 
     def end_jobs(self, sequences: Sequence[int]) -> None:

@@ -14,5 +14,6 @@ The modules are:
     leases.py          lets only one instance of a job run at a time
     task.py            on a host: the BOINC task, which holds the lease and supervises the worker
     worker.py          on a host: imports the script, and makes the calls
+    checkpoints.py     on a host: lets a call resume on any other
     visibility.py      waits until a network file system shows what a call has written
 """

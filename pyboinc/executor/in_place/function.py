@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections import Counter
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Any
 
 from pyboinc.errors import EncodeError
@@ -20,6 +21,7 @@ from pyboinc.executor.local.spawning.program_state import StateSender
 from pyboinc.executor.pickles import save_pickle
 from pyboinc.executor.program_calls import Arguments, PoolCall
 from pyboinc.executor.remote.program.unsendable_objects import explain_shared_object
+from pyboinc.filesystem import disk
 from pyboinc.jobdir.paths import JobPaths
 from pyboinc.reuse.hashing import digest
 from pyboinc.reuse.object_keys import Dependencies
@@ -67,6 +69,7 @@ class InPlaceFunction(FunctionSnapshot):
 
     def save(self) -> list[str]:
         """Return the paths of the launch and of the states; the caller holds the master's lock."""
+        disk.make_private_directory(Path(self._directory))
         while self._unsaved:
             self._paths.append(save_pickle(self._unsaved[0], self._directory))
             del self._unsaved[0]

@@ -30,6 +30,8 @@ class Permit(NamedTuple):
     """The files with the program's state and its updates, in order."""
     checkpoints: str
     max_output: int
+    run: str
+    """Is the same for the jobs of one run."""
 
 
 class Permits:

@@ -55,6 +55,7 @@ class WorkerOrder(NamedTuple):
     environment: dict[str, str]
     program_variables: dict[str, str | None]
     """The program's values of the variables in which the worker's environment differs."""
+    has_gpu: bool
 
 
 def run() -> None:
@@ -152,7 +153,8 @@ class _Supervisor:
         names = {*program, *environment}
         differing = [name for name in names if program.get(name) != environment.get(name)]
         originals = {name: program.get(name) for name in differing}
-        order = WorkerOrder(str(self._slot), instance, permit, environment, originals)
+        has_gpu = bool(self._task.init_data["gpu_type"])
+        order = WorkerOrder(str(self._slot), instance, permit, environment, originals, has_gpu)
         end = os.environ.get(host_variables.END_VARIABLE, "inf")
         lifetimes.become_subreaper()
         worker = subprocess.Popen(

@@ -9,16 +9,15 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import fields
-from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from pyboinc import slave
 from pyboinc.executor.in_place import saved_sources, visibility
+from pyboinc.executor.in_place.checkpoints import ResumableCall
 from pyboinc.executor.in_place.permits import Permit
-from pyboinc.executor.in_place.task import CHECKPOINTED_FILE, WorkerOrder
+from pyboinc.executor.in_place.task import WorkerOrder
 from pyboinc.executor.local import job_server
 from pyboinc.executor.local.finished_calls import CallLogWriter
-from pyboinc.executor.local.local_instance import LocalCallInstance
 from pyboinc.executor.local.local_runner import CallOutcome, LocalRunner
 from pyboinc.executor.local.private_files.private_view import PrivateView
 from pyboinc.executor.local.recording.call_recorder import CallRecorder
@@ -30,7 +29,7 @@ from pyboinc.reuse import os_hooks
 from pyboinc.slave.calls.call_report import records_left_out
 from pyboinc.slave.calls.log_records import RecordCollector
 from pyboinc.slave.calls.worker_name import name_as_worker
-from pyboinc.slave.files import read_bytes, write_atomically, write_bytes
+from pyboinc.slave.files import read_bytes
 from pyboinc.slave.gpus import DEVICES_VARIABLE, pin_device
 from pyboinc.system import lifetimes
 from pyboinc.worker import processes
@@ -45,39 +44,12 @@ class SavedProgram(NamedTuple):
     loggers: Mapping[str, Sequence[int]]
 
 
-class _InPlaceCallInstance(LocalCallInstance):
-    """A call whose checkpoint is the file *path*, so that it can resume in any job on any host."""
-
-    def __init__(self, job: slave.Instance, index: int, total: int, path: str) -> None:
-        super().__init__(job, index, total)
-        self._path = path
-        self.has_checkpoint_file = False
-
-    def save_checkpoint(self, state: Any) -> None:
-        slave.Instance.save_checkpoint(self, state)
-
-    def _write_checkpoint(self, checkpoint: bytes) -> None:
-        write_atomically(self._path, checkpoint)
-        write_bytes(f"{self.slot}/{CHECKPOINTED_FILE}", b"")
-        self.has_checkpoint_file = True
-
-    def _read_checkpoint(self) -> bytes:
-        visibility.refresh(os.path.dirname(self._path))
-        checkpoint = read_bytes(self._path)
-        self.has_checkpoint_file = True
-        return checkpoint
-
-    def remove_checkpoint(self) -> None:
-        if self.has_checkpoint_file:
-            Path(self._path).unlink(missing_ok=True)
-
-
 class _InPlaceRunner(LocalRunner):
-    checkpoints: str
+    permit: Permit
     log_records: RecordCollector
     ends_at: float
 
-    _call: _InPlaceCallInstance
+    _call: ResumableCall
     _began_at: float
 
     def _earlier_records(self, instance: str) -> list[CallRecord]:
@@ -85,7 +57,8 @@ class _InPlaceRunner(LocalRunner):
         return self._call_logs.records_of_job(instance)
 
     def _begin_call(self, job: slave.Instance, position: int, count: int, key: bytes) -> None:
-        self._call = _InPlaceCallInstance(job, position, count, f"{self.checkpoints}/{key.hex()}")
+        assert self.process.recorder is not None
+        self._call = ResumableCall(job, position, count, self.permit, key, self.process.recorder)
         self._began_at = time.time()
         slave.set_current(self._call)
 
@@ -121,13 +94,14 @@ def _restore(permit: Permit) -> tuple[LocalRunner, RecordCollector]:
 
 def main() -> int:
     ends_at = float(sys.argv[1])
-    slot, instance, permit_fields, environment, variables = WorkerOrder(*json.load(sys.stdin))
+    order = WorkerOrder(*json.load(sys.stdin))
+    slot, instance, permit_fields, environment, variables, has_gpu = order
     permit = Permit(*permit_fields)
     processes.empty_stdin()
     os.environ.clear()
     os.environ.update(environment)
     os_hooks.program_variables.update(variables)
-    if gpu := os.environ.get(DEVICES_VARIABLE):
+    if has_gpu and (gpu := os.environ.get(DEVICES_VARIABLE)):
         pin_device(gpu)
     lifetimes.offer_to_oom_killer()
     _, sequence, _ = instance.split("_")
@@ -137,7 +111,7 @@ def main() -> int:
     runner = _InPlaceRunner(
         **{each.name: getattr(restored, each.name) for each in fields(restored)}
     )
-    runner.checkpoints = permit.checkpoints
+    runner.permit = permit
     runner.log_records = log_records
     runner.ends_at = ends_at
     job_server.redirect_output(slot)  # this discards what the import has printed

@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from pyboinc.config.table import count_cores, physical_memory
+from pyboinc.errors import PyboincError
+from pyboinc.messages.log import say
 from pyboinc.server.clients import slurm
 from pyboinc.slave.gpus import DEVICES_VARIABLE
 from pyboinc.worker import host_variables
@@ -35,7 +37,7 @@ class Allocation:
         allocation = os.environ.get("SLURM_JOB_ID", "")
         if not allocation.isdecimal():
             return None
-        return cls.from_variables(os.environ, slurm.seconds_left(allocation))
+        return cls.from_variables(os.environ, _seconds_left(allocation))
 
     @classmethod
     def from_variables(cls, variables: Mapping[str, str], seconds: float | None) -> Allocation:
@@ -59,3 +61,13 @@ class Allocation:
             has_gpus=has_gpus,
             variables=own,
         )
+
+
+def _seconds_left(allocation: str) -> float | None:
+    if (end := os.environ.get("SLURM_JOB_END_TIME", "")).isdecimal():  # since Slurm 23.02
+        return int(end) - time.time()
+    try:
+        return slurm.seconds_left(allocation)
+    except PyboincError as error:  # a container may lack the command
+        say(f"pyboinc: warning: jobs may be cut off, since the time limit is unknown: {error}")
+        return None

@@ -11,10 +11,10 @@ from enum import StrEnum, auto
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.errors import BackendError, PyboincError
+from pyboinc.errors import PyboincError
 from pyboinc.server.clients import slurm
 from pyboinc.server.clients.allocation import Allocation
-from pyboinc.server.clients.lent_hosts import Lending, LentHost
+from pyboinc.server.clients.lent_hosts import PATIENCE_SECONDS, Lending, LentHost
 from pyboinc.server.clients.seats import Seat
 
 IDLE_SECONDS = 60.0
@@ -69,7 +69,7 @@ class RunOrder(NamedTuple):
 def _ended_holders() -> set[str]:
     """Return the allocations that have ended without giving up their seats."""
     holders = Seat.holders()  # first, or a new allocation might be missing from Slurm's list
-    with suppress(BackendError):
+    with suppress(PyboincError):
         return holders - {entry.id for entry in slurm.list_allocations() if not entry.has_ended}
     return set()
 
@@ -139,6 +139,9 @@ class LentAllocation:
         while not await self._is_stopped_soon():
             now = time.time()
             if host.task.done():
+                return Stage.FAILED
+            if host.has_worked and now > host.answered_at + PATIENCE_SECONDS:
+                host.failure = "its server no longer answers"
                 return Stage.FAILED
             if host.has_worked:
                 self._update(self._report._replace(stage=Stage.WORKING))

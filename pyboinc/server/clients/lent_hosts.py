@@ -142,11 +142,13 @@ class LentHost:
 
     def __init__(self, ssh_name: str | None, lending: Lending) -> None:
         self.name = ssh_name or os.uname().nodename
+        self.cores = 0
         self.own_name = ""
         """What it calls itself, and so what the server calls it."""
         self.has_logged_in = False
         self.has_worked = False
         """Whether the server has answered its client."""
+        self.answered_at = 0.0
         self.obstacle: str | None = None
         """Why it can't run jobs in place; empty if it can, and None until it has been asked."""
         self.has_same_python = False
@@ -158,7 +160,6 @@ class LentHost:
         self._owner = secrets.token_hex(8)
         self._shell: HostShell | None = None
         self._has_contact = False  # through the present connection
-        self._cores = 0
         self._cpid = ""  # the ID by which the server knows the client
         self.task = asyncio.create_task(self._work())
         """It ends only if the computer cannot be used."""
@@ -201,6 +202,7 @@ class LentHost:
 
     async def _ask_for_proof(self) -> str:
         assert self._shell is not None
+        await self._describe(self._shell)
         command = self._lending.start_script, "-m", shared_disk.__name__, os.getcwd()
         script, answer = await self._shell.call("prove", *command, count=2)
         if script != "found":
@@ -239,18 +241,24 @@ class LentHost:
     def _note_contact(self) -> None:
         if not self._has_contact:
             again = " again" if self.has_worked else ""
-            self._report(f"working{again}, with {pluralize(self._cores, 'core')}")
+            self._report(f"working{again}, with {pluralize(self.cores, 'core')}")
         self._has_contact = self.has_worked = True
+        self.answered_at = time.time()
+
+    async def _describe(self, shell: HostShell) -> HostFacts:
+        lending = self._lending
+        facts = HostFacts(*await shell.call("describe", count=len(HostFacts._fields)))
+        facts.check()
+        self.own_name = facts.name
+        cores = lending.allocation.cores if lending.allocation else int(facts.cores)
+        self.cores = min(cores, lending.max_cores or cores)
+        return facts
 
     async def _start_client(self, shell: HostShell, password: str) -> None:
         lending = self._lending
         project = lending.project
-        facts = HostFacts(*await shell.call("describe", count=len(HostFacts._fields)))
-        facts.check()
-        self.own_name = facts.name
+        facts = await self._describe(shell)
         allocation = lending.allocation
-        cores = allocation.cores if allocation else int(facts.cores)
-        self._cores = min(cores, lending.max_cores or cores)
         variables = dict(allocation.variables) if allocation else {}
         if lending.start_script:
             variables[START_VARIABLE] = lending.start_script
@@ -265,7 +273,7 @@ class LentHost:
         (version_text,) = await shell.call("client_version", count=1)
         version = client_files.parse_version(version_text)
         options = self._options_for(facts) | _proxy_options(port, password)
-        files = {"cc_config.xml": client_files.configuration_file(self._cores, version, options)}
+        files = {"cc_config.xml": client_files.configuration_file(self.cores, version, options)}
         if not is_running:
             files["global_prefs_override.xml"] = (
                 _preferences(allocation.memory / physical_memory())

@@ -58,7 +58,11 @@ class Seat:
     @classmethod
     def claim(cls, project: str, allocation: str, ended: Container[str]) -> Seat:
         """Take a seat for *allocation*.  Those of *ended* ones are free, even without a goodbye."""
-        for seat in sorted(cls._all(project), key=lambda seat: not seat.checkpoints()):
+
+        def rank(seat: Seat) -> tuple[bool, bool]:
+            return seat._holder() != allocation, not seat.checkpoints()  # Slurm may requeue it
+
+        for seat in sorted(cls._all(project), key=rank):
             holder = seat._holder()
             is_free = holder is None or holder == allocation or holder in ended
             if is_free and seat._take(_FREE if holder is None else _HELD + holder, allocation):

@@ -29,8 +29,9 @@ _NAME_PATTERN = re.compile("[A-Za-z_][A-Za-z0-9_]*")
 
 _START_SCRIPT = """\
 unset LD_LIBRARY_PATH  # BOINC's client has set it
+umask {umask:03o}
 {exports}
-[ -z "$TMPDIR" ] && [ -w {temporary} ] && export TMPDIR={temporary}
+[ "${{TMPDIR:-/tmp}}" = /tmp ] && [ -w {temporary} ] && export TMPDIR={temporary}
 export {temporary_variable}="$TMPDIR"
 [ $# = 0 ] && set -- -m pyboinc.slave.volunteer --public-key {public_key}
 exec {python} -P "$@"
@@ -45,7 +46,10 @@ def write_start_script(job_directory: Path, public_key: str) -> Path:
     disk.publish(directory / "key", public_key.encode())
     variables = host_variables.of_user(os.environ) | {DIRECTORY_VARIABLE: str(job_directory)}
     names = filter(_NAME_PATTERN.fullmatch, variables)
+    umask = os.umask(0o077)  # Python can only read it by setting it
+    os.umask(umask)
     text = _START_SCRIPT.format(
+        umask=umask,
         # `command` keeps the shell from exiting at a variable that is read-only in it.
         exports="\n".join(
             f"command export {name}={shlex.quote(variables[name])}" for name in names

@@ -95,10 +95,12 @@ def submit(script: Path, options: str) -> str:
         answer = _run("sbatch", *defaults, *shlex.split(options), str(script))
     except BackendError as error:
         raise ConfigurationError(f"{error}; check the options of --slurm: {options}") from None
-    submissions = re.findall(r"^([0-9]+)(?:;.*)?$", answer, re.MULTILINE)
-    if not submissions:
+    match = re.search(r"^([0-9]+)(?:;(.+))?$", answer, re.MULTILINE)
+    if match is None:
         raise ConfigurationError(f"sbatch has submitted nothing; check its options: {options}")
-    return str(submissions[-1])
+    if match[2]:  # with --clusters, the ID means something only there
+        os.environ["SLURM_CLUSTERS"] = match[2]
+    return match[1]
 
 
 def list_allocations() -> list[SlurmEntry]:

@@ -9,7 +9,7 @@ from pyboinc.executor.in_place.leases import EXPIRY_SECONDS, Lease, LeaseLost
 from pyboinc.executor.in_place.permits import Permit, Permits
 from pyboinc.executor.signatures import create_secret_key
 
-PERMIT = Permit("launch", ["state"], "checkpoints", 1000)
+PERMIT = Permit("launch", ["state"], "checkpoints", 1000, "run")
 
 
 class Clock:

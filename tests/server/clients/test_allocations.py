@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 
 import pytest
 
@@ -94,3 +95,25 @@ def test_seat_links_the_complete_lasting_downloads_of_a_working_one(hosts):
     assert second.link_downloads().count("<name>") == 1
     (linked,) = (hosts / "slurm-2/project/projects/lab").iterdir()
     assert linked.samefile(files / "wheel")
+
+
+def test_allocation_is_lent_although_slurm_does_not_answer(monkeypatch, capsys):
+    monkeypatch.setenv("SLURM_JOB_ID", "5")
+    monkeypatch.setenv("PATH", "")
+    assert Allocation.current().ends_at == math.inf
+    assert "time limit is unknown" in capsys.readouterr().err
+    monkeypatch.setenv("SLURM_JOB_END_TIME", "2000000000")
+    assert Allocation.current().ends_at == pytest.approx(2e9 - allocation.MARGIN_SECONDS, abs=1)
+
+
+def test_later_commands_ask_the_cluster_that_has_taken_the_submission(monkeypatch, tmp_path):
+    monkeypatch.setenv("SLURM_CLUSTERS", "default")
+    monkeypatch.setattr(slurm, "_run", lambda *command: "4711;other\n")
+    assert slurm.submit(tmp_path / "host.sh", "-M other") == "4711"
+    assert os.environ["SLURM_CLUSTERS"] == "other"
+
+
+def test_requeued_allocation_returns_to_its_seat(hosts):
+    first, second = (Seat.claim("project", number, ended=()) for number in "12")
+    first.release()
+    assert Seat.claim("project", "2", ended=()).name == second.name
