@@ -435,7 +435,7 @@ class LabBackend(Backend):
 
     def counts(self) -> Counts:
         if self._session is None and self._directory.batch_number:  # e.g. `pyboinc status`
-            reply = self._post("look-up", {"what": "counts", "arguments": []})
+            reply = self._look_up("counts")
             return Counts.from_message({**reply, "counts": reply["answer"]})
         # The lab may have sent its counts before it got the latest jobs.
         counts = self._counts
@@ -520,7 +520,15 @@ class LabBackend(Backend):
 
     def _query(self, method: str, *arguments: Any) -> Any:
         """Call a read-only *method* of the lab's backend, even if another master owns the batch."""
-        return self._post("look-up", {"what": method, "arguments": arguments})["answer"]
+        return self._look_up(method, *arguments)["answer"]
+
+    def _look_up(self, method: str, *arguments: Any) -> Any:
+        fields = {"what": method, "arguments": arguments}
+        if not self._directory.read_only:
+            return self._post("look-up", fields)
+        # A command that only looks does not wait for a lab that is down.
+        reply = self._client.request(f"/{self._token}/look-up", fields | {"session": None})
+        return _check_not_expired(reply.fields)
 
     def _query_if_supported(self, method: str, *arguments: Any) -> Any:
         """Like :meth:`_query`, but return None if the lab is too old to know the *method*."""

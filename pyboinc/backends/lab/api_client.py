@@ -33,6 +33,8 @@ from pyboinc.system.polling import wait_readable
 _TIMEOUT_SECONDS = 60.0
 """How long the lab may be silent before it is considered unreachable."""
 
+_CONNECT_SECONDS = 10.0  # from outside the lab's network, no answer may come at all
+
 _RETRY_SECONDS = 2.0
 
 _CHUNK_BYTES = 1 << 18
@@ -226,9 +228,10 @@ class _Exchange:
         file.seek(0)
         address = urlsplit(url)
         connect = HTTPSConnection if address.scheme == "https" else HTTPConnection
-        self._connection = connect(address.hostname or "", address.port, timeout=_TIMEOUT_SECONDS)
+        self._connection = connect(address.hostname or "", address.port, timeout=_CONNECT_SECONDS)
         with self._translating_errors():
             self._connection.connect()
+            self._connection.sock.settimeout(_TIMEOUT_SECONDS)
             # The lab may refuse a request and hang up before all is sent; its response says why.
             with suppress(BrokenPipeError, ConnectionResetError):
                 self._connection.request("POST", f"{address.path}door{path}", line, headers)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import groupby
 from operator import attrgetter
 from typing import NamedTuple
 
 from pyboinc.archive.job_kind import JobKind
-from pyboinc.backend_api import Failure
+from pyboinc.backend_api import Backend, Failure
 from pyboinc.backend_api.attempt_rows import MAX_JOBS_PER_QUERY, AttemptRow
 from pyboinc.backend_api.causes import last_line
 from pyboinc.cli.common.raised_calls import call_keys, find_raised_calls
@@ -53,18 +53,18 @@ class AttemptListing:
         job_count = self._batch.journal.job_count
         for first in range(0, job_count, MAX_JOBS_PER_QUERY):
             jobs = range(first, min(first + MAX_JOBS_PER_QUERY, job_count))
-            groups = groupby(self._ask_backend(jobs), attrgetter("sequence"))
+            known = self._batch.ask_project(partial(self._ask_backend, jobs)) or []
+            groups = groupby(known, attrgetter("sequence"))
             rows_by_job = {sequence: list(rows) for sequence, rows in groups}
             unlisted.difference_update(rows_by_job)
             for sequence in jobs:
                 if rows := rows_by_job.get(sequence) or self._rows_in_failure_report(sequence):
                     yield from self._list_job(sequence, rows)
-        if unlisted:
+        if unlisted and not self._batch.is_project_away:
             count = pluralize(len(unlisted), "finished job")
             say(f"pyboinc: the project has no record of the attempts at {count}")
 
-    def _ask_backend(self, jobs: range) -> list[AttemptRow]:
-        backend = self._batch.backend
+    def _ask_backend(self, jobs: range, backend: Backend) -> list[AttemptRow]:
         if self._backend_has_rows:
             # A third party's backend need not inherit the optional methods.
             query = getattr(backend, "attempt_rows", None)

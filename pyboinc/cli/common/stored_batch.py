@@ -64,6 +64,7 @@ class StoredBatch:
         if self.directory.record is None:
             raise _no_batch_error(self.path)
         self.record: RunRecord = self.directory.record
+        self.is_project_away = False
 
     @cached_property
     def master(self) -> StoredMaster:
@@ -95,13 +96,14 @@ class StoredBatch:
 
     def ask_project(self, question: Callable[[Backend], _Answer]) -> _Answer | None:
         """Return ``question(backend)``; None if the project has no jobs yet, or is unavailable."""
-        if self.record.batch is None:
+        if self.record.batch is None or self.is_project_away:
             return None
         # Load the settings outside the try, so that bad ones are not blamed on the project.
         _ = self.settings
         try:
             return question(self.backend)
         except (BackendError, ConfigurationError) as error:
+            self.is_project_away = True  # each further question might wait for a timeout
             _say_once(f"pyboinc: {error}; showing only what is in the job directory")
             return None
 

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import json
 import math
 import os
 
 import pytest
+from click.testing import CliRunner
+from served_site import free_port
 
+from pyboinc.cli import host
 from pyboinc.server.clients import allocation, slurm
 from pyboinc.server.clients.allocation import Allocation
+from pyboinc.server.clients.lent_allocation import AllocationReport, RunOrder, Stage
 from pyboinc.server.clients.seats import Seat
 
 STATE = """\
@@ -117,3 +122,14 @@ def test_requeued_allocation_returns_to_its_seat(hosts):
     first, second = (Seat.claim("project", number, ended=()) for number in "12")
     first.release()
     assert Seat.claim("project", "2", ended=()).name == second.name
+
+
+@pytest.mark.slow
+def test_node_that_cannot_reach_the_server_reports_that(tmp_path, monkeypatch):
+    monkeypatch.setenv("SLURM_JOB_ID", "5")
+    login = ["http://pyboinc.invalid/", "key", f"http://127.0.0.1:{free_port()}/"]
+    (tmp_path / "order").write_text(json.dumps(RunOrder(login, "", "", None)))
+    result = CliRunner().invoke(host.command, ["--for-run", str(tmp_path / "order")])
+    report = AllocationReport(*json.loads((tmp_path / "5.json").read_text()))
+    assert result.exit_code and report.stage == Stage.FAILED
+    assert "cannot reach the login node at 127.0.0.1" in report.cause
