@@ -98,6 +98,20 @@ def count_repairs(lab: LabSite) -> int:
 
 
 @pytest.mark.slow
+def test_commands_that_only_look_end_while_the_lab_is_away(lab: LabSite, tmp_path: Path) -> None:
+    workdir = make_program(tmp_path / "job", 8)
+    environ = lab.invite("ann")
+    master = start_master(workdir, environ)
+    compute_some(lab, workdir, master)
+    kill(master)
+    lab.kill(signal.SIGKILL)
+    for command in "status", "jobs":
+        run = workdir.run(command, environ=environ, command=[sys.executable, "-m", "pyboinc"])
+        assert run.stderr.count("showing only what is in the job directory") == 1, run
+    lab.start()
+
+
+@pytest.mark.slow
 @pytest.mark.unmeasured
 def test_running_master_resends_a_deleted_batch(lab: LabSite, tmp_path: Path) -> None:
     workdir = make_program(tmp_path / "job", 8)
