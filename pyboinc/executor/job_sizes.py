@@ -232,6 +232,7 @@ class InPlaceJobSizes(JobSizes):
     _JOB_SECONDS = 300.0
     _MIN_JOB_SECONDS = 3.0
     _JOBS_PER_CORE = 2
+    _CORES_IF_UNKNOWN = 4  # a job can be split when more appear, but small ones cannot be joined
 
     def has_room(self, call_time: CallTime, pending_jobs: int) -> bool:
         return pending_jobs < self._JOBS_PER_CORE * self._expected_cores()

@@ -14,8 +14,11 @@ from pyboinc.slave.large_files import LARGE_FILES_DIRECTORY
 STATE_DIRECTORY = ".pyboinc"
 """The subdirectory of a job directory in which PyBOINC keeps everything but the outcomes."""
 
+CALL_LOGS_DIRECTORY = "calls"
+"""The subdirectory of that with the calls that a pool's running jobs have finished."""
+
 PARTS_DIRECTORY = "parts"
-"""The subdirectory of that with a pool's large values, and its records about functions."""
+"""The one with a pool's large values, and its records about functions."""
 
 ARCHIVES_DIRECTORY = "bundles"
 """The name of a directory of slaves' archives: in the state directory, a lab or a slot."""
@@ -153,6 +156,8 @@ class PrivateLabPaths:
         self.programs = root / "programs"
         #: the checkpoints of their calls, in a directory for the batch
         self.checkpoints = root / "checkpoints"
+        #: where they log each call's result, as local jobs do
+        self.call_logs = root.with_name(CALL_LOGS_DIRECTORY)
 
 
 class LabPaths:

@@ -116,7 +116,9 @@ def choose_directory(paths: PrivateLabPaths, may_move: bool) -> Path:
         if time.monotonic() < deadline:
             time.sleep(_POLL_SECONDS)
         elif earlier and not may_move:
-            raise BackendError("another run with --ssh is using this batch's server; try later")
+            raise BackendError(
+                "another run with --ssh or --slurm is using this batch's server; try later"
+            )
         else:
             choice = next(others)
     return choice
@@ -321,7 +323,10 @@ class PrivateLab:
         return await self._serve_until(lambda: time.monotonic() > deadline)
 
     def _workload(self) -> Workload:
-        counts = [batch.counts() for batch in self._lab.batches.hosted().values()]
+        batches = self._lab.batches.hosted().values()
+        for batch in batches:  # Slurm's own reasons are shown instead
+            batch.dispatcher.explainer.expects_absence = bool(self._order.slurm)
+        counts = [batch.counts() for batch in batches]
         unfinished = sum(each.queued + each.running for each in counts)
         is_wanted = self._released_at == math.inf
         return Workload(unfinished * is_wanted, sum(each.done + each.failed for each in counts))

@@ -117,7 +117,12 @@ class Allocations:
         return {n: report for n, report in self._read_reports().items() if n not in self._earlier}
 
     def _saved_in_place(self) -> set[str]:
-        return checkpoint_marks(self._paths.checkpoints.glob("*/*/*"))
+        """Return marks of the calls' checkpoints, and of results that no client has reported."""
+        marks = checkpoint_marks(self._paths.checkpoints.glob("*/*/*"))
+        for log in self._paths.call_logs.glob("*.[0-9]*"):
+            with suppress(OSError):  # its job has just ended
+                marks |= {f"{log.name} {size}"} if (size := log.stat().st_size) else set()
+        return marks
 
     def review(self, workload: Workload) -> set[str]:
         """Submit or follow a round, or raise if the run can't go on.

@@ -19,7 +19,7 @@ from pyboinc.server.clients.slurm import SlurmEntry
 
 class Bench:
     def __init__(self, path, monkeypatch):
-        self.paths = PrivateLabPaths(path)
+        self.paths = PrivateLabPaths(path / "ssh")
         self.queue = {}
         self.cancelled = []
         self.shown = []
@@ -119,3 +119,13 @@ def test_next_run_cancels_only_its_own_leftovers(bench):
     bench.queue["9"] = SlurmEntry("9", "9", "9", "RUNNING", "node1", "None", "/home/ann/other.sh")
     bench.begin_run()
     assert bench.cancelled == ["1"]
+
+
+def test_result_that_no_client_could_report_counts_as_progress(bench):
+    bench.review()
+    bench.paths.call_logs.mkdir()
+    (bench.paths.call_logs / "1_0_0.99").write_bytes(b"a record")
+    bench.end("COMPLETED", stage=Stage.OUT_OF_TIME, has_lost_work=True)
+    bench.review()
+    bench.review()
+    assert list(bench.queue) == ["1", "2"]

@@ -22,7 +22,7 @@ STUDY = (sys.executable, "study.py")
 SCRIPT = """
 import logging, os, socket, subprocess, sys, time
 from fractions import Fraction
-import pyboinc, model
+import importlib.util, pyboinc, model
 
 os.system("echo once >> imported")
 
@@ -40,13 +40,17 @@ def study(number):
             time.sleep(0.1)
     print("printed", number)
     logging.info("logged %d", number)
-    return Result((FACTOR * model.f(number), socket.gethostname(), os.environ["COLOUR"]))
+    value = FACTOR * model.f(number) + plugin.f(0)
+    return Result((value, socket.gethostname(), os.environ["COLOUR"]))
 
 def fail(number):
     with open("/tmp/left-by-a-call", "w"):
         raise ValueError("it fails")
 
 if __name__ == "__main__":
+    spec = importlib.util.spec_from_file_location("plugin", "plug-in.py")
+    sys.modules["plugin"] = plugin = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(plugin)
     FACTOR = Fraction(1, 2)
     logging.basicConfig(level=logging.INFO, stream=sys.stdout, format="%(message)s")
     with pyboinc.ProcessPoolExecutor() as pool:
@@ -75,7 +79,9 @@ def environ(shared_with_trials: Path, host: SshHost) -> dict[str, str]:
 
 
 def test_calls_in_place_resume_after_a_kill_and_ignore_an_edit(shared_with_trials, environ):
-    workdir = Workdir(shared_with_trials / "study", {"study.py": SCRIPT, "model.py": MODEL})
+    workdir = Workdir(
+        shared_with_trials / "study", {"study.py": SCRIPT, "model.py": MODEL, "plug-in.py": MODEL}
+    )
     started = workdir / "started"
     started.touch()
 

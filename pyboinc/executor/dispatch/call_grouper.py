@@ -31,6 +31,7 @@ _ACTIVE_HOST_SECONDS = 3_600.0
 """A host counts as available if it has contacted the project within this time."""
 
 _RECOUNT_SECONDS = 30.0
+_RECOUNT_IN_PLACE_SECONDS = 2.0  # allocations come and go, and their server is on this computer
 
 _MAX_RECORDING_SECONDS = 2.0
 """After this time, the jobs so far are submitted, so that hosts work while the rest are packed."""
@@ -91,7 +92,8 @@ class CallGrouper:
     def _count_cores(self) -> int:
         """Return how many jobs the backend's hosts can run at once, or 0 if that is unknown."""
         now = time.time()
-        if now >= self._cores_counted_at + _RECOUNT_SECONDS:
+        pause = _RECOUNT_IN_PLACE_SECONDS if self._batch.runs_in_place else _RECOUNT_SECONDS
+        if now >= self._cores_counted_at + pause:
             self._cores_counted_at = now
             with suppress(PyboincError):  # the server of an older lab does not support this query
                 since = now - _ACTIVE_HOST_SECONDS

@@ -149,7 +149,7 @@ class PoolSnapshots:
         live = None if has_private_files else self._prepare(function, LocalRunner)
         if live is None or uses_shared_object(live):
             cause = "uses an object of multiprocessing" if live else "has private files"
-            batch.show_note_once(f"{name}() {cause}, so its jobs get copies of their files")
+            batch.show_note_once(f"{name}() {cause}, so it does not run in place")
             return None
         live.depend_on_files(batch.settings.include)
         snapshot = InPlaceFunction(live, session.count_function(name), session.call_counts)

@@ -82,4 +82,5 @@ class ResumableCall(LocalCallInstance):
 
     def remove_checkpoint(self) -> None:
         if self._has_file:
-            Path(self._path).unlink(missing_ok=True)
+            with self._recorder.paused():
+                Path(self._path).unlink(missing_ok=True)

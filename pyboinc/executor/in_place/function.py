@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc.errors import EncodeError
-from pyboinc.executor.in_place.saved_sources import read_sources
+from pyboinc.executor.in_place.saved_sources import files_of_modules, read_sources
 from pyboinc.executor.in_place.task import WorkerLaunch
 from pyboinc.executor.in_place.worker import SavedProgram
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot, LiveFunction
@@ -52,7 +52,9 @@ class InPlaceFunction(FunctionSnapshot):
         self._sender = StateSender(live.runner, live.dependencies, live.keys_of_objects)
         self._pickler.on_dependencies = self._prepare_for_arguments
         runner = live.runner.without_user_code()
-        program = SavedProgram(self._sender.take_state(), runner, sources, describe_loggers())
+        program = SavedProgram(
+            self._sender.take_state(), runner, sources, files_of_modules(), describe_loggers()
+        )
         self.sources_digest = digest(*sorted(sources.values())).hex()
         launch = WorkerLaunch(
             [sys.executable, *_subprocess._args_from_interpreter_flags()],

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import linecache
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
-from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
-from importlib.util import decode_source
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.util import decode_source, spec_from_file_location
 from pathlib import Path
 from types import CodeType
 
@@ -39,32 +39,29 @@ def read_sources() -> dict[str, bytes]:
     return sources
 
 
-def import_from(sources: Mapping[str, bytes]) -> None:
-    """Make imports and tracebacks in this process use the saved *sources*."""
+def files_of_modules() -> dict[str, str]:
+    """Return the source file of each of the user's modules, wherever the program has found it."""
+    paths = {name: users_file(module) for name, module in list(sys.modules.items())}
+    return {name: path for name, path in paths.items() if path.endswith(".py")}
+
+
+def import_from(sources: Mapping[str, bytes], modules: Mapping[str, str]) -> None:
+    """Make tracebacks in this process, and imports of these *modules*, use the saved *sources*."""
     files.saved_sources.update(sources)
-    sys.meta_path.insert(0, _SavedSourceFinder(sources))
+    sys.meta_path.insert(0, _SavedSourceFinder(modules))
     for path, source in sources.items():
         lines = decode_source(source).splitlines(keepends=True)
         linecache.cache[path] = len(source), None, lines, path  # None: never check the file
 
 
 class _SavedSourceFinder:
-    def __init__(self, sources: Mapping[str, bytes]) -> None:
-        self._sources = sources
-        paths = map(Path, sources)
-        self._names = {path.parent.name if path.stem == "__init__" else path.stem for path in paths}
+    def __init__(self, modules: Mapping[str, str]) -> None:
+        self._modules = modules
 
-    def find_spec(
-        self, name: str, path: Sequence[str] | None = None, target: object = None
-    ) -> ModuleSpec | None:
-        if name.rpartition(".")[2] not in self._names:
-            return None
-        others = (finder for finder in sys.meta_path if finder is not self)
-        specs = (getattr(each, "find_spec", PathFinder.find_spec)(name, path) for each in others)
-        spec: ModuleSpec | None = next(filter(None, specs), None)
-        if spec and type(spec.loader) is SourceFileLoader and spec.loader.path in self._sources:
-            spec.loader = _SavedSourceLoader(name, spec.loader.path)
-        return spec
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if file := self._modules.get(name):
+            return spec_from_file_location(name, file, loader=_SavedSourceLoader(name, file))
+        return None
 
 
 class _SavedSourceLoader(SourceFileLoader):

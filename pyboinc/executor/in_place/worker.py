@@ -41,6 +41,7 @@ class SavedProgram(NamedTuple):
     state: ProgramState
     runner: LocalRunner
     sources: Mapping[str, bytes]
+    modules: Mapping[str, str]
     loggers: Mapping[str, Sequence[int]]
 
 
@@ -49,8 +50,15 @@ class _InPlaceRunner(LocalRunner):
     log_records: RecordCollector
     ends_at: float
 
-    _call: ResumableCall
+    logs_last_call = True  # the allocation may end before the client has uploaded the output
+
+    _call: ResumableCall | None = None
     _began_at: float
+
+    def remove_checkpoint(self) -> None:
+        """Remove that of the latest call, whose result is in the call log by now."""
+        if self._call is not None:
+            self._call.remove_checkpoint()
 
     def _earlier_records(self, instance: str) -> list[CallRecord]:
         # Those calls have written real files, and the program may have their results.
@@ -58,6 +66,7 @@ class _InPlaceRunner(LocalRunner):
 
     def _begin_call(self, job: slave.Instance, position: int, count: int, key: bytes) -> None:
         assert self.process.recorder is not None
+        self.remove_checkpoint()
         self._call = ResumableCall(job, position, count, self.permit, key, self.process.recorder)
         self._began_at = time.time()
         slave.set_current(self._call)
@@ -70,7 +79,6 @@ class _InPlaceRunner(LocalRunner):
         record = super()._end_call(recorder, view, outcome)
         root = os.path.dirname(self.state_directory)
         with recorder.paused():
-            self._call.remove_checkpoint()
             times = visibility.change_times(os.path.join(root, name) for name in record.writes)
         return record._replace(on_host=HostDetails(os.uname().nodename, times, records))
 
@@ -84,7 +92,7 @@ def _restore(permit: Permit) -> tuple[LocalRunner, RecordCollector]:
     first, *updates = permit.states
     with open(first, "rb") as file:
         program: SavedProgram = pickle.load(file)
-    saved_sources.import_from(program.sources)
+    saved_sources.import_from(program.sources, program.modules)
     with refusing_programs():
         importer = ProgramImporter(program.state, program.runner, is_worker=True)
     for update in updates:
@@ -116,6 +124,7 @@ def main() -> int:
     runner.ends_at = ends_at
     job_server.redirect_output(slot)  # this discards what the import has printed
     status = runner.run_job(job_server.begin_job(slot, permit.max_output), None, instance)
+    runner.remove_checkpoint()
     runner.end_process()
     job_server.run_multiprocessing_finalizers()
     return status

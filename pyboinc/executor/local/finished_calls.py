@@ -33,7 +33,7 @@ from pathlib import Path
 
 from pyboinc.executor.program_calls import CallRecord
 from pyboinc.filesystem import disk
-from pyboinc.jobdir.previous import CALL_LOGS_DIRECTORY
+from pyboinc.jobdir.paths import CALL_LOGS_DIRECTORY
 
 _STOP_SUFFIX = ".stop"
 _LAST_SUFFIX = ".last"
@@ -49,9 +49,13 @@ class CallLogWriter:
 
     With a *path* of None, nothing is written.  *fingerprint* returns a value that changes with the
     worker's variables.  A change counts as an effect of all calls since the last comparison.
+    The last record is logged only with *logs_last*, since the job's output follows it.
     """
 
-    def __init__(self, path: str | None, fingerprint: Callable[[], object]) -> None:
+    def __init__(
+        self, path: str | None, fingerprint: Callable[[], object], logs_last: bool = False
+    ) -> None:
+        self._logs_last = logs_last
         self.records: list[CallRecord] = []
         self._file = None if path is None else _create(path)
         self._stop_path = path and _job_of(path) + _STOP_SUFFIX
@@ -68,10 +72,13 @@ class CallLogWriter:
             self._write(self._check_variables())
 
     def finish(self, last_record: CallRecord | None) -> list[CallRecord]:
-        """Return all records.  The last one is not logged, since the job's output follows."""
+        """Return all records."""
         if last_record is not None:
             self.records.append(last_record)
-        self._check_variables()
+        has_changed = self._check_variables()
+        if self._logs_last and last_record is not None:
+            self._write(tuple(last_record))
+            self._write(has_changed)
         if self._file is not None:
             self._file.close()
         return self.records

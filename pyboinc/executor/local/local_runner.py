@@ -132,6 +132,9 @@ class LocalRunner:
     logs_calls = True
     """Whether a job of several calls passes on each result early (``finished_calls.py``)."""
 
+    logs_last_call = False
+    """Whether even a job's last or only call is logged, because its output may be lost."""
+
     is_trial = False
     """Whether the reads decide what is sent to hosts, rather than when a result is stale."""
 
@@ -390,14 +393,14 @@ class LocalRunner:
         )
 
     def _open_call_log(self, instance: str, call_count: int) -> CallLogWriter:
-        is_logged = self.logs_calls and call_count > 1
+        is_logged = self.logs_calls and (call_count > 1 or self.logs_last_call)
         path = self._call_logs.path_for(instance, os.getpid()) if is_logged else None
         if self.private_files:  # the process ends with the job, and so do its variables
             return CallLogWriter(path, lambda: None)
         variables = self.process.variables
         # Fix the list of modules now, so that a call may import further ones.
         fingerprint = partial(variables.own_state, self.function, variables.namespaces())
-        return CallLogWriter(path, fingerprint)
+        return CallLogWriter(path, fingerprint, self.logs_last_call)
 
     def _execute_call(
         self, content: Any, key: bytes, recorder: CallRecorder, load: _Loader

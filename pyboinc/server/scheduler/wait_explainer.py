@@ -83,6 +83,8 @@ class WaitExplainer:
         self.reasons = project.jobs.store.wait_reasons()
         self.jobs_ahead: Counter[Processor] = Counter()
         """In a lab, how many jobs of other members the hosts hold."""
+        self.expects_absence = False
+        """Whether it is normal that no host is there, as between Slurm's allocations."""
         self._project = project
         self._jobs = project.jobs
         self._activities = fits[Processor.CORE].activities
@@ -131,6 +133,8 @@ class WaitExplainer:
         present = [host for host in known if self._activities[host.name].is_in_contact(now)]
         unfinished = self._jobs.tally.unfinished
         jobs = _jobs_wait(unfinished)
+        if self.expects_absence and not present:
+            return []
         if not attached:
             return [WaitReason(WaitCause.NO_HOSTS, unfinished, f"{jobs}: no host is attached")]
         if not present:

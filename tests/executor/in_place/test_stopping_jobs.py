@@ -58,3 +58,9 @@ def test_each_core_gets_an_equal_share_of_a_few_minutes_at_most(calls, cores, se
         jobs.append(min(calls, sizes.calls_in_job(call_time, calls, len(jobs))))
         calls -= jobs[-1]
     assert jobs == first_jobs
+
+
+def test_result_of_a_jobs_only_call_outlasts_its_output(tmp_path):
+    logs = CallLogs(tmp_path)
+    writer = CallLogWriter(logs.path_for("1_0_0", 99), lambda: None, logs_last=True)
+    assert writer.finish(CallRecord("plain", 7)) == logs.records_of_job("1_0_1")
