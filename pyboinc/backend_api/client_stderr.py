@@ -11,16 +11,19 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from pyboinc.slave.boinc_api import CHECKPOINTED_LINE, EXIT_STATUS_PREFIX, SIGNAL_PREFIX
-from pyboinc.slave.memory_use import read_use, without_peak_lines
+from pyboinc.slave.boinc_api import (
+    CHECKPOINTED_LINE,
+    EXIT_STATUS_PREFIX,
+    SIGNAL_PREFIX,
+    without_reports,
+)
+from pyboinc.slave.memory_use import read_use
 
 _CLIENT_SIGNAL_PATTERN = re.compile("process got signal ([0-9]{1,3})")
 
 # A slave that fails or crashes says so in the last line of its stderr.
 _EXIT_LINE_PATTERN = re.compile(rf"\n{EXIT_STATUS_PREFIX} ([0-9]{{1,3}})\s*\Z")
 _SIGNAL_LINE_PATTERN = re.compile(rf"\n{SIGNAL_PREFIX} ([0-9]{{1,3}})\s*\Z")
-
-_CHECKPOINTED_PATTERN = re.compile(rf"{CHECKPOINTED_LINE.strip()}\r?\n?")
 
 _ESCAPED_BYTES_PATTERN = re.compile(r"(?:&#(?:12[89]|1[3-9][0-9]|2[0-4][0-9]|25[0-5]);)+")
 """Matches a run of escaped non-ASCII bytes, ``&#128;`` to ``&#255;``."""
@@ -57,8 +60,10 @@ class TaskReport(NamedTuple):
     @classmethod
     def of(cls, stderr: str, message: str = "", signal: int = 0, status: int = 0) -> TaskReport:
         """Return a report in which PyBOINC's own lines have moved from *stderr* to their fields."""
-        own, count = _CHECKPOINTED_PATTERN.subn("", without_peak_lines(stderr))
-        return cls(own, message, signal, status, read_use(stderr), count > 0)
+        has_checkpointed = CHECKPOINTED_LINE.strip() in stderr
+        return cls(
+            without_reports(stderr), message, signal, status, read_use(stderr), has_checkpointed
+        )
 
 
 def read_task_report(text: str) -> TaskReport:

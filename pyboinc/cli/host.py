@@ -71,7 +71,12 @@ _ALL_MEMBERS_WARNING = (
     help="Where BOINC's client is fetched, if neither this computer nor a lent one has it.",
 )
 @click.option("--remove", is_flag=True, help="Only remove PyBOINC's directory from the computers.")
-@click.option("--for-run", type=click.Path(path_type=Path), hidden=True)
+@click.option(
+    "--for-run",
+    metavar="FILE",
+    type=click.Path(path_type=Path),
+    help="Work for the run that has written this order; --slurm passes it.",
+)
 def command(
     names: tuple[str, ...],
     uses_ssh: bool,

@@ -131,6 +131,11 @@ def _describe_exit(status: int) -> str:
     return f"{EXIT_STATUS_PREFIX} {status}"
 
 
+def without_reports(stderr: str) -> str:
+    """Return *stderr* as the job itself has written it, without the lines for its server."""
+    return re.sub(CHECKPOINTED_LINE.strip() + r"\r?\n?", "", memory_use.without_peak_lines(stderr))
+
+
 def _write_stderr(text: str) -> None:
     try:
         os.write(2, text.encode())

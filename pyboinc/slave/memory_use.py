@@ -45,5 +45,4 @@ def read_use(stderr: str) -> float:
 
 
 def without_peak_lines(stderr: str) -> str:
-    """Return *stderr* as the job itself has written it."""
     return re.sub(PEAK_PREFIX + r"[0-9]{1,9} MB\r?\n?", "", stderr)

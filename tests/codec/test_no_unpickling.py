@@ -48,6 +48,9 @@ ALLOWED = {
         )
         for file in ("job_state", "repairs")
     },
+    ("pyboinc/executor/in_place/worker.py", "pickle.load"): (
+        "the program's own state, from a private file that a signed permit names"
+    ),
     ("examples/asteroid_search/app_slave.py", "numpy.load"): (
         "without allow_pickle, on the user's own input file"
     ),

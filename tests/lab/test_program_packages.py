@@ -523,7 +523,7 @@ def test_pool_is_named_after_its_function_in_messages_about_packages(tmp_path: P
     backend._directory.archives.imports_of.return_value = ["waves"]
     backend._ensure_session.return_value = {"archives": [], "modules": [], "add_package": ""}
     with pytest.raises(ConfigurationError, match=r"^f\(\) of sweep\.py imports waves"):
-        LabBackend._upload_archive(backend, DIGEST, "sweep.f.call.py")
+        LabBackend._provide_packages(backend, DIGEST, "sweep.f.call.py")
 
 
 def test_packages_added_by_the_with_flag_replace_those_that_cannot_be_sent(

@@ -22,8 +22,14 @@ import pytest
 from pyboinc import codec
 from pyboinc.errors import SlaveError
 from pyboinc.slave import ModuleRegistry, boinc_api, create_instance
-from pyboinc.slave.boinc_api import CHANNEL_SIZE, CHANNELS, Channels, InitData, Task
-from pyboinc.slave.memory_use import without_peak_lines
+from pyboinc.slave.boinc_api import (
+    CHANNEL_SIZE,
+    CHANNELS,
+    Channels,
+    InitData,
+    Task,
+    without_reports,
+)
 from pyboinc.system.posix_task import shared_memory
 
 INIT_DATA = """<app_init_data>
@@ -223,7 +229,7 @@ def install(slot: Path, archived: bool) -> list[str]:
 @pytest.mark.parametrize("archived", [False, True], ids=["by itself", "in an archive"])
 def test_slave_under_client_uses_soft_links_and_finishes(slot: Path, archived: bool) -> None:
     ended = run(slot, *install(slot, archived))
-    assert (ended.returncode, without_peak_lines(ended.stderr)) == (0, "")
+    assert (ended.returncode, without_reports(ended.stderr)) == (0, "")
     written = project_file(slot, "pyb_12_1_out").read_bytes()
     assert codec.decode(written, codec.Registry({})) == 49
     assert (slot / "out").read_text().startswith("<soft_link>")

@@ -14,7 +14,7 @@ from pyboinc import codec
 from pyboinc.app_versions.system_python import make_script
 from pyboinc.archive import signing
 from pyboinc.archive.zip_writer import uncompressed_zip
-from pyboinc.slave.memory_use import without_peak_lines
+from pyboinc.slave.boinc_api import without_reports
 
 pytestmark = pytest.mark.slow
 
@@ -114,9 +114,7 @@ def test_each_start_method_works_under_a_client(tmp_path: Path) -> None:
     key = signing.generate()
     slave = SLAVE.format(package="", methods=METHODS).encode()
     archive = uncompressed_zip({"app_slave.py": slave, "powers.py": POWERS.encode()})
-    (project / "runtime").write_bytes(
-        make_script(signing.public_key(key), sys.executable)
-    )
+    (project / "runtime").write_bytes(make_script(signing.public_key(key), sys.executable))
     (project / "runtime").chmod(0o755)
     (project / "archive").write_bytes(signing.sign_archive(archive, "app_slave.py", key))
     (project / "input").write_bytes(codec.encode(2))
@@ -129,5 +127,5 @@ def test_each_start_method_works_under_a_client(tmp_path: Path) -> None:
         ["../../projects/127.0.0.1_test/runtime"], cwd=slot, capture_output=True, text=True
     )
 
-    assert (ended.returncode, without_peak_lines(ended.stderr)) == (0, "")
+    assert (ended.returncode, without_reports(ended.stderr)) == (0, "")
     assert codec.decode((project / "output").read_bytes(), codec.Registry({})) == [4, 9, 0] * 3

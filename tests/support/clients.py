@@ -17,8 +17,7 @@ from typing import Any
 
 from computers import TIMEOUT
 
-from pyboinc.slave.boinc_api import CHANNEL_SIZE, CHANNELS
-from pyboinc.slave.memory_use import without_peak_lines
+from pyboinc.slave.boinc_api import CHANNEL_SIZE, CHANNELS, without_reports
 
 PROJECT = "127.0.0.1_test"
 
@@ -86,7 +85,7 @@ class Client:
     def ended(self, process: subprocess.Popen[str]) -> tuple[int, str]:
         """Wait for *process* to end, and return its exit status and the stderr that users see."""
         _, stderr = process.communicate(timeout=TIMEOUT)
-        return process.returncode, without_peak_lines(stderr)
+        return process.returncode, without_reports(stderr)
 
     def send(self, text: str, channel: str = "process_control_request") -> None:
         """Send *text* to the task once it has read the last message."""

@@ -34,7 +34,7 @@ from pyboinc.app_versions import slave_half
 from pyboinc.app_versions.self_contained import Builder
 from pyboinc.archive import signing
 from pyboinc.archive.zip_writer import uncompressed_zip
-from pyboinc.slave.memory_use import without_peak_lines
+from pyboinc.slave.boinc_api import without_reports
 
 COMPILER = "x86_64-w64-mingw32-gcc"
 MISSING = [name for name in ("wine", COMPILER) if shutil.which(name) is None]
@@ -205,7 +205,7 @@ class WindowsClient(Client):
     def ended(self, process: subprocess.Popen[str]) -> tuple[int, str]:
         """Wait for the job to end, and return its exit status and the stderr that users see."""
         process.wait(TIMEOUT)
-        return process.returncode, without_peak_lines((self.slot / "stderr.txt").read_text())
+        return process.returncode, without_reports((self.slot / "stderr.txt").read_text())
 
     def close(self) -> None:
         """Kill the client.  The job notices that, and exits too."""

@@ -326,20 +326,20 @@ class LabBackend(Backend):
 
         *slave* is the program of a new job; without it, the archive replaces an earlier one.
         """
-        description = format_of(slave).program_name(self._directory.path) or "the changed code"
         session = self._ensure_session(self._token)
         archives = self._directory.archives
         if any(archives.listed_files(digest)):
             self._require_files_and_cores()
         # Do this even if the lab has the archive, because the installed packages may have changed.
         if not self.hosts_share_disk():
-            self._provide_packages(digest, slave, description)
+            self._provide_packages(digest, slave)
         if digest not in session["archives"]:
-            name = f"{description} with its files"
+            name = f"{_describe_program(slave, self._directory)} with its files"
             self._large_files.post("archive", {"digest": digest}, archives.read(digest), name)
             session["archives"].append(digest)
 
-    def _provide_packages(self, digest: str, slave: str, description: str) -> None:
+    def _provide_packages(self, digest: str, slave: str = "") -> None:
+        description = _describe_program(slave, self._directory)
         session = self._ensure_session(self._token)
         archives = self._directory.archives
         programs = self._programs.select(archives.programs_of(digest), session)
@@ -623,6 +623,10 @@ def hosts_of_lab(greeting: Mapping[str, Any]) -> Hosts:
         take_large_files=bool(greeting.get("files_and_cores")),
         take_environment=bool(greeting.get("takes_environment")),
     )
+
+
+def _describe_program(slave: str, directory: JobDirectory) -> str:
+    return format_of(slave).program_name(directory.path) or "the changed code"
 
 
 def _check_not_expired(fields: Any) -> Any:

@@ -132,4 +132,4 @@ def test_member_of_a_lab_names_packages_and_not_modules(
     backend._directory.archives.listed_files.return_value = ListedFiles()
 
     with pytest.raises(ConfigurationError, match=r"build --with '<package>' --with sea-waves$"):
-        LabBackend._upload_archive(backend, "digest", "app_slave.py")
+        LabBackend._provide_packages(backend, "digest", "app_slave.py")
