@@ -133,12 +133,12 @@ class SshHost:
         if self._shares_disk:
             options += ["--bind", "/", "/", "--tmpfs", "/tmp"]
             options += ["--ro-bind", str(self._keys / "passwd"), "/etc/passwd"]
-            options += ["--proc", "/proc", "--dev", "/dev"]
-        else:
+        # Before the host's files are mounted, because the keys may be in /dev/shm.
+        options += ["--proc", "/proc", "--dev", "/dev"]
+        if not self._shares_disk:
             for path, original in self.files.items():
                 options += ["--ro-bind", original, path]
-            options += ["--proc", "/proc", "--dev", "/dev", "--bind", str(self.home), "/home/ann"]
-            options += ["--remount-ro", "/"]
+            options += ["--bind", str(self.home), "/home/ann", "--remount-ro", "/"]
         command = ["bwrap", *options, _SSHD, "-D", "-f", str(self._keys / "server")]
         with subprocess.Popen(command, start_new_session=True) as server:
             try:
