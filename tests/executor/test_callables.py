@@ -322,6 +322,32 @@ def test_pool_warns_if_hosts_miss_a_function_that_the_main_block_replaced(tmp_pa
     assert named == functions | {"Scale.factor"}
 
 
+SEARCHES_ITS_GLOBALS = """
+import pools
+
+def double(x):
+    return 2 * x
+
+def apply(name):
+    return globals()[name](1)
+
+if __name__ == "__main__":
+    with pools.ProcessPoolExecutor(1) as pool:
+        print(pool.submit(apply, "double").result())
+"""
+
+
+@pytest.mark.slow
+def test_names_that_pyboinc_adds_to_a_script_do_not_count_as_replaced(tmp_path: Path) -> None:
+    """They are added because the script itself imports nothing from ``pyboinc``."""
+    command = [sys.executable, "-m", "pyboinc", "simulate", "app.py", "--select=baseline"]
+    pools = "from pyboinc import ProcessPoolExecutor"
+    files = {"app.py": SEARCHES_ITS_GLOBALS, "pools.py": pools, "app_types.py": ""}
+    ran = Workdir(tmp_path, files).run(command=command)
+    assert ran.code == 0, ran.stdout + ran.stderr
+    assert "has replaced" not in ran.stdout
+
+
 SWEEP = """
 import time, pyboinc
 

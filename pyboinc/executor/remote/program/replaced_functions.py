@@ -87,12 +87,13 @@ def read_import_listing(directory: str) -> ImportListing:
 def describe_functions(functions: Mapping[DottedName, FunctionType]) -> dict[DottedName, str]:
     """Describe the program's *functions* as they are now, for :func:`find_replaced`.
 
-    PyBOINC's own are left out, because ``pyboinc run`` adds them to a script that has no import.
+    PyBOINC's public names are left out: ``pyboinc run`` adds them to a script that has no import.
     """
+    public = vars(sys.modules["pyboinc"])
     return {
-        name: _describe(function)
-        for name, function in functions.items()
-        if not str(function.__module__).startswith("pyboinc.")
+        (module, name): _describe(function)
+        for (module, name), function in functions.items()
+        if public.get(name) is not function
     }
 
 
