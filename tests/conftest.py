@@ -102,6 +102,9 @@ SLOW_MODULES = {
     "test_pytest_plugin",
     "test_callables",
     "test_pages",
+    "test_slurm",
+    "test_ssh",
+    "test_in_place",
 }
 """Modules with a test that takes ten seconds or more while others run."""
 

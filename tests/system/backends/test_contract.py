@@ -528,6 +528,7 @@ KEEPS_DEFAULT: dict[str, dict[str, str]] = {
     "host_cores": {"simulated": "There are no real hosts."},
     "host_gpus": {"simulated": "There are no real hosts."},
     "platforms": {"simulated": "There are no app versions."},
+    "hosts_share_disk": dict.fromkeys(BACKENDS, "Only hosts of --ssh and --slurm are checked."),
 }
 """For each optional member of Backend: the backends that do not support it, and why."""
 
@@ -541,7 +542,7 @@ ARGUMENTS = {
 }
 """The arguments with which a default method is called, if it takes any."""
 
-COVERED: set[str] = set()
+COVERED = {"hosts_share_disk"}  # needs a real sshd, so its test is in ../test_in_place.py
 
 
 def covers(member: str, *more_backends: str) -> pytest.MarkDecorator:
