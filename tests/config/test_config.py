@@ -157,7 +157,8 @@ def test_setting_sources_follow_precedence_order(
     tmp_path_factory: pytest.TempPathFactory, data: st.DataObject
 ) -> None:
     setting = data.draw(st.sampled_from(SETTINGS))
-    value = VALUES[setting.name]
+    # An argument of None counts as not given, and a single setting conflicts with no other.
+    value = (VALUES | {"slurm": st.just("-c 4")})[setting.name]
     sources = ["argument", setting.flag, setting.variables[0]]
     if setting.in_file:
         sources.append(config.FILE_NAME)
