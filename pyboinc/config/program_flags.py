@@ -114,8 +114,9 @@ def _mentions_module(sources: Iterable[str], file: str) -> bool:
     """Return whether *sources* contain the module name of *file*: ``table``, not ``table.py``."""
     path = file.removesuffix(".py").removesuffix("/__init__")
     name = os.fsencode(os.path.basename(path)).decode("latin-1")  # as _read_source() does
-    pattern = re.compile(rf"(?<!\w){re.escape(name)}(?!\w|\.py\b)")
-    return any(name in source and pattern.search(source) for source in sources)
+    # Compiling is slow, so it is left until a source contains the name.
+    pattern = rf"(?<!\w){re.escape(name)}(?!\w|\.py\b)"
+    return any(name in source and re.search(pattern, source) for source in sources)
 
 
 def _read_source(file: str) -> str:

@@ -474,10 +474,10 @@ def _temporary_modules(directory: Path) -> Iterator[None]:
 def _remove_modules(names: Set[str]) -> dict[str, ModuleType]:
     """Remove the modules *names* from ``sys.modules`` and return them; installed packages stay."""
     removed = {}
-    for name, module in list(sys.modules.items()):
+    for name in list(sys.modules):
         if name.partition(".")[0] not in names:
             continue
-        spec = module.__spec__  # a namespace package has no origin
+        spec = sys.modules[name].__spec__  # a namespace package has no origin
         location = str(spec and (spec.origin or spec.submodule_search_locations))
         if "site-packages" not in location and "dist-packages" not in location:
             removed[name] = sys.modules.pop(name)
