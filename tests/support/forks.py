@@ -65,6 +65,7 @@ _warm_modules: set[str] = set()
 def make_ready() -> None:
     """Prepare this process for forking masters: import their modules and install test hooks."""
     import pyboinc
+    from pyboinc.app_versions import bytecode, slave_half
     from pyboinc.master import exits, functions
     from pyboinc.worker import processes
 
@@ -74,6 +75,8 @@ def make_ready() -> None:
         __import__(f"pyboinc.{name}")
     shorten_pauses(setattr)
     quick_keys.install()
+    # This fills a cache.  Otherwise each served project would compile these files.
+    bytecode.replace_with_pyc(slave_half.source_files())
     with suppress(ImportError):
         import pymysql  # noqa: F401  # masters on a BOINC project import it
     assert not functions._masters and not exits._earlier_hook
