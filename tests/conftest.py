@@ -109,6 +109,7 @@ SLOW_MODULES = {
 """Modules with a test that takes ten seconds or more while others run."""
 
 COSTLY = tiers.load_costly()
+SWEEP_ONLY = tiers.load_sweep_only()
 
 # Garbage collection would take half of pytest's collection time, so pause it until that ends.
 gc.disable()
@@ -175,7 +176,9 @@ def _can_run_here(item: pytest.Item) -> bool:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark every system test as slow, and mark the tests of the first tier."""
+    """Mark every system test as slow, and mark the tests of the first tier and of the sweep."""
+    if tiers.is_listed(item.nodeid, SWEEP_ONLY):
+        item.add_marker("sweep")
     if item.path.is_relative_to(TESTS / "system"):
         item.add_marker("slow")
     if tiers.is_in_first_tier(item.nodeid, {mark.name for mark in item.iter_markers()}, COSTLY):

@@ -2,6 +2,8 @@
 
 ``make tiers`` measures the tests that are not marked ``slow``, and writes the names of the costly
 ones to ``tests/costly.txt``.  A test function counts as a whole, with all its cases.
+
+The tests in ``tests/sweep_only.txt`` are in neither tier.  They get the mark ``sweep``.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from statistics import mean
 from source import TESTS
 
 COSTLY_FILE = TESTS / "costly.txt"
+SWEEP_ONLY_FILE = TESTS / "sweep_only.txt"
 
 MAX_SECONDS = 0.1
 """A function whose cases take longer on average, with their fixtures, is in the second tier."""
@@ -23,6 +26,11 @@ _HEADER = f"# Written by `make tiers`: the tests that take more than {MAX_SECOND
 def function_of(node_id: str) -> str:
     """Return a test's ID without its parameters."""
     return node_id.partition("[")[0]
+
+
+def is_listed(node_id: str, names: Container[str]) -> bool:
+    """Return whether *names* has this case of a test, or its whole function."""
+    return node_id in names or function_of(node_id) in names
 
 
 def is_in_first_tier(node_id: str, marks: Container[str], costly: Container[str]) -> bool:
@@ -41,6 +49,11 @@ def find_costly(durations: Iterable[tuple[str, float]]) -> list[str]:
 
 def load_costly() -> set[str]:
     return set(COSTLY_FILE.read_text().removeprefix(_HEADER).splitlines())
+
+
+def load_sweep_only() -> set[str]:
+    lines = SWEEP_ONLY_FILE.read_text("utf-8").splitlines()
+    return {line for line in lines if not line.startswith("#")}
 
 
 def save_costly(names: Iterable[str]) -> None:
