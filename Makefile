@@ -35,6 +35,9 @@ NEEDED = strace:strace mariadb-install-db:mariadb-server-core my_print_defaults:
 	/usr/sbin/slurmctld:slurmctld /usr/sbin/slurmd:slurmd sbatch:slurm-client /usr/sbin/munged:munge \
 	wine:wine wine:wine64 x86_64-w64-mingw32-gcc:gcc-mingw-w64-x86-64
 
+# The environments of tox.ini's env_list, with the second tier in place of those that measure.
+UNMEASURED = slow,$$($(TOX) list -d --no-desc | grep -v cov | paste -s -d , -)
+
 .PHONY: demo test test-all test-rest test-part test-macos tiers quick docs needed compiled sweep flakes mutants clean
 
 demo: .venv/installed                  ## sum of squares on emulated volunteers, three instances in ten failing
@@ -46,19 +49,20 @@ test: .venv/bin/tox                    ## lint, types and the first tier of test
 	TMPDIR="$(CURDIR)/.venv/tmp" $(TOX) run-parallel --parallel-live -e lint,types,fast$(if $(COVERAGE),-cov)
 
 # Root installs what is missing; the tests themselves run as an ordinary user.
-test-all: needed                       ## `make test`, then `make test-rest`
+test-all: needed                       ## `make test`, then `make test-rest`, both with coverage
 ifeq ($(shell id -u),0)
 	tests/as_a_user.sh make test-all
 else
 	$(MAKE) test COVERAGE=1
-	$(MAKE) test-rest
+	$(MAKE) test-rest COVERAGE=1
 endif
 
-test-rest: .venv/bin/tox $(FROM_CONDA:%=$(CONDA)/%) ## after `make test COVERAGE=1`: the second tier, other Pythons, docs, coverage
+test-rest: .venv/bin/tox $(FROM_CONDA:%=$(CONDA)/%) ## after `make test`: the second tier, other Pythons, docs.  COVERAGE=1 measures
 	@# tox stumbles over what it has left of an environment whose Python was missing.
 	@for each in .tox/*; do test -e $$each/bin/python || rm -rf $$each; done
 	export PATH="$$PATH$(PYTHONS)"; \
-		$(TOX) run-parallel --parallel-live --skip-env 'lint|types|fast-cov$(if $(WITHOUT_CONDA),|workflow|newest)'
+		$(TOX) run-parallel --parallel-live $(if $(COVERAGE),,-e $(UNMEASURED)) \
+		--skip-env 'lint|types|fast-cov$(if $(WITHOUT_CONDA),|workflow|newest)'
 
 test-part: .venv/bin/tox $(FROM_CONDA:%=$(CONDA)/%) ## some environments of tox.ini, as in PART=lint,docs
 	export PATH="$$PATH$(PYTHONS)"; $(TOX) run-parallel --parallel-live -e $(PART)

@@ -1,6 +1,6 @@
-"""The GitHub workflow, whose parallel jobs must add up to what ``.ci/run`` checks.
+"""The GitHub workflow, whose parallel jobs must add up to what ``make test-all`` checks.
 
-That script runs the tox environments in ``tox.ini``.  Each job of the workflow names its share of
+That runs the tox environments in ``tox.ini``.  Each job of the workflow names its share of
 them as its "part".
 """
 
