@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import json
 import re
+import shlex
 import socket
 import statistics
 import subprocess
@@ -74,6 +75,7 @@ class Office:
     """A lab in *path* with its clients; *stack* ends their processes.
 
     With *gpu_variables*, the first client gets those environment variables, and looks for GPUs.
+    A *client_command* starts and attaches the only client instead; see ``large_hosts.py``.
     """
 
     def __init__(
@@ -86,6 +88,7 @@ class Office:
         clients: int = 3,
         cores: int = 2,
         gpu_variables: Mapping[str, str] | None = None,
+        client_command: str = "",
     ) -> None:
         self.path = path
         self._python = python
@@ -104,12 +107,16 @@ class Office:
             environ = {**self._environ, "XDG_CONFIG_HOME": str(path / person)}
             command = [*self._pyboinc, *join]
             subprocess.run(command, env=environ, cwd=path, capture_output=True, check=True)
+        attach = "--acct_mgr", "attach", url, "office", password
+        if client_command:
+            self._start([*shlex.split(client_command.format(cores=cores)), "boinccmd", *attach])
+            return
         self.ports = [
             self._start_client(number, cores, None if number else gpu_variables)
             for number in range(clients)
         ]
         for port in self.ports:
-            self.tell_client(port, "--acct_mgr", "attach", url, "office", password)
+            self.tell_client(port, *attach)
 
     def _start(self, command: list[str], **options: object) -> subprocess.Popen[str]:
         options = {"env": self._environ, "stdout": subprocess.DEVNULL, "cwd": self.path, **options}

@@ -145,8 +145,11 @@ class PyboincBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has n
         return out.result()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
-        """Cancel all calls; joblib asks for this after one of them raises an exception."""
-        self._executor.shutdown(wait=False, cancel_futures=True)
+        """End all calls, as joblib's own processes do after an exception or a timeout."""
+        if isinstance(self._executor, ProcessPoolExecutor):
+            self._executor.kill_workers()
+        else:  # inside a job
+            self._executor.shutdown(wait=False, cancel_futures=True)
 
     def stop_call(self) -> None:
         """Stop accepting calls.  The emulator keeps running briefly, in case more calls follow."""

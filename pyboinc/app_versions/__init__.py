@@ -67,6 +67,7 @@ _PYTHON_LABEL = "Built for Python "
 _FILES_AND_CORES = "It supports large files, output files and several cores."
 _GPUS = "It supports GPUs."
 _PROGRAMS = "It supports installed programs."
+_INLINE_INPUT = "It takes an input from its command line."
 
 #: A client sends messages such as "suspend" to a running app through shared memory, but only offers
 #: that memory to apps that declare version 6.0 or later of BOINC's API.
@@ -187,12 +188,14 @@ def version_xml(
     others: Collection[str] = (),
     package_files: Iterable[str] = (),
     requirements: Collection[str] = (),
+    is_script: bool = False,
 ) -> bytes:
     """Return the version.xml for the program *main* and the additional files *others*.
 
     The *others*, and a main program for Windows, contain a Python interpreter.  They are marked for
     gzip transfer, which cuts them to a third of their size.  *package_files* lists the files in the
-    bundled site-packages, and *requirements* what pip was asked to install there.
+    bundled site-packages, and *requirements* what pip was asked to install there.  Only a launcher
+    that *is_script* passes its command line on.
     """
     importable = (path for path in package_files if path.endswith((".py", ".pyc", ".pyd", ".so")))
     names = {path.partition("/" if "/" in path else ".")[0] for path in importable}
@@ -208,6 +211,8 @@ def version_xml(
         f"    <!-- {_GPUS} -->",
         f"    <!-- {_PROGRAMS} -->",
     ]
+    if is_script:
+        lines.append(f"    <!-- {_INLINE_INPUT} -->")
     # The file is public, so omit the requirements if one contains a password, as a URL may.
     if requirements and all(redact(requirement) == requirement for requirement in requirements):
         # An XML comment must not contain two hyphens in a row.
@@ -272,6 +277,11 @@ def supports_gpus(text: bytes) -> bool:
 def supports_programs(text: bytes) -> bool:
     """Return whether a ``version.xml`` says that it checks for programs, and installs them."""
     return _PROGRAMS.encode() in text
+
+
+def supports_inline_input(text: bytes) -> bool:
+    """Return whether a ``version.xml`` says that a job's input may be in its command line."""
+    return _INLINE_INPUT.encode() in text
 
 
 def is_for_python(text: bytes, python: str) -> bool:

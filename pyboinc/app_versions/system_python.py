@@ -24,6 +24,7 @@ import shlex
 from pyboinc.app_versions import AppVersion, key_statement, slave_half, version_xml
 from pyboinc.app_versions.bytecode import replace_with_pyc
 from pyboinc.archive.zip_writer import uncompressed_zip
+from pyboinc.slave import inline_input
 
 RESET_LIBRARY_PATH = """\
 # The BOINC client prepends three directories: ../../projects/NAME:.:../..:ORIGINAL
@@ -42,6 +43,7 @@ _LAUNCHER_SCRIPT = """\
 #!/bin/sh
 # {name}: the volunteer's side of PyBOINC, a zip file that python3 (3.8 or newer) runs.
 # {key_statement}
+export {input_variable}="$1"
 {reset_library_path}{try_preferred_python}
 PATH="${{PATH:+$PATH:}}/usr/local/bin:/opt/homebrew/bin:/usr/bin:/bin"
 export PATH
@@ -68,7 +70,7 @@ def build(version: AppVersion) -> dict[str, bytes]:
     name = f"{version.name}_python3"
     zipped = uncompressed_zip(slave_half.runnable_files(version.public_key))
     program = _launcher(name, version.public_key) + zipped
-    return {name: program, "version.xml": version_xml(version, name)}
+    return {name: program, "version.xml": version_xml(version, name, is_script=True)}
 
 
 def make_script(public_key: str, python: str | None) -> bytes:
@@ -88,6 +90,7 @@ def _launcher(name: str, public_key: str, preferred_python: str | None = None) -
     quoted = preferred_python and shlex.quote(preferred_python)
     return _LAUNCHER_SCRIPT.format(
         name=name,
+        input_variable=inline_input.VARIABLE,
         key_statement=key_statement(public_key),
         reset_library_path=RESET_LIBRARY_PATH,
         try_preferred_python=f'test -x {quoted} && exec {quoted} -I "$0"' if quoted else "",

@@ -36,6 +36,7 @@ from pyboinc.app_versions.bytecode import replace_with_pyc
 from pyboinc.app_versions.runtimes import OMITTED_FROM_STDLIB, PYTHON_VERSION
 from pyboinc.app_versions.system_python import RESET_LIBRARY_PATH
 from pyboinc.archive.zip_writer import uncompressed_zip
+from pyboinc.slave import inline_input
 from pyboinc.slave.package_cache import CACHE, CHECKSUMS_FILE, SIZES_FILE, SOURCE_FILE
 
 _TIMESTAMP = 315532800
@@ -52,6 +53,7 @@ _LAUNCHER_SCRIPT = """\
 # {name}: unpacks the Python in {runtime}, which lies beside it, and runs it.
 # {key_statement}
 {reset_library_path}
+export {input_variable}="$1"
 case "$0" in
     */*) here=${{0%/*}} ;;
     *) here=. ;;
@@ -112,6 +114,7 @@ def build(
         runtime=tar_name,
         key_statement=key_statement(version.public_key),
         reset_library_path=RESET_LIBRARY_PATH,
+        input_variable=inline_input.VARIABLE,
         cache=CACHE,
         source=SOURCE_FILE,
         sizes=SIZES_FILE,
@@ -119,7 +122,7 @@ def build(
         megabytes=len(data) // 1_000_000 + 1,
         zipped=_stdlib_zip(version.python),
     )
-    xml = version_xml(version, version.name, [tar_name], packages, requirements)
+    xml = version_xml(version, version.name, [tar_name], packages, requirements, is_script=True)
     return {version.name: main.encode(), tar_name: data, "version.xml": xml}
 
 

@@ -31,6 +31,7 @@ from pyboinc.backend_api.attempts import WITHDRAWN, Attempt
 from pyboinc.backend_api.hosts import Hosts
 from pyboinc.backend_api.jobs import Failure, Job, failure_from_bytes, failure_to_bytes
 from pyboinc.backend_api.measurements import BatchMeasurements
+from pyboinc.backend_api.statuses import InstanceStatus
 from pyboinc.backend_api.waiting import WaitReason
 from pyboinc.jobdir import ERROR, JobDirectory
 
@@ -306,6 +307,10 @@ class Backend(Protocol):
         """Cancel these jobs if they are unfinished; :meth:`reissue` can run them again."""
         return
 
+    def stop_early(self, sequences: Sequence[int]) -> None:
+        """Ask the running instances of these jobs of a pool to end after their current call."""
+        return
+
     def wait_for_news(self, timeout: float) -> bool:
         """Block, holding no lock, until :meth:`wait` has work to do; return False if unsupported.
 
@@ -338,6 +343,10 @@ class Backend(Protocol):
     def last_trickle(self) -> tuple[str, float, str] | None:
         """Return the latest message from a running slave as (attempt's name, time in s, text)."""
         return None
+
+    def instance_statuses(self) -> list[InstanceStatus]:
+        """Return the running and the failed instances of unfinished jobs, as far as reported."""
+        return []
 
     def attempt_rows(self, first: int, last: int) -> list[AttemptRow] | None:
         """Return the attempts at the jobs in ``range(first, last)``, in order; None if unsupported.

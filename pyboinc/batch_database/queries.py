@@ -12,6 +12,7 @@ from typing import TypeVar
 from pyboinc.backend_api import Attempt, Backend, WaitReason
 from pyboinc.backend_api.attempt_rows import AttemptRow
 from pyboinc.backend_api.measurements import BatchMeasurements
+from pyboinc.backend_api.statuses import InstanceStatus
 from pyboinc.batch_database import running_progress, trickles
 from pyboinc.batch_database.attempt_listing import read_attempt_rows
 from pyboinc.batch_database.attempts_from_rows import (
@@ -86,6 +87,12 @@ class DatabaseBackend(Backend):
 
     def last_trickle(self) -> tuple[str, float, str] | None:
         return self._query(trickles.latest_of_batch, None)
+
+    def instance_statuses(self) -> list[InstanceStatus]:
+        def query(store: Store, batch: int) -> list[InstanceStatus]:
+            return running_progress.instance_statuses(store, batch, str(self._paths.slots))
+
+        return self._query(query, [])
 
     def attempt_rows(self, first: int, last: int) -> list[AttemptRow]:
         def query(store: Store, batch: int) -> list[AttemptRow]:

@@ -102,6 +102,10 @@ class InstanceExecution:
     measurements: str = "{}"  # as JSON; see pyboinc.backend_api.measurements
     phase: str = ""  # its latest `Phase` at a BOINC client; empty if unknown
     started_at: float = 0.0  # about when that client started it; 0 if unknown
+    # From its latest status report (pyboinc.slave.status_reports), which also sets `stderr`.
+    fraction: float = 0.0
+    fraction_rate: float = 0.0
+    current_call: str = ""
 
 
 @dataclass(slots=True)

@@ -4,6 +4,8 @@ Each instance runs in a slot.  When the user's code calls ``pyboinc_fraction_don
 gets the fraction and its growth per second:
 
     0.250000 0.001000000
+
+An instance at a BOINC client sends those numbers in its status reports.
 """
 
 from __future__ import annotations
@@ -16,12 +18,13 @@ from typing import NamedTuple
 from pyboinc.backend_api import Counts
 from pyboinc.backend_api.attempts import Phase
 from pyboinc.backend_api.hosts import is_emulated
+from pyboinc.backend_api.statuses import InstanceStatus
 from pyboinc.batch_database.records import Tally
-from pyboinc.batch_database.store import Store
+from pyboinc.batch_database.store import IS_UNFINISHED, Store
 from pyboinc.errors import RejectedResult
 from pyboinc.filesystem import disk
-from pyboinc.project import ServerState
-from pyboinc.slave import FRACTION_DONE
+from pyboinc.project import Outcome, ServerState
+from pyboinc.slave import FRACTION_DONE, current_call
 from pyboinc.worker.slots import has_begun
 
 _MAX_FILE_BYTES = 100
@@ -37,6 +40,13 @@ class SentInstance(NamedTuple):
     quorum: int = 1  # the number of agreeing instances that its job needs
     phase: str = ""  # its `Phase` at a BOINC client
     host: str = ""
+    fraction: float = 0.0  # as reported through a BOINC client
+    fraction_rate: float = 0.0
+
+    def progress(self) -> InstanceProgress | None:
+        if self.fraction:
+            return InstanceProgress(self.fraction, self.fraction_rate)
+        return read_progress(self.slot)
 
 
 class InstanceProgress(NamedTuple):
@@ -47,20 +57,41 @@ class InstanceProgress(NamedTuple):
 def sent_instances(store: Store, batch: int, slots_directory: str) -> list[SentInstance]:
     """Return the instances of unfinished jobs that are at a BOINC client, or occupy a slot."""
     rows = store.execute(
-        "select w.id, max(r.sent_time, r.started_at), r.host, r.slot, w.min_quorum, r.phase "
-        "from result r "
+        "select w.id, max(r.sent_time, r.started_at), r.host, r.slot, w.min_quorum, r.phase, "
+        "r.fraction, r.fraction_rate from result r "
         "join workunit w on w.id = r.workunit where w.batch = ? and r.server_state = ? "
         "and w.canonical_instance is null and w.error_mask = 0 order by r.sent_time, w.id",
         (batch, int(ServerState.IN_PROGRESS)),
     )
     instances = []
-    for job_id, sent_time, host, slot_number, quorum, phase in rows:
+    for job_id, sent_time, host, slot_number, quorum, phase, *progress in rows:
         if not is_emulated(host):
-            instances.append(SentInstance(job_id, sent_time or 0.0, None, quorum, phase, host))
+            sent = SentInstance(job_id, sent_time or 0.0, None, quorum, phase, host, *progress)
+            instances.append(sent)
         elif slot_number is not None:  # otherwise it has ended, but is not yet reported
             slot = f"{slots_directory}/{slot_number}"
             instances.append(SentInstance(job_id, sent_time or 0.0, slot, quorum))
     return instances
+
+
+def instance_statuses(store: Store, batch: int, slots_directory: str) -> list[InstanceStatus]:
+    """Return the running and the failed instances of the unfinished jobs of *batch*."""
+    rows = store.execute(
+        "select w.sequence, r.instance, r.server_state, r.slot, r.sent_time, r.fraction, "
+        "r.current_call from workunit w join result r on r.workunit = w.id "
+        f"where w.batch = ? and {IS_UNFINISHED} and (r.server_state = ? or r.outcome in (?, ?))",
+        (batch, *map(int, (ServerState.IN_PROGRESS, Outcome.CLIENT_ERROR, Outcome.VALIDATE_ERROR))),
+    )
+    statuses = []
+    for sequence, instance, state, slot_number, sent_time, fraction, call in rows:
+        status = InstanceStatus(sequence, instance, state == ServerState.OVER, fraction, call)
+        slot = f"{slots_directory}/{slot_number}"
+        if slot_number is not None and has_begun(slot, sent_time or 0.0):
+            progress = read_progress(slot) or InstanceProgress(0.0, 0.0)
+            status = status._replace(fraction=progress.fraction, call=current_call.read(slot))
+        if status.has_failed or status.fraction or status.call:
+            statuses.append(status)
+    return statuses
 
 
 def is_running(instance: SentInstance) -> bool:
@@ -79,9 +110,15 @@ def read_progress(slot: str | None) -> InstanceProgress | None:
     if slot is None:
         return None
     try:
-        text = disk.read_bounded(f"{slot}/{FRACTION_DONE}", _MAX_FILE_BYTES)
+        return parse_progress(disk.read_bounded(f"{slot}/{FRACTION_DONE}", _MAX_FILE_BYTES))
+    except (OSError, RejectedResult):
+        return None
+
+
+def parse_progress(text: bytes | str) -> InstanceProgress | None:
+    try:
         fraction, *optional = map(float, text.split())
-    except (OSError, ValueError, RejectedResult):  # the user's code may write anything there
+    except ValueError:  # the user's code may write anything there
         return None
     rate = optional[0] if optional else 0.0
     is_valid = 0.0 <= fraction <= 1.0 and 0.0 <= rate < math.inf
@@ -99,7 +136,7 @@ def counts_of(tally: Tally, instances: Collection[SentInstance], unlisted_count:
     fractions = []
     rates = []
     for instance in running:
-        if progress := read_progress(instance.slot):
+        if progress := instance.progress():
             # With a quorum of 2, each instance is half of its job.
             fractions.append(progress.fraction / instance.quorum)
             if progress.rate:

@@ -99,10 +99,15 @@ MIGRATIONS: dict[int, tuple[str, ...]] = {
         "alter table result add column phase default ''",
         "alter table result add column started_at default 0",
     ),
+    12: (
+        "alter table result add column fraction default 0",
+        "alter table result add column fraction_rate default 0",
+        "alter table result add column current_call default ''",
+    ),
 }
 """The statements that bring a database to each version, from the version before it."""
 
-COMPATIBLE_MIGRATIONS = frozenset({7, 8, 9, 10, 11})
+COMPATIBLE_MIGRATIONS = frozenset({7, 8, 9, 10, 11, 12})
 """The migrations after which an earlier release that has a database open can go on using it.
 
 Such a migration only adds columns with defaults.  Earlier releases refuse a database whose table

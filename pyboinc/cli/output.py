@@ -7,6 +7,7 @@ A job may run several times, on different hosts.  Each run is an :class:`Attempt
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -14,16 +15,19 @@ from pathlib import Path
 import click
 
 from pyboinc.backend_api import WITHDRAWN, Attempt, Failure
+from pyboinc.backend_api.attempts import IN_PROGRESS, SUCCESS
 from pyboinc.backend_api.hosts import display_host
+from pyboinc.backend_api.statuses import statuses_at
 from pyboinc.cli.common.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.common.stored_batch import StoredBatch, open_to_read
 from pyboinc.jobdir import OUTPUT
 from pyboinc.master.failures_text import describe_ending
-from pyboinc.messages.formatting import excerpt, pluralize, span_text
+from pyboinc.messages.formatting import excerpt, pluralize, printable_line, span_text
+from pyboinc.messages.log import say
 from pyboinc.validation.job_formats import format_of
 
 _NOTHING_PRINTED = {
-    "in progress": "nothing so far; BOINC's clients send it when the job has ended",
+    "in progress": "nothing so far, or its host sends it only when the job has ended",
     WITHDRAWN: "nothing; it was not needed, the slave was changed, or its host could not report",
 }
 """Maps an attempt's state to the reason why it has no printed text.
@@ -34,19 +38,28 @@ An attempt is *withdrawn* if the project took it back without counting it as an 
 
 _EXIT_CODES = {"done": 0, "failed": 1, "running": 3, "queued": 3}
 
+_FOLLOW_SECONDS = 2.0
+
 
 @click.command(short_help="Show what a job printed, and its result.")
 @click.argument("job", metavar="JOB")
 @directory_argument
+@click.option("-f", "--follow", is_flag=True, help="Keep showing what it prints, until it ends.")
 @json_flag
-def command(job: str, directory: Path, as_json: bool) -> None:
+def command(job: str, directory: Path, follow: bool, as_json: bool) -> None:
     """Show what JOB of the batch in DIR was given, returned and printed.
 
-    JOB is the number of a call, as in 17, or a name, as in 1_17.  A running job shows what it has
-    printed so far.  Exits with 0 if it is done, 1 if it has failed, 3 if it is not done yet.
+    JOB is the number of a call, as in 17, or a name, as in 1_17.  A running job shows the end of
+    what it has printed, and its fraction done, as far as its host has reported them.
+
+    Exits with 0 if it is done, 1 if it has failed, 3 if it is not done yet.
 
     With a pool, JOB is the number of a job, which may have several calls.
     """
+    if follow and as_json:
+        raise click.UsageError("--follow prints text, so it cannot be used with --json")
+    if follow:
+        _follow(job, directory)
     with open_to_read(directory) as batch:
         sequence = batch.find_job(job)
         spool = batch.directory.spool
@@ -56,19 +69,80 @@ def command(job: str, directory: Path, as_json: bool) -> None:
         failure = batch.failures_by_job().get(sequence)
         attempts = _read_attempts(batch, name, failure, texts.printed)
         state = _state_of(batch, sequence, failure, attempts)
+        fraction = _fraction_of(batch, sequence) if state == "running" else 0.0
         number = batch.display_name(sequence)
         program = format_of(call.slave).program_name(batch.path)
     values = {"input": texts.input, "output": texts.output, "calls": texts.calls}
     if as_json:
         summary = {"job": number, "name": name, "program": program, "state": state}
-        echo_json({**summary, **values, "attempts": list(map(_as_data, attempts))})
+        progress = {"fraction_done": fraction} if fraction else {}
+        echo_json({**summary, **progress, **values, "attempts": list(map(_as_data, attempts))})
     else:
-        echo(f"Job {number}, {program}: {state}")
+        echo(f"Job {number}, {program}: {state}" + (f", {fraction:.0%} done" if fraction else ""))
         for label, text in values.items():
             if text:
                 echo(f"{label}:\n{text}" if "\n" in text else f"{label}: {text}")
-        _print_attempts(attempts, batch.record.backend)
+        if not follow:
+            _print_attempts(attempts, batch.record.backend)
     sys.exit(_EXIT_CODES[state])
+
+
+def _follow(job: str, directory: Path) -> None:
+    """Print what the attempts at *job* print, until it has ended."""
+    shown: dict[int, str] = {}  # by instance
+    latest: int | None = None
+    last_percent = "0%"
+    while True:
+        with open_to_read(directory) as batch:
+            sequence = batch.find_job(job)
+            failure = batch.failures_by_job().get(sequence)
+            spool = batch.directory.spool
+            call = spool.call(sequence)
+            output = batch.read_output(sequence)
+            printed = (
+                format_of(call.slave).texts(spool.data(call), output).printed if output else ""
+            )
+            attempts = _read_attempts(batch, batch.job_name(sequence), failure, printed)
+            state = _state_of(batch, sequence, failure, attempts)
+            percent = f"{_fraction_of(batch, sequence):.0%}"
+            backend = batch.record.backend
+        for attempt in attempts:
+            text = _new_part(shown.get(attempt.instance, ""), attempt.stderr)
+            if attempt.stderr:
+                shown[attempt.instance] = attempt.stderr
+            if text and attempt.instance != latest:
+                latest = attempt.instance
+                echo(f"Printed on {printable_line(display_host(attempt.host, backend))}:")
+            if text := text.strip("\n"):
+                echo(excerpt(text))
+        if percent not in (last_percent, "0%"):
+            last_percent = percent
+            say(f"pyboinc: {percent} done")
+        # A lab keeps an outcome until the program fetches it.
+        outcomes = {attempt.outcome for attempt in attempts}
+        if state in ("done", "failed") or (SUCCESS in outcomes and IN_PROGRESS not in outcomes):
+            return
+        time.sleep(_FOLLOW_SECONDS)
+
+
+def _new_part(earlier: str, text: str) -> str:
+    """Return what *text* adds to *earlier*.  Either may be only the end of all that was printed."""
+    if not earlier or text in earlier:
+        return "" if earlier else text
+    _, found, after = text.partition(earlier)
+    if found:
+        return after
+    for start in range(len(earlier)):
+        is_line_start = earlier[start - 1] == "\n"
+        if is_line_start and text.startswith(earlier[start:]):
+            return text[len(earlier) - start :]
+    return f"[...]\n{text}"
+
+
+def _fraction_of(batch: StoredBatch, sequence: int) -> float:
+    statuses = batch.ask_project(statuses_at)
+    running = (each for each in statuses or () if each.sequence == sequence and not each.has_failed)
+    return max((each.fraction for each in running), default=0.0)
 
 
 def _read_attempts(

@@ -36,11 +36,13 @@ class CallTime:
     _JOBS_ALWAYS_MEASURED = 10
     # After the first jobs, only one in this many is measured, because each needs a backend query.
     _MEASURING_INTERVAL = 20
+    _UNFINISHED_SECONDS = 10.0  # about how long hosts wait for a trial
     _MIN_SECONDS = 1e-5  # noise can make the difference of two measurements negative
 
     def __init__(self) -> None:
         self._seconds_by_job_size: dict[int, float] = {}
         self._jobs_done = 0
+        self._unfinished_seconds = self._UNFINISHED_SECONDS
         self.was_tried = False
         """Whether a trial has run, even one that was too short to measure a call."""
 
@@ -60,6 +62,14 @@ class CallTime:
             return average
         without_startup = (times[largest] - times[smallest]) / (largest - smallest)
         return min(max(without_startup, self._MIN_SECONDS), average)
+
+    @property
+    def expected_seconds(self) -> float:
+        """Like :attr:`seconds`; without a measurement, how long a call has been seen to run."""
+        return self._unfinished_seconds if self.seconds is None else self.seconds
+
+    def record_unfinished(self, seconds: float) -> None:
+        self._unfinished_seconds = max(self._unfinished_seconds, seconds)
 
     @property
     def is_unknown(self) -> bool:
@@ -110,12 +120,11 @@ class JobSizes:
     """Chooses the sizes and limits of jobs for remote computers.
 
     *hosts* describes those, and *count_cores* returns their total number of cores, or 0 if that is
-    unknown.  Neither is called before the first job is sized, when the backend is open.
+    unknown.  *host_cores* returns that of a typical one.  None of them is called before the first
+    job is sized, when the backend is open.
     """
 
     are_local = False
-    min_gain = 0.0
-    """A job is split only if the calls that it has not begun would take so many seconds."""
     max_wait = math.inf
     """How many seconds the first job may wait for the program to submit further calls."""
 
@@ -128,6 +137,10 @@ class JobSizes:
     # Halving a core's share gains at most half of it, and each job costs a BOINC client about a
     # second.  So a share of up to this length is not split.
     _UNSPLIT_SECONDS = 10.0
+    # A client notices the end of only one job each second.  So the more cores it has, the longer
+    # its jobs must be.
+    _SECONDS_PER_HOST_CORE = 4.0
+    _MIN_GAIN = 10.0  # about the time that a new job needs to reach a host
     # Shorter times are mostly noise.  Even a job with `_MAX_CALLS` such calls takes only seconds.
     _MIN_CALL_SECONDS = 0.005
     _CORES_IF_UNKNOWN = 32
@@ -138,13 +151,20 @@ class JobSizes:
         settings: Settings,
         hosts: Callable[[], Hosts],
         count_cores: Callable[[], int] = lambda: 0,
+        host_cores: Callable[[], float] = lambda: 0,
     ) -> None:
+        self._host_cores = host_cores
         self._hosts = hosts
         self._settings = settings
         self._count_cores = count_cores
         # The jobs of the current round so far, and how many calls the last of them has left.
         self._jobs_in_round = 0
         self._calls_left = 0
+
+    @property
+    def min_gain(self) -> float:
+        """A job is split only if the calls that it has not begun would take so many seconds."""
+        return max(self._MIN_GAIN, self._host_cores())
 
     def _estimates_work(self) -> bool:
         """Whether calls are timed to estimate a job's ``fpops``."""
@@ -182,15 +202,20 @@ class JobSizes:
             return min(max(1, math.ceil((waiting - 1) / jobs_left)), _MAX_CALLS)
         target = self._LAB_JOB_SECONDS if hosts.are_managed else self._VOLUNTEER_JOB_SECONDS
         longest = self._settings.delay_bound / self._JOBS_PER_DEADLINE
-        most = call_time.calls_within(min(target, longest))
-        if call_time.seconds is None or call_time.seconds < self._MIN_CALL_SECONDS:
+        # Only private hosts report their progress, so that a job which is too long can be split.
+        shortest = self._SECONDS_PER_HOST_CORE * self._host_cores() if hosts.are_private else 0.0
+        most = call_time.calls_within(min(max(target, shortest), longest))
+        seconds = call_time.expected_seconds
+        if call_time.seconds is None and call_time.was_tried and self._settings.limits.quorum == 1:
+            most = max(1, int(min(shortest, longest) / seconds))
+        if most == 1 or seconds < self._MIN_CALL_SECONDS:
             return most
         cores = self._expected_cores()
         made = self._count_jobs_in_round(waiting, cores)
         share = math.ceil(waiting / (cores - made))
-        if share * call_time.seconds > self._UNSPLIT_SECONDS:
+        if share * seconds > max(self._UNSPLIT_SECONDS, shortest):
             share = math.ceil(waiting / (2 * cores - made))
-        size = min(most, max(share, int(self._MIN_JOB_SECONDS / call_time.seconds)))
+        size = min(most, max(share, int(self._MIN_JOB_SECONDS / seconds)))
         return self._add_to_round(size, waiting, made)
 
     def _count_jobs_in_round(self, waiting: int, cores: int) -> int:
@@ -227,8 +252,6 @@ class InPlaceJobSizes(JobSizes):
     begun can be taken back.  So each core gets an equal share, which is split again if one idles.
     """
 
-    min_gain = 10.0  # a few times the start of a job
-
     _JOB_SECONDS = 300.0
     _MIN_JOB_SECONDS = 3.0
     _JOBS_PER_CORE = 2
@@ -262,6 +285,7 @@ class LocalJobSizes(JobSizes):
     are_local = True
     max_wait = 0.1
 
+    _MIN_GAIN = 0.0
     _JOB_SECONDS = 1.0
     _MIN_JOB_SECONDS = 0.1  # less work is not worth starting a job for
     # Queue only a few jobs, because later jobs can be sized from better measurements.

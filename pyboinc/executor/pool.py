@@ -19,7 +19,7 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager
-from functools import partial
+from functools import cached_property, partial
 from itertools import islice
 from queue import Empty, SimpleQueue
 from typing import Any, NamedTuple, Self, Unpack, cast
@@ -136,9 +136,8 @@ class Pool(multiprocessing.pool.Pool):
         # waiting for them.  Calling `close` and `join` undoes this.
         if initializer:
             self._executor._exit_signal = signal.SIGTERM
-        self._processes = self._executor._max_workers  # libraries read it to split their work
         self._cache: dict[int, object] = {}  # unfinished result objects register here
-        self._results = _ResultHandler(self._executor, self._processes)
+        self._results = _ResultHandler(self._executor, processes or os.cpu_count() or 1)
         # Stop when the pool is garbage collected.  That can't happen too early, because unfinished
         # result objects refer to their pool.
         weakref.finalize(self, self._results.request_stop)
@@ -146,6 +145,11 @@ class Pool(multiprocessing.pool.Pool):
         self._owes_wait = False  # whether `join` has returned early; see `Session.may_wait`
 
     __new__.__wrapped__ = __init__  # type: ignore[attr-defined]  # for help() and inspect.signature
+
+    @cached_property
+    def _processes(self) -> int:
+        """Libraries read this attribute of Python's class, to split their work."""
+        return self._executor._max_workers
 
     def __repr__(self) -> str:
         return f"<pyboinc.Pool state={self._state} pool_size={self._processes}>"

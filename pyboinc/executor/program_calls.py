@@ -10,7 +10,7 @@ from __future__ import annotations
 import copy
 import functools
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, _base
 from dataclasses import dataclass, field
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, Literal, NamedTuple
@@ -73,6 +73,8 @@ class PoolCall:
     """Whether it is being made again because it raised an exception in an earlier run."""
     has_disagreed: bool = False
     """Whether it is being made again without its files, because hosts did not agree."""
+    times_taken_back: int = 0
+    """How often it has left a job on a host, in which it was waiting behind other calls."""
     reseeded: dict[int, str] | None = None
     """The digests of the shared random generators in its arguments, bound ones too, by ``id``."""
     added_keywords: dict[str, Any] | None = None
@@ -98,8 +100,19 @@ class PoolCall:
         return size
 
     def start(self) -> bool:
-        """Mark the call's future as running; return False if the program has cancelled it."""
-        return self.future.running() or self.future.set_running_or_notify_cancel()
+        """Mark the call's future as running; return False if it is cancelled or finished."""
+        return start_future(self.future)
+
+
+def start_future(future: Future[Any]) -> bool:
+    """Like ``future.set_running_or_notify_cancel()``, but may be repeated, in any thread.
+
+    Only that tells ``concurrent.futures.wait`` and ``as_completed`` about a cancellation.
+    """
+    with future._condition:
+        if future._state in (_base.PENDING, _base.CANCELLED):
+            return future.set_running_or_notify_cancel()
+        return future.running()
 
 
 class HostDetails(NamedTuple):

@@ -256,6 +256,10 @@ class HostedBatch(DatabaseBackend):
     def withdraw(self, sequences: Sequence[int]) -> None:
         self._cancel(sequences)
 
+    def stop_early(self, sequences: Sequence[int]) -> None:
+        with self.transaction():
+            self._engine.stop_early(sequences)
+
     def cancel(self) -> int:
         return self._cancel(None)
 

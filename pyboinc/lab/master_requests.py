@@ -321,11 +321,15 @@ class Withdraw(BaseCommand, frozen=True, tag="withdraw"):
     arguments: tuple[Jobs]
 
 
+class StopEarly(BaseCommand, frozen=True, tag="stop_early"):
+    arguments: tuple[Jobs]
+
+
 class Cancel(BaseCommand, frozen=True, tag="cancel"):
     arguments: tuple[()]
 
 
-Command = Start | StartEarly | UseArchives | Reissue | Repair | Withdraw | Cancel
+Command = Start | StartEarly | UseArchives | Reissue | Repair | Withdraw | StopEarly | Cancel
 
 
 def _check_replacements(replacements: dict[str, str]) -> None:
@@ -349,6 +353,10 @@ class LongestRunningQuery(BaseQuery, frozen=True, tag="longest_running"):
 
 
 class LastTrickleQuery(BaseQuery, frozen=True, tag="last_trickle"):
+    arguments: tuple[()]
+
+
+class InstanceStatusesQuery(BaseQuery, frozen=True, tag="instance_statuses"):
     arguments: tuple[()]
 
 
@@ -392,6 +400,7 @@ Query = (
     CountsQuery
     | LongestRunningQuery
     | LastTrickleQuery
+    | InstanceStatusesQuery
     | MeasurementsQuery
     | WaitReasonsQuery
     | RetriedQuery

@@ -260,6 +260,8 @@ class MasterSession:
             case requests.Withdraw(arguments=[sequences]):
                 job_count = len(self._directory.spool)
                 self._batch.withdraw(sorted({job for job in sequences if job < job_count}))
+            case requests.StopEarly(arguments=[sequences]):
+                backend.stop_early(sequences)
             case requests.Cancel():
                 result = self._batch.cancel(self._batch.person)
         self._last_command_id = command.number
@@ -308,6 +310,8 @@ class MasterSession:
                 return None
             case requests.LastTrickleQuery():
                 return backend.last_trickle()
+            case requests.InstanceStatusesQuery():
+                return [status._asdict() for status in backend.instance_statuses()]
             case requests.MeasurementsQuery():
                 return backend.measurements().to_message()
             case requests.WaitReasonsQuery():

@@ -169,7 +169,7 @@ class LabScheduler:
             request = replace(request, work_seconds=0.0, gpu_work_seconds=0.0)
         by_prefix = _split_by_batch(request)
         is_trusted = no_work not in (NoWork.REMOVED, NoWork.OLD_PASSWORD)
-        parts = _Exchanges(host, request, batches, is_trusted)
+        parts = _Exchanges(host, request, batches, is_trusted, is_lent=access.member is not None)
         for program, batch in batches.items():
             batch_request = by_prefix.pop(batch.project.identity.task_prefix, None)
             if batch_request or self._should_see(batch, host):
@@ -301,8 +301,11 @@ class _BatchExchange:
     tasks again.
     """
 
-    def __init__(self, batch: HostedBatch, host: Host, request: SchedulerRequest) -> None:
+    def __init__(
+        self, batch: HostedBatch, host: Host, request: SchedulerRequest, is_lent: bool
+    ) -> None:
         self.batch = batch
+        self._is_lent = is_lent
         self._dispatcher = batch.dispatcher
         self.host = host
         self._request = request
@@ -354,10 +357,15 @@ class _BatchExchange:
         if self._version is not None and self.batch.failure is None:
             with self._suppressing_failure():
                 for job, result in choose(self._version):
-                    environment = self._environment_for(job, self._version)
-                    self.assignments.append(
-                        self.batch.project.make_assignment(job, result, self._version, environment)
+                    assignment = self.batch.project.make_assignment(
+                        job,
+                        result,
+                        self._version,
+                        self._environment_for(job, self._version),
+                        request_seconds=request_interval(self._request.resource_share),
+                        is_stock_client=not self._is_lent,
                     )
+                    self.assignments.append(assignment)
         return len(self.assignments) - before
 
     def _environment_for(self, job: StoredJob, version: OfferedVersion) -> WheelFiles:
@@ -405,6 +413,7 @@ class _BatchExchange:
         batch_reply = self._reply
         reply.received_results += [prefix + name for name in batch_reply.received_results]
         reply.aborts |= {prefix + name: abort for name, abort in batch_reply.aborts.items()}
+        reply.early_stops += [prefix + name for name in batch_reply.early_stops]
         reply.unneeded_files += batch_reply.unneeded_files
         for assignment in map(self._with_prefix, self.assignments):
             reply.assignments.append(replace(assignment, are_gpus_reserved=are_gpus_reserved))
@@ -430,14 +439,17 @@ class _Exchanges(dict[LabProgram, _BatchExchange]):
         request: SchedulerRequest,
         batches: dict[LabProgram, HostedBatch],
         is_trusted: bool,
+        is_lent: bool,
     ) -> None:
         self.batches = batches
+        self._is_lent = is_lent
         self._host = host
         self._without_tasks = _without_tasks(request)
         self._is_trusted = is_trusted
 
     def begin(self, program: LabProgram, request: SchedulerRequest | None = None) -> _BatchExchange:
-        exchange = _BatchExchange(self.batches[program], self._host, request or self._without_tasks)
+        request = request or self._without_tasks
+        exchange = _BatchExchange(self.batches[program], self._host, request, self._is_lent)
         exchange.synchronize(self._is_trusted)
         self[program] = exchange
         return exchange

@@ -21,9 +21,10 @@ import _thread
 import os
 import re
 import time
+from binascii import b2a_base64
 
 from pyboinc.errors import SlaveError
-from pyboinc.slave import memory_use
+from pyboinc.slave import FRACTION_DONE, TRICKLE_UP, memory_use, status_reports
 from pyboinc.slave.files import read_bytes, write_bytes
 from pyboinc.slave.seal import MAX_SEALED_BYTES, MAX_STDERR_BYTES, SEALED_OUTPUT, Seal
 from pyboinc.system.task import ProcessGroup, task_system
@@ -86,6 +87,9 @@ _PROJECT_FILE_PATTERN = re.compile(
 
 _ALMOST_DONE = 0.999999999
 
+_NEW_TRICKLE = "<have_new_trickle_up/>\n"
+_MAX_UNDELIVERED_TRICKLES = 200  # they all go into one request, whose size is limited
+
 
 def resolve(name: str) -> str:
     """Return the target of the soft link *name*, or *name* itself if it is not a soft link.
@@ -117,8 +121,9 @@ def supervise_child(slot: str) -> None:
     The parent waits for the child, reports its exit to the client, and exits.
     """
     task = Task(slot)
-    status = task_system.start_and_wait_for_slave()
+    status = task_system.start_and_wait_for_slave(task.status_reporter.start)
     if status is not None:
+        task.status_reporter.stop()
         os._exit(task.report_exit(status))
 
 
@@ -183,6 +188,9 @@ class Channels:
         if overwrite or not self._memory[start]:
             self._memory[start + 1 : start + 1 + len(data)] = data
             self._memory[start] = 1
+
+    def has_unread(self, channel: str) -> bool:
+        return bool(self._memory[CHANNELS.index(channel) * CHANNEL_SIZE])
 
     def receive(self, channel: str) -> str:
         """Take the message out of *channel*; return "" if there is none."""
@@ -252,6 +260,8 @@ class Task:
         self._reporting_pid = None if is_subprocess else os.getpid()
         self._parent_pid = task_system.parent_pid()
         self._memory_name = self.init_data["comm_obj_name"]
+        self.status_seconds = status_reports.requested_interval(slot)
+        self.status_reporter = status_reports.StatusReporter(self)
         self._channels: Channels | None = None
         try:
             size = len(CHANNELS) * CHANNEL_SIZE
@@ -309,6 +319,11 @@ class Task:
     def report_progress(self, fraction: float) -> None:
         self.fraction_done = fraction
         self.report_status()
+        if self.status_seconds:
+            try:
+                write_bytes(os.path.join(self.slot, FRACTION_DONE), b"%.6f" % fraction)
+            except OSError:
+                pass  # the output matters more
 
     def report_status(self, overwrite: bool = False) -> None:
         """Report CPU time and progress.  An unread report is replaced only with *overwrite*."""
@@ -331,7 +346,32 @@ class Task:
         # this may be a subprocess, and the task may be restarted.
         self._write_file(TRICKLED_FILE, "")
         if self._channels is not None:
-            self._channels.send("trickle_up", "<have_new_trickle_up/>\n", overwrite=True)
+            self._channels.send("trickle_up", _NEW_TRICKLE, overwrite=True)
+
+    def send_own_trickle(self, variety: str, text: bytes, request: str = "") -> bool:
+        """Send a message of PyBOINC's, along with another *request* to the client.
+
+        Return False if that is not possible.  A slot holds one message, and the job's comes first.
+        """
+        path = os.path.join(self.slot, TRICKLE_UP)
+        has_trickled = os.path.exists(os.path.join(self.slot, TRICKLED_FILE))
+        if self._channels is None or (has_trickled and self._channels.has_unread("trickle_up")):
+            return False
+        try:
+            write_bytes(path, b"<variety>%s</variety>\n%s" % (variety.encode(), text))
+        except OSError:
+            return False
+        self._channels.send("trickle_up", _NEW_TRICKLE + request, overwrite=True)
+        return True
+
+    def count_undelivered_trickles(self, task_name: str = "") -> int:
+        """Count the messages that the server has not acknowledged, of one task or of all."""
+        prefix = f"trickle_up_{task_name}_" if task_name else "trickle_up_"
+        try:
+            names = os.listdir(self.init_data["project_dir"])
+        except OSError:
+            return _MAX_UNDELIVERED_TRICKLES
+        return sum(name.startswith(prefix) for name in names)
 
     # -- messages and information from the client
 
@@ -495,6 +535,8 @@ class Task:
                 if status == EXIT_ABORTED:  # at the client's request
                     return status
                 self._remove("out")
+                if self.status_seconds:
+                    self.status_reporter.send()  # it names the call that has crashed
                 if status != 1:
                     os.write(2, f"\n{_describe_exit(status)}\n".encode())
                 self.finish()
@@ -511,9 +553,25 @@ class Task:
         try:
             if self._channels is not None and os.path.exists(self.resolve(SEALED_OUTPUT)):
                 self._write_file(UPLOAD_REQUEST_PREFIX + SEALED_OUTPUT, "")
-                self._channels.send("trickle_up", "<have_new_upload_file/>\n")
-        except SlaveError:
+                request = "<have_new_upload_file/>\n"
+                if not self._trickle_output(request):
+                    self._channels.send("trickle_up", request, overwrite=True)
+        except (OSError, SlaveError):
             pass  # the upload then follows the exit
+
+    def _trickle_output(self, request: str) -> bool:
+        """Also send a small sealed output as a message, since a client uploads only two at a time.
+
+        The server takes whichever arrives first.
+        """
+        path = self.resolve(SEALED_OUTPUT)
+        is_small = os.path.getsize(path) <= status_reports.MAX_TRICKLED_OUTPUT_BYTES
+        if not (self.status_seconds and is_small):
+            return False
+        if self.count_undelivered_trickles() >= _MAX_UNDELIVERED_TRICKLES:
+            return False
+        text = b2a_base64(read_bytes(path), newline=False)
+        return self.send_own_trickle(status_reports.OUTPUT_VARIETY, text, request)
 
     def exit_temporarily(self, seconds: int, reason: str) -> NoReturn:
         """Exit, and ask the client to restart the task after *seconds*."""

@@ -261,7 +261,7 @@ def run_unpacked(
         instance.max_output = max_output
     slave.set_current(instance)
     if task is not None:
-        stdout.send_to_stderr()
+        stdout.send_to_stderr(f"{slot}/{stdout.TAIL_FILE}" if task.status_seconds else "")
     return run(program)
 
 

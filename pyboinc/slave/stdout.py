@@ -13,14 +13,22 @@ import sys
 HEAD_BYTES = 1 << 20  # passed on immediately
 TAIL_BYTES = 1 << 14
 
+TAIL_FILE = "stdout_tail"
+"""In a slot, what a status report shows after the end of stderr (``status_reports.py``)."""
+
 
 class ToStderr(io.RawIOBase):
-    """The raw file of ``sys.stdout``, which writes to *descriptor*, the process's stderr."""
+    """The raw file of ``sys.stdout``, which writes to *descriptor*, the process's stderr.
+
+    With a *tail_path*, that file has a copy of the tail's end.
+    """
 
     name = "<stdout>"
 
-    def __init__(self, descriptor: int = 2) -> None:
+    def __init__(self, descriptor: int = 2, tail_path: str = "") -> None:
         super().__init__()
+        self._tail_file = _open_tail_file(tail_path)
+        self._tail_file_bytes = 0
         self._descriptor = descriptor
         self._head_bytes_left = HEAD_BYTES
         self._tail = b""
@@ -43,7 +51,20 @@ class ToStderr(io.RawIOBase):
             tail = self._tail + rest
             self._tail = tail[-TAIL_BYTES:]
             self._dropped_bytes += len(tail) - len(self._tail)
+            self._copy_to_tail_file(rest)
         return len(written)
+
+    def _copy_to_tail_file(self, data: bytes) -> None:
+        if self._tail_file is None:
+            return
+        try:
+            if self._tail_file_bytes + len(data) > 2 * TAIL_BYTES:
+                os.ftruncate(self._tail_file, 0)
+                self._tail_file_bytes = 0
+                data = self._tail
+            self._tail_file_bytes += os.write(self._tail_file, data)
+        except OSError:
+            pass  # as in _pass_on()
 
     def write_tail(self) -> None:
         """Write the buffered tail, preceded by the number of bytes that were dropped."""
@@ -61,9 +82,17 @@ class ToStderr(io.RawIOBase):
             pass  # for example a full disk; losing log text must not fail the job
 
 
-def send_to_stderr() -> None:
+def _open_tail_file(path: str) -> int | None:
+    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND
+    try:
+        return os.open(path, flags, 0o666) if path else None
+    except OSError:
+        return None
+
+
+def send_to_stderr(tail_path: str = "") -> None:
     sys.stdout = io.TextIOWrapper(
-        ToStderr(),
+        ToStderr(tail_path=tail_path),
         encoding="utf-8",
         errors="backslashreplace",
         newline="\n",  # on Windows, too

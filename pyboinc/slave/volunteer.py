@@ -9,9 +9,9 @@ these files, and writes ``out`` there:
     pyboinc_1.0_x86_64-pc-linux-gnu
 
 The public key is built into the executable.  A job's command line, input and file names come from
-the project's server and are not signed.  The command line is therefore ignored, the input is read
-by the codec's safe loader, and the directory into which the archive is unpacked is cleared first,
-because a server could have planted files there.
+the project's server and are not signed.  The command line can therefore hold nothing but an input,
+which is read by the codec's safe loader.  The directory into which the archive is unpacked is
+cleared first, because a server could have planted files there.
 
 In a source checkout and in tests, the key can be read from a file:
 
@@ -29,7 +29,7 @@ from typing import NoReturn
 
 from pyboinc import slave
 from pyboinc.errors import ConfigurationError, PyboincError, RejectedArchive, SlaveError
-from pyboinc.slave import cores, gpus, package_cache, runner
+from pyboinc.slave import cores, gpus, inline_input, package_cache, runner
 from pyboinc.slave.archive import MAX_SIGNED_BYTES, open_archive
 from pyboinc.slave.files import unpack
 
@@ -51,6 +51,7 @@ def run(public_key: str) -> int:
     # `task` is the connection to the BOINC client, or None without one.  A client may put links to
     # the job's files into the slot, which `task.resolve` follows.
     task = slave.connect_to_client(slot)
+    inline_input.write_into(slot)
     resolve = os.path.abspath if task is None else task.resolve
     _limit_threads(1 if task is None else _count_cores(slot, round(task.init_data.number("ncpus"))))
     if task is not None:
@@ -126,7 +127,7 @@ def main(public_key: str) -> NoReturn:
     """Run the job in the current directory, and exit.
 
     Under a client, the job runs in a child process, so that this process can report its outcome
-    even after a crash.  The command line is ignored.
+    even after a crash.
     """
     try:
         if os.path.exists("init_data.xml"):  # a client writes this file into every slot

@@ -16,6 +16,7 @@ from pyboinc.system import LINUX, process_table
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from mmap import mmap
 
 assert sys.platform != "win32"  # otherwise mypy checks this file for Windows, too
@@ -28,11 +29,11 @@ def parent_pid() -> int:
     return os.getppid()
 
 
-def start_and_wait_for_slave() -> int | None:
+def start_and_wait_for_slave(on_start: Callable[[], None] = lambda: None) -> int | None:
     """Fork a child to run the slave, and return None in the child.
 
-    In the parent, wait and return the child's exit status, or its negated signal number.  When
-    either process exits, the slave's remaining processes are killed.
+    In the parent, call *on_start*, wait, and return the child's exit status, or its negated signal
+    number.  When either process exits, the slave's remaining processes are killed.
     """
     parent = os.getpid()
     if os.getpgrp() != parent:
@@ -43,6 +44,7 @@ def start_and_wait_for_slave() -> int | None:
         os.close(to_child)
         _die_with_parent(parent, from_parent)
         return None
+    on_start()
     _, status = os.waitpid(child, 0)
     try:
         os.killpg(child, signal.SIGKILL)

@@ -17,6 +17,10 @@ import os
 import sys
 import time
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
 assert sys.platform == "win32"  # otherwise mypy checks this file for other systems, too
 
 KEEPS_EMPTY_VARIABLES = False  # assigning "" removes an environment variable
@@ -50,14 +54,17 @@ def parent_pid() -> int:
     return 0
 
 
-def start_and_wait_for_slave() -> int | None:
-    """Return None in the process that is to run the slave.
+def start_and_wait_for_slave(on_start: Callable[[], None] = lambda: None) -> int | None:
+    """Call *on_start* and return None in the process that is to run the slave.
 
     If the slave fails, the launcher starts a second process to inform the client.  In that process,
     return the slave's exit status or Windows exception code.
     """
     status = os.environ.get("PYBOINC_SLAVE_ENDED")
-    return None if status is None else int(status)
+    if status is None:
+        on_start()
+        return None
+    return int(status)
 
 
 def shared_memory(slot: str, memory_name: str, size: int) -> mmap.mmap:

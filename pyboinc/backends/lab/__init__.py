@@ -33,6 +33,7 @@ from pyboinc.backend_api.attempt_rows import AttemptRow
 from pyboinc.backend_api.attempts import is_any_in_progress
 from pyboinc.backend_api.hosts import FORWARDING_LAB, LAB, Hosts
 from pyboinc.backend_api.measurements import BatchMeasurements
+from pyboinc.backend_api.statuses import InstanceStatus
 from pyboinc.backends.lab.api_client import (
     LabApiClient,
     LabUnreachable,
@@ -129,6 +130,7 @@ class LabBackend(Backend):
         self._submitted = 0
         self._counts = Counts()
         self._command_count = 0
+        self._has_statuses = True  # until the lab has proved too old for them
         self.first_errors: list[str] = []
 
     def _make_client(self, master_id: str) -> LabApiClient:
@@ -383,6 +385,10 @@ class LabBackend(Backend):
     def withdraw(self, sequences: Sequence[int]) -> None:
         self._command("withdraw", list(sequences))
 
+    def stop_early(self, sequences: Sequence[int]) -> None:
+        with suppress(RejectedRequest):  # the lab is too old
+            self._command("stop_early", list(sequences))
+
     def cancel(self) -> int:
         return int(self._command("cancel"))
 
@@ -462,6 +468,11 @@ class LabBackend(Backend):
             name, sent_time, text = answer
             return name, sent_time, text
         return None
+
+    def instance_statuses(self) -> list[InstanceStatus]:
+        answer = self._query_if_supported("instance_statuses") if self._has_statuses else None
+        self._has_statuses = answer is not None
+        return list(map(InstanceStatus.from_message, answer or ()))
 
     def attempt_rows(self, first: int, last: int) -> list[AttemptRow] | None:
         answer = self._query_if_supported("attempt_rows", first, last)

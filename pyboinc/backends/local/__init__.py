@@ -140,6 +140,10 @@ class LocalBackend(DatabaseBackend):
     def withdraw(self, sequences: Sequence[int]) -> None:
         self._link.run({"withdraw": list(sequences)})
 
+    def stop_early(self, sequences: Sequence[int]) -> None:
+        # A shared server of an earlier release sees only the second key, and does nothing.
+        self._link.run({"stop_early": list(sequences), "withdraw": []})
+
     def cancel(self) -> int:
         failed_before = self._tally().failed
         self._link.run({"cancel": True})

@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from pyboinc import system
 from pyboinc.backend_api import Backend
+from pyboinc.config import Settings
 from pyboinc.config.limits import MAX_PRIORITY, Limits
 from pyboinc.errors import ConfigurationError, EncodeError, PyboincError
 from pyboinc.executor.dispatch.call_queue import CallQueue
@@ -37,12 +38,29 @@ _MAX_RECORDING_SECONDS = 2.0
 """After this time, the jobs so far are submitted, so that hosts work while the rest are packed."""
 
 
-def count_places(backend: Backend, limits: Limits, since: float) -> int:
-    """Return how many jobs with these *limits* run at once on the hosts seen *since* then."""
+def places_by_host(backend: Backend, limits: Limits, since: float) -> list[int]:
+    """Return how many jobs with these *limits* run at once on each host seen *since* then."""
     places = {name: cores // limits.cores for name, cores in backend.host_cores(since).items()}
     if not limits.gpus:
-        return sum(places.values())
-    return sum(min(gpus, places.get(name, gpus)) for name, gpus in backend.host_gpus(since).items())
+        return list(places.values())
+    return [min(gpus, places.get(name, gpus)) for name, gpus in backend.host_gpus(since).items()]
+
+
+def count_places(backend: Backend, limits: Limits, since: float) -> int:
+    return sum(places_by_host(backend, limits, since))
+
+
+def count_usable_cores(backend: Backend, settings: Settings) -> int:
+    """Return how many calls run at once, on the hosts and on a served project's own workers."""
+    since = time.time() - _ACTIVE_HOST_SECONDS
+    return count_places(backend, settings.limits, since) + _count_workers(settings)
+
+
+def _count_workers(settings: Settings) -> int:
+    has_only_clients = settings.boinc_clients and not settings.asks_for_workers
+    if settings.backend != "local" or has_only_clients:
+        return 0
+    return settings.workers // settings.cores
 
 
 class CallGrouper:
@@ -50,7 +68,7 @@ class CallGrouper:
 
     def __init__(self, batch: PoolBatch) -> None:
         self._batch = batch
-        self._cores = 0
+        self._places: list[int] = []
         self._cores_counted_at = 0.0
         self.sizes = self._choose_sizes()
         self._sizes_in_place = InPlaceJobSizes(batch.settings, batch.hosts, self._count_cores)
@@ -87,18 +105,30 @@ class CallGrouper:
         batch = self._batch
         if batch.is_emulated():
             return LocalJobSizes(batch.settings, workers)
-        return JobSizes(batch.settings, batch.hosts, self._count_cores)
+        return JobSizes(batch.settings, batch.hosts, self._count_cores, self._typical_host_cores)
 
     def _count_cores(self) -> int:
         """Return how many jobs the backend's hosts can run at once, or 0 if that is unknown."""
+        return sum(self._current_places())
+
+    def count_usable_cores(self) -> int:
+        return self._count_cores() + _count_workers(self._batch.settings)
+
+    def _typical_host_cores(self) -> float:
+        """Return the size of the host that the average core belongs to."""
+        places = self._current_places()
+        return sum(count**2 for count in places) / max(1, sum(places))
+
+    def _current_places(self) -> list[int]:
         now = time.time()
         pause = _RECOUNT_IN_PLACE_SECONDS if self._batch.runs_in_place else _RECOUNT_SECONDS
         if now >= self._cores_counted_at + pause:
             self._cores_counted_at = now
             with suppress(PyboincError):  # the server of an older lab does not support this query
                 since = now - _ACTIVE_HOST_SECONDS
-                self._cores = count_places(self._batch.backend, self._batch.settings.limits, since)
-        return self._cores
+                limits = self._batch.settings.limits
+                self._places = places_by_host(self._batch.backend, limits, since)
+        return self._places
 
     def add(self, submissions: Sequence[Submission]) -> None:
         """Put each call into the queue of its function."""
@@ -207,8 +237,8 @@ class CallGrouper:
             # A spot check computes one call again, to see whether cached results are still valid.
             # It cannot run now, so the calls that wait for its verdict fail too.
             if any(call.is_spot_check for call in calls):
-                calls += [call for call in queue.matcher.end_check() if call.start()]
-            for call in calls:
+                calls += queue.matcher.end_check()
+            for call in filter(PoolCall.start, calls):
                 call.future.set_exception(copy_error(error))
             return
         for note in archive.notes:

@@ -50,6 +50,9 @@ class CallQueue:
     jobs_need_copy = True
     """Whether the jobs run in forks of the program copy, rather than from a complete archive."""
     runs_in_place = False
+    is_cancellable_in_job = False
+    """Whether a call counts as running only once it is known to have begun.  A local one does as
+    soon as it is in a job, since only a few short jobs are made in advance."""
 
     def __init__(self, function: FunctionSnapshot, earlier: EarlierResults, log: ReviewLog) -> None:
         self._log = log
@@ -91,12 +94,13 @@ class CallQueue:
             if calls and (input_bytes > MAX_INPUT_BYTES or not _may_join(call, calls, max_calls)):
                 break
             self.waiting.popleft()
-            # `start` marks the future as running, or returns False if it is cancelled.  It must be
-            # called even then, because only that tells `concurrent.futures.wait` and
-            # `as_completed` about the cancellation.
-            if (not call.future.done() or call.future.cancelled()) and call.start():
+            if self.admit(call):
                 calls.append(call)
         return calls
+
+    def admit(self, call: PoolCall) -> bool:
+        """Return whether *call* may be given to a job, since the program still waits for it."""
+        return not call.future.done() if self.is_cancellable_in_job else call.start()
 
     def _sort_waiting(self) -> None:
         if not self._is_sorted:
@@ -238,6 +242,8 @@ class CallQueue:
 def _may_join(call: PoolCall, job: Sequence[PoolCall], max_calls: int) -> bool:
     """Whether *call* may be added to *job*, which is the list of calls collected so far."""
     # Calls that the program grouped with `chunksize` have the same `chunk` object; others None.
-    if call.chunk is not job[0].chunk or len(job) >= call.max_calls_in_job:
+    if call.chunk is not job[0].chunk:
+        return False
+    if len(job) >= min(call.max_calls_in_job, job[0].max_calls_in_job):
         return False
     return call.chunk is not None or len(job) < max_calls

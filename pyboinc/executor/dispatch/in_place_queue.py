@@ -51,6 +51,7 @@ class InPlaceQueue(CallQueue):
     """Its jobs are local ones, except that a host runs them, and only while they have a permit."""
 
     runs_in_place = True
+    is_cancellable_in_job = True
 
     def __init__(
         self, function: InPlaceFunction, earlier: EarlierResults, log: ReviewLog, batch: MasterBatch

@@ -41,20 +41,45 @@ class PendingJob:
     """What the backend knows about it, from the arrival of its output until that is examined."""
     held_failure: Failure | None = None
     """Set if it has failed before its function's trial has ended."""
+    has_lost_calls: bool = False
+    """Whether it has calls that are cancelled, or that were given to other jobs."""
+    is_kept: bool = False
+    """Whether Ctrl-C has cancelled some of its calls, so that it goes on for the next run."""
+    is_stopping: bool = False
+    """Whether it has been asked to end after its current call."""
     _logs: dict[Path, CallLogReader] = field(default_factory=dict)  # one for each instance
     _began_at: float | None = None  # when its first call log was noticed
-    _is_stopping: bool = False
     _has_returned_calls: bool = False
 
     @property
     def status(self) -> JobStatus:
         return self.queue.status_of(self.sequence)
 
+    def mark_begun(self, count: int) -> None:
+        """Mark the job's first *count* calls as running, and forget the cancelled ones."""
+        for position, call in list(self.calls.items()):
+            is_wanted = call.start() if position < count else not call.future.cancelled()
+            if not is_wanted:
+                del self.calls[position]
+                self.has_lost_calls = True
+
+    def return_to_queue(self, positions: Iterable[int]) -> None:
+        """Let the calls at these *positions* wait for another job."""
+        for position in list(positions):
+            call = self.calls.pop(position)
+            call.is_reused = False
+            self.queue.enqueue(call)
+
+    @property
+    def logged_position(self) -> int | None:
+        """The position of the call that its log shows to be running; None if it has no log."""
+        return self._count_logged() if self._logs else None
+
     def take_finished(self, logs: Iterable[Path]) -> Iterator[tuple[PoolCall, JobOutput, int]]:
         """Remove and yield each call that is new in *logs*, with an output and its place in it."""
         self._logs = {log: self._logs.get(log) or CallLogReader(log) for log in logs}
         self._began_at = self._began_at or time.monotonic()
-        if not self._is_stopping and time.monotonic() <= self._began_at + _SHORT_JOB_SECONDS:
+        if not self.is_stopping and time.monotonic() <= self._began_at + _SHORT_JOB_SECONDS:
             return
         for reader in self._logs.values():
             first = reader.count
@@ -62,13 +87,15 @@ class PendingJob:
             for position in range(first, reader.count):
                 if call := self.calls.pop(position, None):
                     yield call, output, position - first
+        if call := self.calls.get(self._count_logged()):
+            call.start()
 
     def may_stop_early(self, latest_start: float, min_gain: float) -> bool:
         """Whether the job was running at *latest_start*, and its calls may be taken back.
 
         At its pace so far, they must take *min_gain* seconds.
         """
-        if self._began_at is None or self._began_at > latest_start or self._is_stopping:
+        if self._began_at is None or self._began_at > latest_start or self.is_stopping:
             return False
         call_seconds = (time.monotonic() - self._began_at) / (self._count_logged() + 1)
         if max(0, len(self.calls) - 1) * call_seconds < min_gain:
@@ -78,7 +105,7 @@ class PendingJob:
 
     def request_stop(self, call_logs: CallLogs) -> None:
         """Ask the job to end after its current call."""
-        self._is_stopping = True
+        self.is_stopping = True
         call_logs.request_stop(next(iter(self._logs)))
 
     def _count_logged(self) -> int:
@@ -86,7 +113,7 @@ class PendingJob:
 
     def take_back_calls(self, call_logs: CallLogs) -> None:
         """Once the job is sure to stop, return the calls after its last one to their queue."""
-        if not self._is_stopping or self._has_returned_calls:
+        if not (self.is_stopping and self._logs) or self._has_returned_calls:
             return
         running: int | None = self._count_logged()
         if self.queue.runs_in_place:
@@ -94,8 +121,4 @@ class PendingJob:
         if running is None:
             return
         self._has_returned_calls = True
-        for position in list(self.calls):
-            if position > running:
-                call = self.calls.pop(position)
-                call.is_reused = False
-                self.queue.enqueue(call)
+        self.return_to_queue(position for position in self.calls if position > running)

@@ -4,9 +4,9 @@ A job contains one or more calls, and may be new or left by an earlier run.  Bes
 sequence number, it has an *index*: its position among the jobs that this run has asked for.
 
 When a job ends, each of its calls is either delivered to the program, or returns to its function's
-*queue* to wait for another job.  For example, if one of eight calls crashes its process, they are
-retried in jobs of four, then two, and then one.  Seven futures get their results, and only the call
-that has failed alone raises ``JobsFailed``.
+*queue* to wait for another job.  For example, if a job of eight calls fails, they are retried in
+jobs of four, then two, and then one.  Only a call that has failed alone raises ``JobsFailed``.  If
+a host reports which call has crashed, ``job_control.py`` isolates that one sooner.
 """
 
 from __future__ import annotations
@@ -129,11 +129,32 @@ class PendingJobs:
         """Cancel the jobs of *queue*; their outcomes are not delivered."""
         queue.cancel_trials()
         self._held = [job for job in self._held if job.queue is not queue]
-        sequences = [sequence for sequence, job in self._jobs.items() if job.queue is queue]
-        for sequence in sequences:
-            self._jobs[sequence].calls.clear()
-        self._backend.withdraw(sequences)
-        queue.end_jobs(sequences)
+        self.withdraw([job for job in self._jobs.values() if job.queue is queue])
+
+    def unfinished(self) -> list[PendingJob]:
+        """Return the jobs that may be running, and have not been withdrawn."""
+        jobs = (job for job in self._jobs.values() if not (job.is_cached or job.was_held_back))
+        return [job for job in jobs if job.sequence not in self._failed_jobs]
+
+    def withdraw(self, jobs: list[PendingJob]) -> None:
+        """Cancel the *jobs*, and forget their calls."""
+        for job in jobs:
+            job.calls.clear()
+            self._failed_jobs.add(job.sequence)
+        if jobs:
+            self._backend.withdraw([job.sequence for job in jobs])
+        for queue in {job.queue for job in jobs}:
+            queue.end_jobs([job.sequence for job in jobs if job.queue is queue])
+
+    def stop_early(self, jobs: list[PendingJob]) -> None:
+        """Ask the running *jobs* to end after their current call."""
+        jobs = [job for job in jobs if not job.is_stopping]
+        for job in jobs:
+            if job.queue.runs_in_place:
+                job.request_stop(self._call_logs)
+            job.is_stopping = True
+        if sequences := [job.sequence for job in jobs if not job.queue.runs_in_place]:
+            self._backend.stop_early(sequences)
 
     # Reusing earlier jobs.
 
@@ -159,7 +180,7 @@ class PendingJobs:
         earlier = self._claim(queue, call)
         if earlier is None:
             return queue.matcher.postpone(call)
-        if not call.start():
+        if not queue.admit(call):
             return True
         sequence, position = earlier.call
         is_finished = earlier.result is not None
@@ -271,6 +292,7 @@ class PendingJobs:
 
     def _review_and_deliver(self, job: PendingJob, output: JobOutput) -> bool:
         """Deliver, resend or hold each call of *job*; return whether all are delivered."""
+        job.mark_begun(len(output.results))
         verdicts = {position: self._review(job, output, position) for position in job.calls}
         held = {n: job.calls.pop(n) for n in verdicts if verdicts[n] is CallVerdict.HOLD}
         resent = [job.calls.pop(n) for n in verdicts if verdicts[n] is CallVerdict.RESEND]
@@ -322,9 +344,9 @@ class PendingJobs:
                 else:
                     self.delivered_from_cache += job.is_cached
                     self._delivery.deliver(job.queue, call, output, position)
-            # The job ended before it reached this call, so the call's next job must be smaller.
             else:
-                call.max_calls_in_job = len(output.results) or call.max_calls_in_job
+                if not job.is_stopping:  # it could not reach this call, whose next job is smaller
+                    call.max_calls_in_job = len(output.results) or call.max_calls_in_job
                 self._retry(job.queue, call)
 
     def _resolve_held_back_jobs(self, finished: PendingJob) -> None:
@@ -410,15 +432,15 @@ class PendingJobs:
                 call.has_disagreed = True
                 call.is_reused = False
                 job.queue.enqueue(call)
-            elif len(job.calls) > 1:
-                call.max_calls_in_job = len(job.calls) // 2
+            elif len(job.calls) > 1 or job.has_lost_calls:
+                call.max_calls_in_job = max(1, len(job.calls) // 2)
                 call.chunk = None
                 job.queue.enqueue(call)
             elif call.is_reused:
                 self._retry(job.queue, call)
             elif call.is_spot_check:
                 self._delivery.finish_spot_check(job.queue, None, 0)
-            else:
+            elif call.start():
                 self._private.keep_files_of(sequence)
                 job.queue.forget_checkpoint(call)
                 cause = group_by_cause([failure])[0].text

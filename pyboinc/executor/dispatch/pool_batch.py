@@ -11,11 +11,12 @@ from __future__ import annotations
 import secrets
 import threading
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from subprocess import CompletedProcess
 from typing import Any
 
+from pyboinc.backend_api import Backend
 from pyboinc.backends.finding import backend_name, find_backend
 from pyboinc.errors import ConfigurationError, DirectoryBusy, PyboincError
 from pyboinc.executor import simulation_hooks
@@ -101,17 +102,30 @@ class PoolBatch(MasterBatch):
         return self.runs_in_place
 
     def _do_hosts_share_disk(self) -> bool:
-        settings = self.settings
-        if not settings.lends_computers:
+        if not self.settings.lends_computers:
             return False
         # A function's snapshot depends on the answer, so the batch is not open yet.
-        with closing(JobDirectory(self.directory.path)) as directory, _advising_on_busy():
-            if not self.directory.master_lock.is_held:
+        with self._temporary_backend() as backend:
+            return backend.hosts_share_disk()
+
+    def backend_for_query(self) -> AbstractContextManager[Backend]:
+        """Return a backend that can be asked about its hosts, even before the batch is open."""
+        if self.is_open and self.settings.lends_computers and self.directory.master_lock.is_held:
+            return nullcontext(self.backend)  # closing another would release the computers
+        return self._temporary_backend()
+
+    @contextmanager
+    def _temporary_backend(self) -> Iterator[Backend]:
+        settings = self.settings
+        path = self.directory.path
+        read_only = not settings.lends_computers  # it then waits for no server that is away
+        with closing(JobDirectory(path, read_only=read_only)) as directory, _advising_on_busy():
+            if not (read_only or self.directory.master_lock.is_held):
                 directory.lock(create_new_and_old=False)
                 with suppress(PyboincError):  # opening the batch reports it, or starts afresh
                     directory.load()
             with closing(find_backend(backend_name(settings))(directory, settings)) as backend:
-                return backend.hosts_share_disk()
+                yield backend
 
     def _has_no_quorum(self) -> bool:
         if self.settings.limits.quorum > 1:

@@ -10,21 +10,21 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterator, Mapping
-from concurrent.futures import CancelledError, Future, InvalidStateError
+from concurrent.futures import InvalidStateError
 from concurrent.futures.process import BrokenProcessPool
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from pyboinc.backend_api import Counts
-from pyboinc.errors import Interrupted
-from pyboinc.executor.dispatch.call_grouper import CallGrouper
+from pyboinc.errors import Interrupted, PyboincError
+from pyboinc.executor.dispatch.call_grouper import CallGrouper, count_usable_cores
+from pyboinc.executor.dispatch.call_progress import CallProgress
 from pyboinc.executor.dispatch.inbox import CallInbox
+from pyboinc.executor.dispatch.job_control import JobControl
 from pyboinc.executor.dispatch.pending_jobs import PendingJobs
 from pyboinc.executor.dispatch.pool_batch import PoolBatch
 from pyboinc.executor.dispatch.program_wait import ProgramWait
-from pyboinc.executor.remote.refusals import peek_exception
 from pyboinc.master.batch import WAIT_SECONDS
 from pyboinc.master.caller import Caller
 from pyboinc.master.stall_watch import StallWatch
@@ -69,11 +69,15 @@ class PoolMaster:
 
     def _use_batch(self, batch: PoolBatch) -> None:
         self.batch = batch
-        self._grouper = CallGrouper(batch)
+        self._use_new_grouper()
         self._retries_seen = 0
         self._reported_calls = 0
         self._cached_before_phase = 0
         self._phase_of_first_report: dict[frozenset[str], int] = {}  # by the functions' names
+
+    def _use_new_grouper(self) -> None:
+        self._grouper = CallGrouper(self.batch)
+        self._control = JobControl(self.batch, self._grouper)
 
     def _replace_batch(self, batch: PoolBatch) -> None:
         self.batch.close()
@@ -86,7 +90,7 @@ class PoolMaster:
         other = PoolBatch(batch.directory.path, arguments, batch.caller, self)
         if batch.phase and batch.directory.spool:
             batch.adopt_settings(other)
-            self._grouper = CallGrouper(batch)
+            self._use_new_grouper()
         else:
             self._replace_batch(other)
 
@@ -97,6 +101,14 @@ class PoolMaster:
     @property
     def has_local_jobs(self) -> bool:
         return self._grouper.has_local_jobs
+
+    def count_hosts_cores(self) -> int:
+        """In any thread: return how many calls the hosts can make at once; 0 if that is unknown."""
+        if not self.batch.sends_jobs():
+            return 0
+        with self.busy_lock, suppress(PyboincError), self.batch.backend_for_query() as backend:
+            return count_usable_cores(backend, self.batch.settings)
+        return 0
 
     def report_if_results_are_files(self, error: BaseException) -> None:
         """Show why calls fail, since a program that only wants their files reads no results."""
@@ -148,6 +160,7 @@ class PoolMaster:
                 if not batch.handle_due_outcomes(batch.jobs.handle_outcome):
                     self._wait_for_jobs()
                 self._follow_running_jobs()
+                self._follow_jobs_on_hosts()
             self._report_reuse()
             batch.show_final_counts()
 
@@ -273,6 +286,15 @@ class PoolMaster:
         self._jobs.deliver_finished_calls()
         self._jobs.take_back_calls(sizes.seconds_until_split(len(self._jobs)), sizes.min_gain)
 
+    def _follow_jobs_on_hosts(self) -> None:
+        if self._grouper.sizes.are_local:
+            return
+        progress = self.progress
+        if progress.take_cancellations():
+            is_interrupted = progress.is_interrupted or self.batch.has_ctrl_c()
+            self._control.drop_cancelled_calls(is_interrupted or self.batch.must_stop)
+        self._control.poll()
+
     def _wait_for_trial(self) -> None:
         self._waited_for_trial += _TRIAL_POLL_SECONDS
         if self._waited_for_trial > _LONG_CHECK_SECONDS:
@@ -340,65 +362,3 @@ class PoolMaster:
             counts = replace(counts, total=counts.total + upcoming, queued=counts.queued + upcoming)
         cached = jobs.delivered_from_cache - self._cached_before_phase
         batch.display.show(counts, counts.done + counts.failed, cached)
-
-
-class CallProgress:
-    """Counts the calls of one busy period, such as a notebook's cell, for the progress display."""
-
-    def __init__(self) -> None:
-        self.unfinished: set[Future[Any]] = set()
-        self._initial_counts: Counts | None = None
-        self._submitted = 0
-        self.cancelled = 0
-        self._failed = 0
-
-    def add(self, future: Future[Any]) -> None:
-        self._submitted += 1
-        self.unfinished.add(future)
-        future.add_done_callback(self._on_done)
-
-    def add_cancelled(self, count: int) -> None:
-        """Count calls that the program gave up before it had submitted them."""
-        self._submitted += count
-        self.cancelled += count
-
-    def _on_done(self, future: Future[Any]) -> None:
-        """Count a finished future; runs in the program's thread if the program cancels it."""
-        self.unfinished.discard(future)
-        try:
-            error = peek_exception(future)
-        except CancelledError as cancellation:
-            error = cancellation
-        if type(error) in (CancelledError, BrokenProcessPool):  # the latter after a termination
-            self.cancelled += 1
-        elif error is not None:
-            self._failed += 1
-
-    def finished_and_total(self) -> tuple[int, int]:
-        total = self._submitted - self.cancelled
-        return total - len(self.unfinished), total
-
-    def counts(self, jobs: Counts, job_sizes: list[int], has_history: bool) -> Counts:
-        """Convert the backend's counts of *jobs* to calls, given the sizes of unfinished jobs.
-
-        *has_history* means that the backend has run jobs before this busy period.  Its totals of
-        retries and backup instances then include those jobs, so the totals that this method saw
-        first are subtracted.
-        """
-        if self._initial_counts is None:
-            self._initial_counts = jobs if has_history else Counts()
-        calls_per_job = sum(job_sizes) / max(1, len(job_sizes))
-        running = min(sum(job_sizes), jobs.running)  # a job runs one call at a time
-        finished, total = self.finished_and_total()
-        return Counts(
-            total=total,
-            queued=len(self.unfinished) - running,
-            running=running,
-            done=finished - self._failed,
-            failed=self._failed,
-            retries=max(0, jobs.retries - self._initial_counts.retries),
-            backups=max(0, jobs.backups - self._initial_counts.backups),
-            capacity=jobs.capacity and jobs.capacity * calls_per_job,
-            partial=jobs.partial * calls_per_job,
-            pace=jobs.pace * calls_per_job,
-        )

@@ -72,6 +72,8 @@ class RemoteCallQueue(CallQueue):
         self._earlier = earlier
         self._batch = batch
         self._has_told_of_rejection = False
+        # A simulation must not depend on when the program's thread cancels a call.
+        self.is_cancellable_in_job = not batch.hosts().are_simulated
 
         settings = batch.settings
         builder = ArchiveBuilder(

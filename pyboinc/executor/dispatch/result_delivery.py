@@ -44,6 +44,8 @@ class ResultDelivery:
         if call.is_spot_check:
             self.finish_spot_check(queue, output, position)
             return
+        if not call.start():
+            return
         if not call.is_reused:
             self._warn_of_repeated_update(queue, output, position)
         if self._batch.settings.outputs:

@@ -23,10 +23,11 @@ from pyboinc.config import PoolSize
 from pyboinc.config.limits import GPU_LIMITS
 from pyboinc.errors import ConfigurationError, Interrupted, PyboincError
 from pyboinc.executor.ctrl_c import CTRL_C
+from pyboinc.executor.dispatch.call_progress import CallProgress
 from pyboinc.executor.dispatch.call_replay import SLOT_VARIABLE, PoolReplay
 from pyboinc.executor.dispatch.inbox import AbandonedPool, Announcement, CallInbox, Submission
 from pyboinc.executor.dispatch.pool_batch import PoolBatch
-from pyboinc.executor.dispatch.pool_master import CallProgress, PoolMaster
+from pyboinc.executor.dispatch.pool_master import PoolMaster
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.local.program_copy import MASTER_THREAD_NAME
 from pyboinc.executor.remote.refusals import Refusals, copy_error, report_at_exit
@@ -182,7 +183,17 @@ class Session:
         return sys.exc_info()[1] is None or not self._has_interrupted_calls()
 
     def _has_interrupted_calls(self) -> bool:
-        return self.has_ctrl_c() and bool(self._progress.unfinished or self._inbox.futures())
+        return (self.has_ctrl_c() and self._has_unfinished_calls) or self.has_only_kept_jobs
+
+    @property
+    def _has_unfinished_calls(self) -> bool:
+        return bool(self._progress.unfinished or self._inbox.futures())
+
+    @property
+    def has_only_kept_jobs(self) -> bool:
+        """Whether the master may be waiting only for calls that were cancelled after Ctrl-C."""
+        is_busy = self._thread is not None and self.has_cancelled_calls
+        return is_busy and not self._has_unfinished_calls and self.has_ctrl_c()
 
     def submit(self, submissions: Sequence[Submission]) -> None:
         if self.replay:

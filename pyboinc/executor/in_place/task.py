@@ -25,6 +25,7 @@ from pyboinc.executor.local.finished_calls import CallLogs
 from pyboinc.jobdir.paths import STATE_DIRECTORY, JobPaths
 from pyboinc.slave.boinc_api import Task
 from pyboinc.slave.cores import variables_for
+from pyboinc.slave.stdout import TAIL_FILE
 from pyboinc.system import lifetimes, process_table
 from pyboinc.worker import host_variables, processes
 from pyboinc.worker.slots import read_printed
@@ -124,6 +125,7 @@ class _Supervisor:
         self._lease = lease
         self._has_ended = threading.Event()
         self._is_lost = False
+        self._printed = b""
 
     def run(self, permit: Permit, instance: str, call_logs: CallLogs) -> int:
         """Return the worker's exit status, or raise ``LeaseLost``."""
@@ -184,6 +186,9 @@ class _Supervisor:
         task = self._task
         with suppress(FileNotFoundError):
             task.report_progress(float((self._slot / slave.FRACTION_DONE).read_bytes().split()[0]))
+        if task.status_seconds and (printed := read_printed(str(self._slot))) != self._printed:
+            self._printed = printed
+            Path(task.slot, TAIL_FILE).write_bytes(printed)
         with suppress(FileNotFoundError), task.critical:
             os.replace(self._slot / slave.TRICKLE_UP, Path(task.slot, slave.TRICKLE_UP))
             task.report_trickle_up()

@@ -6,10 +6,12 @@ in how the commands reach it, and in who computes the jobs.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 
-from pyboinc.batch_database.records import BatchLimits
+from pyboinc.batch_database.attempts_from_rows import find_running_slot
+from pyboinc.batch_database.records import BatchLimits, workunit_id
 from pyboinc.batch_database.store import Store
 from pyboinc.config.limits import Limits
 from pyboinc.errors import PyboincError
@@ -18,11 +20,13 @@ from pyboinc.filesystem.disk import AppendLog
 from pyboinc.jobdir import locks
 from pyboinc.jobdir.paths import JobPaths
 from pyboinc.jobdir.spool import read_calls
+from pyboinc.project import ServerState
 from pyboinc.server.batch import reruns
 from pyboinc.server.batch.job_maker import JobMaker, LimitHooks
 from pyboinc.server.batch.jobs import BatchJobs
 from pyboinc.server.batch.submission import Submission
 from pyboinc.server.batch.uploads import Uploads
+from pyboinc.slave.current_call import STOP_FILE
 from pyboinc.validation.output_rules import ValidatorProtocol
 
 
@@ -127,6 +131,18 @@ class BatchEngine:
         """Cancel the unfinished jobs among *sequences* (default: all), and return their IDs."""
         self._make_all_jobs()
         return self.jobs.cancel(sequences)
+
+    def stop_early(self, sequences: Collection[int]) -> None:
+        """Ask the running instances of these jobs to end after their current call."""
+        jobs = self.jobs
+        for sequence in filter(range(jobs.tally.total).__contains__, sequences):
+            job = jobs.peek_job(workunit_id(jobs.batch, sequence))
+            for result in job.results:
+                if slot := find_running_slot(job, result, str(self.paths.server.slots)):
+                    with suppress(OSError):  # the job then makes all its calls
+                        os.mkdir(f"{slot}/{STOP_FILE}")  # unlike open(), this follows no link
+                elif result.server_state == ServerState.IN_PROGRESS:
+                    jobs.unsent_stops.add(result.name)
 
     def _make_all_jobs(self) -> None:
         """Create and commit the jobs of all queued calls, because a command may refer to them."""

@@ -92,6 +92,9 @@ class BatchJobs:
         self.memory_reservation = MemoryReservation(store, batch, self.first_errors)
         self.undecided: dict[int, Undecided] = {}
         """The jobs, by ID, whose outputs a lab has sent to the master to be compared."""
+        self.unsent_stops: set[str] = set()
+        """The instances at BOINC clients, by name, that have yet to be asked to stop early."""
+        self._unsaved: set[tuple[int, int]] = set()  # by job ID and instance
         self._jobs: dict[int, StoredJob] = {}  # a cache, by ID
         now = max(store.time_of_last_commit(), time.time())
         self._clock_offset = now - time.clock_gettime(_CLOCK)
@@ -169,6 +172,17 @@ class BatchJobs:
         job.executions[len(job.results)] = InstanceExecution(is_backup=1)
         self.tally.backups += 1
         self._update(job, *policy.add_backup(job.workunit, job.results))
+
+    def save_later(self, result: Result) -> None:
+        """Note a change to a running instance that is not worth a commit of its own."""
+        self._unsaved.add((result.workunit, result.instance))
+
+    def stage_unsaved(self) -> None:
+        while self._unsaved:
+            job_id, instance = self._unsaved.pop()
+            job = self.peek_job(job_id)
+            if job.results[instance].server_state == ServerState.IN_PROGRESS:
+                self.store.stage_result(job, instance)
 
     def set_capacity(self, jobs_per_second: float | None) -> None:
         """Store how many jobs per second the active hosts could do, for other processes to read."""

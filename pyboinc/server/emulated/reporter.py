@@ -38,6 +38,7 @@ from pyboinc.server.batch.jobs import BatchJobs
 from pyboinc.server.emulated.end_report import exit_status, stderr_to_store
 from pyboinc.server.emulated.hosts import InstancePlan
 from pyboinc.server.emulated.rounds import Event, Rounds
+from pyboinc.slave import current_call
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.worker import EndedInstance
 
@@ -138,6 +139,8 @@ class Reporter:
         # arrives, this instance runs again, and must not go back to a slot that is no longer its
         # own.
         execution.slot = None
+        if ended.exit_status or ended.reason:
+            execution.current_call = current_call.read(started.request.slot)
         jobs.store.stage_result(job, started.instance)
         if ended.exit_status or ended.reason:
             cause = cause_of_end(execution.stderr, ended.exit_status, ended.signal)

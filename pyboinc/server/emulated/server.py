@@ -12,6 +12,7 @@ sends a command, and waits for its acknowledgement before it sends the next:
     {"start": true}              let the emulated hosts work
     {"reissue": [17], "unless_there": true}     run job 17 again, if its outcome is missing
     {"withdraw": [17]}           cancel job 17
+    {"stop_early": [17]}         let that job of a pool end after its current call
     {"cancel": true}             cancel all jobs
 
 Two more commands are answered with "paused" and "resumed" instead, unless the server exits:
@@ -235,6 +236,8 @@ class EmulatorServer:
                 self._start_hosts()
             case {"reissue": sequences, "unless_there": only_if_lost}:
                 self._engine.reissue(sequences, only_if_lost)
+            case {"stop_early": sequences}:
+                self._engine.stop_early(sequences)
             case {"withdraw": sequences}:
                 self._cancel(sequences)
             case {"cancel": True}:

@@ -97,6 +97,7 @@ class BatchDispatcher:
         """
         self._held_results.expire_overdue()
         self.phases.review()
+        self._jobs.stage_unsaved()
         self.explainer.review(self._has_workers)
         self._jobs.settle_compared_jobs()
         if self._jobs.now() >= self._counted_at + self._project.survey_seconds:

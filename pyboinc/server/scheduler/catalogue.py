@@ -100,11 +100,12 @@ class Catalogue:
     def version_of_script(
         self, app: str, script: bytes, number: int = _FIRST_VERSION
     ) -> OfferedVersion:
-        """Return an app version without a platform, whose only file is *script*."""
+        """Return an app version without a platform, whose only file is from ``make_script``."""
         file = self._store_file(f"pyboinc_{_short_digest(script)}", script)
         signature = self.code_sign_key.sign(script)  # clients check this instead of the MD5
         program = replace(file, md5="", signature=signature, executable=True)
-        return OfferedVersion(app, number, "", (program,), key_id(self._archive_signer.public_key))
+        key = key_id(self._archive_signer.public_key)
+        return OfferedVersion(app, number, "", (program,), key, supports_inline_input=True)
 
     def _add_built_file(self, directory: Path, file: DownloadFile) -> DownloadFile:
         """Make an immutable copy of a built *file* in *directory*; return it with its signature."""

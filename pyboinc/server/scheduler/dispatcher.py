@@ -149,7 +149,7 @@ class Dispatcher:
         activity.is_shared = request.resource_share < 1
         activity.due_at = now + request_interval(request.resource_share)
         for trickle in request.trickles:
-            if task := activity.tasks.get(trickle.task):
+            if trickle.is_from_job and (task := activity.tasks.get(trickle.task)):
                 task.advanced_at = now
         waiting = []
         for position, (job, result) in enumerate(self._results_to_compute(host)):

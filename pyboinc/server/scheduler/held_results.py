@@ -84,11 +84,14 @@ class HeldResults:
                 row.workunit,
                 row.sent_time or 0.0,
                 slot=None,
-                phase=job.executions[row.instance].phase,
+                phase=execution.phase,
                 host=host,
+                fraction=execution.fraction,
+                fraction_rate=execution.fraction_rate,
             )
             for host in self._by_host
             for job, row in self.in_progress_at(host)
+            for execution in [job.executions[row.instance]]
         ]
 
     def detach(self, host: Host) -> None:

@@ -15,8 +15,10 @@ from xml.sax.saxutils import escape
 
 from pyboinc.config.limits import Limits
 from pyboinc.project import AbortRequest
+from pyboinc.slave.current_call import STOP_TIME
 from pyboinc.slave.gpus import GPU_MEMORY_FILE_PREFIX, GPU_TYPE, NO_GPU_FILE
 from pyboinc.slave.memory_use import LIMIT_FILE_PREFIX
+from pyboinc.slave.status_reports import INTERVAL_FILE_PREFIX
 
 FLOPS = 1e9
 """The CPU speed assumed in estimates; also BOINC's default for a CPU without benchmarks."""
@@ -69,6 +71,7 @@ class OfferedVersion:
     supports_files_and_cores: bool = True
     supports_gpus: bool = True
     supports_programs: bool = True
+    supports_inline_input: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +105,14 @@ class Assignment:
     """Whether the task must see no GPU unless its limits ask for one."""
     max_memory: float = 0.0
     """The bytes that the task may use, if that is more than its limits reserve."""
+    status_seconds: int = 0
+    """The interval at which the task is to send status reports; 0 for none."""
+    command_line: str = ""
+    """If given, it holds the job's input, in place of the last of *inputs*."""
+
+    @property
+    def downloads(self) -> tuple[DownloadFile, ...]:
+        return self.inputs[:-1] if self.command_line else self.inputs
 
 
 @dataclass(slots=True)
@@ -122,6 +133,8 @@ class SchedulerReply:
     received_results: list[str] = field(default_factory=list)
     """Acknowledges reported results by name, so that the client can forget them."""
     aborts: dict[str, AbortRequest] = field(default_factory=dict)  # by the result's name
+    early_stops: list[str] = field(default_factory=list)
+    """The results, by name, that are to end after their current call."""
     messages: list[tuple[str, str]] = field(default_factory=list)
     """Messages for the client to display, as (priority, text); priority is "low" or "notice"."""
     unneeded_files: list[str] = field(default_factory=list)
@@ -171,6 +184,8 @@ def _reply_lines(reply: SchedulerReply) -> Iterator[str]:
     for name, abort in reply.aborts.items():
         if abort is not AbortRequest.NONE:
             yield block(_ABORT_ELEMENTS[abort], tag("name", name))
+    for name in reply.early_stops:
+        yield block("trickle_down", tag("result_name", name), tag("time", STOP_TIME), "stop")
     if reply.has_received_trickles:
         yield "<message_ack/>"
     if reply.code_sign_key:
@@ -204,7 +219,7 @@ def _work_lines(assignments: list[Assignment], project_url: str) -> Iterator[str
     files = {
         file.name: (file, batch_url)
         for assignment, batch_url in zip(assignments, batch_urls, strict=True)
-        for file in (*assignment.app_version.files, *assignment.inputs)
+        for file in (*assignment.app_version.files, *assignment.downloads)
     }
     for file, batch_url in files.values():
         yield _download_file(file, batch_url)
@@ -280,14 +295,17 @@ def _workunit(assignment: Assignment) -> str:
         markers.append(f"{GPU_MEMORY_FILE_PREFIX}{ceil(assignment.limits.gpu_memory)}")
     if assignment.max_memory > assignment.limits.memory:
         markers.append(f"{LIMIT_FILE_PREFIX}{ceil(assignment.max_memory)}")
+    if assignment.status_seconds:
+        markers.append(f"{INTERVAL_FILE_PREFIX}{assignment.status_seconds}")
     return block(
         "workunit",
         tag("name", assignment.result_name),
         tag("app_name", assignment.app_version.app),
         *(tag(name, f"{columns[name]:.1f}") for name in resource_limits),
-        *(_file_reference(file.name, file.open_name) for file in assignment.inputs),
-        # Only a marker's name matters, so a second link to the input saves a download.
-        *(_file_reference(assignment.inputs[-1].name, marker) for marker in markers),
+        tag("command_line", assignment.command_line) if assignment.command_line else None,
+        *(_file_reference(file.name, file.open_name) for file in assignment.downloads),
+        # Only a marker's name matters, so a second link to a file saves a download.
+        *(_file_reference(assignment.downloads[-1].name, marker) for marker in markers),
     )
 
 

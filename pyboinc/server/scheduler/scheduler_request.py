@@ -40,6 +40,7 @@ from pyboinc.server.scheduler.tag_scanner import (
     scan,
 )
 from pyboinc.slave.seal import Seal
+from pyboinc.slave.status_reports import OUTPUT_VARIETY, STATUS_VARIETY
 
 MAX_REQUEST_SIZE = 10_000_000  # bytes
 MAX_ELEMENTS = 10_000  # of each kind in one request: finished tasks, unfinished tasks, trickles
@@ -193,6 +194,16 @@ class ReportedTrickle:
     task: str
     text: str
     time: float = 0.0
+
+    def content_if(self, variety: str) -> str | None:
+        """Return what follows the first line, if that labels it as one of this *variety*."""
+        label, _, content = self.text.partition("\n")
+        return content if label.strip() == f"<variety>{variety}</variety>" else None
+
+    @property
+    def is_from_job(self) -> bool:
+        """Whether the user's code has sent it, rather than PyBOINC."""
+        return all(self.content_if(each) is None for each in (STATUS_VARIETY, OUTPUT_VARIETY))
 
 
 class Uptime(NamedTuple):

@@ -15,7 +15,11 @@ from __future__ import annotations
 
 import json
 import os
+from binascii import a2b_base64
 from collections.abc import Collection
+from functools import partial
+from hashlib import md5
+from operator import attrgetter
 
 from pyboinc.backend_api.causes import cause_of_end
 from pyboinc.backend_api.client_stderr import LIMITS_BY_EXIT_STATUS
@@ -41,7 +45,12 @@ from pyboinc.server.batch.uploads import has_md5
 from pyboinc.server.scheduler.accounts_and_hosts import Account, Host
 from pyboinc.server.scheduler.batch_dispatcher import BatchDispatcher
 from pyboinc.server.scheduler.scheduler_reply import OfferedVersion, SchedulerReply
-from pyboinc.server.scheduler.scheduler_request import FinishedTask, SchedulerRequest, sealed_task
+from pyboinc.server.scheduler.scheduler_request import (
+    FinishedTask,
+    ReportedTrickle,
+    SchedulerRequest,
+    sealed_task,
+)
 from pyboinc.server.scheduler.served_project import (
     OUTPUT_SUFFIX,
     SEALED_SUFFIX,
@@ -51,6 +60,7 @@ from pyboinc.server.scheduler.served_project import (
 from pyboinc.server.scheduler.upload_handler import IncomingUploads
 from pyboinc.slave.raised_calls import RaisedCalls
 from pyboinc.slave.seal import MAX_SEALED_BYTES, Seal
+from pyboinc.slave.status_reports import OUTPUT_VARIETY, STATUS_VARIETY
 
 MAX_RESULTS_PER_REPLY = 50
 
@@ -127,6 +137,8 @@ class Scheduler:
             return []
         for name in request.unfinished_tasks:
             reply.aborts[name] = self._abort_request(host, name)
+        reply.early_stops += sorted(self._jobs.unsent_stops.intersection(request.unfinished_tasks))
+        self._jobs.unsent_stops.difference_update(reply.early_stops)
         return self._lost_results(host, {*request.unfinished_tasks, *reply.received_results})
 
     def _detach_lost_tasks(self, account: Account, host: Host, request: SchedulerRequest) -> None:
@@ -140,18 +152,43 @@ class Scheduler:
     # Reports.  Clients are untrusted, so each may report only the results of its own account.
 
     def _record_reports(self, host: Host, request: SchedulerRequest, reply: SchedulerReply) -> None:
+        for trickle in sorted(request.trickles, key=attrgetter("time")):
+            if result := self._project.find_result_of(host, trickle.task):
+                self._record_trickle(host, result, trickle)
+            reply.has_received_trickles = True
         for task in request.finished_tasks:
             job = self._record_end(host, task)
             if job is not None and _has_failed(task):
                 self._dispatcher.faults.note_failure(host, job, task.stderr, request)
             reply.received_results.append(task.name)
-        for trickle in request.trickles:
-            if result := self._project.find_result_of(host, trickle.task):
-                parsed = trickles.parse(result.instance, trickle.time, trickle.text)
-                trickles.stage(self._jobs.store, result.workunit, parsed)
-            reply.has_received_trickles = True
 
-    def record_sealed(self, file_name: str, md5: str) -> None:
+    def _record_trickle(self, host: Host, result: Result, trickle: ReportedTrickle) -> None:
+        if trickle.is_from_job:
+            parsed = trickles.parse(result.instance, trickle.time, trickle.text)
+            trickles.stage(self._jobs.store, result.workunit, parsed)
+        elif result.host != host.name:  # all of a lab's computers have one account
+            return
+        elif (report := trickle.content_if(STATUS_VARIETY)) is not None:
+            self._project.statuses.record(result, report)
+        elif may_be_reported(result):
+            self._record_trickled_output(host, result, trickle.content_if(OUTPUT_VARIETY) or "")
+
+    def _record_trickled_output(self, host: Host, result: Result, encoded: str) -> None:
+        """Take a sealed output from a message.  If that fails, its upload will follow."""
+        name = result.name + SEALED_SUFFIX
+        try:
+            data = a2b_base64(encoded)
+            seal = Seal.at_end_of(data)
+            is_being_uploaded = name in self._incoming.names()
+            if seal is None or is_being_uploaded or not self._incoming.reserve(name, len(data)):
+                return
+            self._incoming.write(name, 0, data)
+        except (ValueError, OSError):
+            return
+        digest = md5(data, usedforsecurity=False).hexdigest()
+        self._record_end(host, sealed_task(result.name, seal, {name: digest}))
+
+    def record_sealed(self, file_name: str, digest: str) -> None:
         """Record the success of the task whose sealed output has just been uploaded.
 
         The client's report, which follows seconds later, is then only acknowledged.  The upload's
@@ -161,7 +198,7 @@ class Scheduler:
         host = self._registry.host_named(result.host) if result else None
         seal = _read_seal(self._incoming.path(file_name))
         if result and host and seal:
-            self._record_end(host, sealed_task(result.name, seal, {file_name: md5}))
+            self._record_end(host, sealed_task(result.name, seal, {file_name: digest}))
             self._dispatcher.phases.update(host.name, has_task_ended=True)
 
     def _record_end(self, host: Host, task: FinishedTask) -> StoredJob | None:
@@ -255,10 +292,9 @@ class Scheduler:
         self, host: Host, request: SchedulerRequest, lost: list[JobResult], reply: SchedulerReply
     ) -> None:
         version = self._project.catalogue.version_for(request.platforms)
-        wants_work = request.work_seconds > 0
         if version is not None:
-            self._assign_work(host, version, lost, wants_work, reply)
-        elif wants_work:
+            self._assign_work(host, version, lost, request, reply)
+        elif request.work_seconds:
             reply.refuse(
                 f"This project doesn't support computers of type {host.platform or 'unknown'}: it "
                 "has no app version for them; pyboinc build makes one",
@@ -272,7 +308,7 @@ class Scheduler:
         host: Host,
         version: OfferedVersion,
         lost: list[JobResult],
-        wants_work: bool,
+        request: SchedulerRequest,
         reply: SchedulerReply,
     ) -> None:
         """Add to *reply* the *lost* results, and as many new ones as the host may get."""
@@ -281,11 +317,14 @@ class Scheduler:
         resent = sendable[:MAX_RESULTS_PER_REPLY]
         room = MAX_RESULTS_PER_REPLY - len(resent)
         new = self._dispatcher.send(host, version, room)
-        if wants_work and not new:
+        if request.work_seconds and not new:
             reply.messages.append(("low", "No work available"))
-        reply.assignments = [
-            self._project.make_assignment(job, result, version) for job, result in resent + new
-        ]
+        assign = partial(
+            self._project.make_assignment,
+            request_seconds=request_interval(request.resource_share),
+            is_stock_client=not self._registry.accounts[host.account].is_managed,
+        )
+        reply.assignments = [assign(job, result, version) for job, result in resent + new]
         self._dispatcher.phases.update(host.name)
 
     def _abort_request(self, host: Host, task_name: str) -> AbortRequest:

@@ -27,6 +27,7 @@ from pyboinc.filesystem.disk import AppendLog
 from pyboinc.jobdir.archive_store import ArchiveStore
 from pyboinc.jobdir.paths import JobPaths
 from pyboinc.project import Outcome, Result, ServerState
+from pyboinc.project.policy import REQUEST_SECONDS
 from pyboinc.server.addresses import Address
 from pyboinc.server.batch.jobs import BatchJobs
 from pyboinc.server.scheduler import keys
@@ -43,7 +44,8 @@ from pyboinc.server.scheduler.scheduler_reply import (
     OfferedVersion,
     OutputFile,
 )
-from pyboinc.slave import OUTPUT
+from pyboinc.server.scheduler.task_statuses import TaskStatuses
+from pyboinc.slave import INPUT, OUTPUT, inline_input
 from pyboinc.slave.large_files import STORED_NAME_PREFIX
 from pyboinc.slave.seal import MAX_SEALED_BYTES, SEALED_OUTPUT
 
@@ -115,6 +117,7 @@ class ServedProject:
         self.registry = HostRegistry(jobs.store, jobs.now, lab_hosts)
         self.held_results = HeldResults(jobs)
         self.host_limits = HostLimits(jobs)
+        self.statuses = TaskStatuses(jobs, self.registry)
         self.declined = DeclinedJobs(jobs, ArchiveStore(JobPaths(directory).archives))
         self.large_files = LargeDownloads(jobs, directory)
         self.refused_uploads: dict[str, float] = {}
@@ -202,9 +205,21 @@ class ServedProject:
     # Describing a job to a client.
 
     def make_assignment(
-        self, job: StoredJob, result: Result, version: OfferedVersion, environment: WheelFiles = ()
+        self,
+        job: StoredJob,
+        result: Result,
+        version: OfferedVersion,
+        environment: WheelFiles = (),
+        *,
+        request_seconds: float = REQUEST_SECONDS,
+        is_stock_client: bool = False,
     ) -> Assignment:
-        """Describe *result* for a client that runs the app *version*."""
+        """Describe *result* for a client that runs the app *version*.
+
+        It makes a request every *request_seconds*.  Only one that *is_stock_client* gets a small
+        input in the command line: those that PyBOINC starts make many downloads at once, and may
+        share their computer with strangers.
+        """
         digest = self.jobs.archive_digest(job)
         if job.details.gpus and (warning := self.catalogue.gpu_warning(digest, version.platform)):
             self.jobs.first_errors.note(NOTE, warning)
@@ -215,8 +230,8 @@ class ServedProject:
         seconds = job.executions[result.instance].estimate or estimated_seconds(job)
         allowed = self.host_limits.for_task(result.host or "", job)
         inputs = *self.job_files(job, version, environment), self._input_file(job)
-        self._expect_downloads(result, inputs, version)
-        return Assignment(
+        may_inline = is_stock_client and version.supports_inline_input
+        assignment = Assignment(
             result_name=result.name,
             deadline=result.report_deadline,
             inputs=inputs,
@@ -235,15 +250,26 @@ class ServedProject:
             app_version=version,
             are_gpus_reserved=self.jobs.has_gpu_jobs,
             max_memory=allowed.memory,
+            status_seconds=self.statuses.interval(request_seconds),
+            command_line=self._inline_input(job) if may_inline else "",
         )
+        self._expect_downloads(result, assignment.downloads, version)
+        return assignment
+
+    def _inline_input(self, job: StoredJob) -> str:
+        if job.details.size > inline_input.MAX_INPUT_BYTES:
+            return ""
+        return inline_input.as_command_line(job.details.read_input(self._spool))
 
     def _expect_downloads(
         self, result: Result, inputs: Sequence[DownloadFile], version: OfferedVersion
     ) -> None:
         if transfers := self.held_results.transfers.get(result.name):
             transfers.downloads = frozenset(file.name for file in (*inputs, *version.files))
-        large = (file for file in inputs if file.name.startswith(STORED_NAME_PREFIX))
-        self.unfetched_files.update(file.name for file in (*large, inputs[-1]) if not file.sticky)
+        for file in inputs:
+            is_of_job = file.name.startswith(STORED_NAME_PREFIX) or file.open_name == INPUT
+            if is_of_job and not file.sticky:
+                self.unfetched_files.add(file.name)
 
     def is_downloading(self, result: Result, incomplete_files: Set[str]) -> bool:
         """Whether a held *result* lacks a file; a client reports only sticky ones itself."""
@@ -293,7 +319,7 @@ class ServedProject:
             f"download/{self.transfer_secret.input_token(name)}/{name}",
             size=job.details.size,
             md5=job.details.input_md5(self._spool),
-            open_name="in",
+            open_name=INPUT,
         )
 
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from pyboinc.backend_api.attempts import Phase
 from pyboinc.batch_database.processors import Processor, running_positions
 from pyboinc.batch_database.records import StoredJob
-from pyboinc.project import Result, ServerState
+from pyboinc.project import Result
 from pyboinc.server.scheduler.activity import HostActivity
 from pyboinc.server.scheduler.served_project import ServedProject
 
@@ -27,7 +27,6 @@ class TaskPhases:
         self._jobs = project.jobs
         self._activities = activities
         self._silent: set[str] = set()
-        self._unsaved: set[tuple[int, int]] = set()  # by job ID and instance
 
     def update(self, host: str, has_task_ended: bool = False) -> None:
         """Call this after a request of *host*, and when a task has ended between two."""
@@ -51,7 +50,7 @@ class TaskPhases:
             self._set(job, result, phase)
 
     def review(self) -> None:
-        """Notice the hosts that have fallen silent, and stage all changes in one transaction."""
+        """Notice the hosts that have fallen silent."""
         now = self._jobs.now()
         activities = self._activities[Processor.CORE]
         for host in self._project.held_results.holders() - self._silent:
@@ -60,11 +59,6 @@ class TaskPhases:
                 for job, result in self._project.held_results.in_progress_at(host):
                     if job.executions[result.instance].phase != Phase.UPLOADING:
                         self._set(job, result, Phase.SILENT)
-        while self._unsaved:
-            job_id, instance = self._unsaved.pop()
-            job = self._jobs.peek_job(job_id)
-            if job.results[instance].server_state == ServerState.IN_PROGRESS:
-                self._jobs.store.stage_result(job, instance)
 
     def _phase_of(self, result: Result, activity: HostActivity, is_presumed_to_run: bool) -> Phase:
         task = activity.tasks[result.name]
@@ -82,4 +76,4 @@ class TaskPhases:
         execution.phase = phase.value
         if phase is Phase.RUNNING and not execution.started_at:
             execution.started_at = self._jobs.now()
-        self._unsaved.add((job.workunit.id, result.instance))
+        self._jobs.save_later(result)

@@ -162,11 +162,14 @@ class JobQueries:
         # `job.results` are the job's instances, which BOINC calls results.
         slots = [find_running_slot(job, result, self._slots_directory) for result in job.results]
         reports = filter(None, map(running_progress.read_progress, slots))
+        fractions = [report.fraction for report in reports]
+        running = (each for each in instances if each.outcome == IN_PROGRESS)
+        fractions += [job.executions[each.instance].fraction for each in running]
         details = {
             "input": texts.input,
             "output": texts.output,
             "calls": texts.calls,
-            "fraction": max((report.fraction for report in reports), default=0.0),
+            "fraction": max(fractions, default=0.0),
             "quorum": job.workunit.min_quorum,
             "delay_bound": job.workunit.delay_bound,
             "input_bytes": job.details.size,

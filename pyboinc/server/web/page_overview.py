@@ -107,7 +107,7 @@ class Overview:
         for instance in sorted(running, key=lambda instance: instance.sent_time):
             job_id = instance.job_id
             sent_times.setdefault(job_id, instance.sent_time)
-            if progress := running_progress.read_progress(instance.slot):
+            if progress := instance.progress():
                 fractions[job_id] = max(fractions.get(job_id, 0.0), progress.fraction)
         # Jobs that report no progress come last, even behind those that report 0.
         ranked_ids = sorted(sent_times, key=lambda job_id: fractions.get(job_id, -1), reverse=True)

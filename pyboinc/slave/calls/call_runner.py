@@ -1,7 +1,8 @@
 """Runs the function calls that an ``Executor`` packed into one job, on a host.
 
 It imports the user's script from the signed archive, and runs the calls in order.  If the job takes
-too long or its output grows too large, it ends early, and the remaining calls go into new jobs.
+too long, its output grows too large or the program asks for it, it ends early.  The remaining calls
+then go into new jobs.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from pyboinc import process_hooks, slave
 from pyboinc.errors import SlaveError
 from pyboinc.slave import job_environment
 from pyboinc.slave.call_format import Call, calls_and_attachments, split_keys
+from pyboinc.slave.current_call import CurrentCall
 from pyboinc.slave.files import read_bytes
 from pyboinc.slave.files_left import report_files_left
 from pyboinc.slave.needed_programs import exit_for_missing
@@ -89,16 +91,17 @@ def _run_program(
     require_signed_code(attachments, program, values)
     resumed = prepare_slot(job, len(calls), program.root)
     program.is_resumed = resumed is not None
+    current = CurrentCall(slot, len(calls))
     observer = CallObserver(slot, program, attachments)
     observer.install()
     has_checkpoint = resumed is not None and resumed.has_checkpoint
     messages = CallMessages(job.slot, options, program.paths, has_checkpoint)
-    with closing(messages), closing(values), closing(observer):
+    with closing(messages), closing(values), closing(observer), closing(current):
         program.import_modules()  # first, because the pickles refer to these modules
         name_as_worker()  # after the import, which the program has run as MainProcess
         runner = _CallRunner(job, program, attachments, values, options, observer, messages)
         runner.run_initializer()
-        last_index = runner.run(calls, keys, resumed)
+        last_index = runner.run(calls, keys, resumed, current)
     return runner.finish(last_index)
 
 
@@ -174,7 +177,9 @@ class _CallRunner:
                 self._random_streams.run_initializer(self._initializer, self._program.module_names)
         sys.audit("pyboinc.function", self._function, self._initializer)
 
-    def run(self, calls: Sequence[Call], keys: bytes, resumed: SavedCall | None) -> int:
+    def run(
+        self, calls: Sequence[Call], keys: bytes, resumed: SavedCall | None, current: CurrentCall
+    ) -> int:
         """Run *calls* until all are done or the job must end; return the index of the last one."""
         job = self._job
         observer = self._observer
@@ -184,7 +189,9 @@ class _CallRunner:
             job.slot, self._program.root, self._output, observer.writes, observer.unsent
         )
         first = recovery.restore(resumed, len(calls))
+        has_raised = False
         for index, key in enumerate(split_keys(keys)[first:], first):
+            current.begin(index, has_raised)
             instance = CallInstance(
                 job, index, len(calls), self._checkpoint_classes, recovery.on_checkpoint
             )
@@ -200,7 +207,7 @@ class _CallRunner:
                 if self._is_fault_of_host(error):
                     raise
                 self._add_exception(index, error)
-                is_added = True
+                is_added = has_raised = True
             finally:
                 report = self._messages.end_call()
             observer.writes.require_valid_names()
@@ -209,7 +216,8 @@ class _CallRunner:
             self._add_report(index, report)
             if len(calls) > 1:
                 job.fraction_done((index + 1) / len(calls))
-                if watch.end_call() or self._output.must_end_job() or observer.has_read_placeholder:
+                must_stop = watch.end_call() or current.must_stop()
+                if must_stop or self._output.must_end_job() or observer.has_read_placeholder:
                     break  # the submitting program puts the remaining calls into new jobs
         return index
 

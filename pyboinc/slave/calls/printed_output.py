@@ -2,19 +2,23 @@
 
 Each stream is collected in a file in the job's slot.  It is also copied to the job's stderr, where
 ``pyboinc output`` finds it even if the job crashes.  Python's output is copied at once, and that of
-a subprocess with Python's next line or at the end of the call.
+a subprocess with Python's next line or at the end of the call.  If the job's status is reported, it
+is also copied every second.
 """
 
 from __future__ import annotations
 
+import _thread
 import io
 import os
 import sys
+import time
 from contextlib import suppress
-from typing import Any, TextIO
+from typing import Any, Callable, TextIO
 
 from pyboinc import process_hooks
-from pyboinc.slave.stdout import ToStderr
+from pyboinc.slave.status_reports import requested_interval
+from pyboinc.slave.stdout import TAIL_FILE, ToStderr
 
 from .call_report import MAX_REPORT_BYTES, left_out, stdout_left_out
 
@@ -22,6 +26,7 @@ _KEPT_BYTES = MAX_REPORT_BYTES // 5
 """How much of the beginning of each stream is kept for one call, and how much of its end."""
 
 _CHUNK_BYTES = 1 << 16
+_COPY_SECONDS = 1.0
 _BINARY = getattr(os, "O_BINARY", 0)
 _SUBPROCESS_EVENTS = "subprocess.Popen", "os.system", "os.posix_spawn", "os.spawn"
 
@@ -54,7 +59,7 @@ class _CapturedStream(io.RawIOBase):
         written = bytes(data)
         try:
             os.write(self._file, written)
-            self._copy_to_job_stderr()
+            self.copy_to_job_stderr()
             self._unread_bytes += len(written)
             if self._unread_bytes > _KEPT_BYTES:  # endless output must not fill the disk
                 self._drain_file()
@@ -82,7 +87,7 @@ class _CapturedStream(io.RawIOBase):
             os.close(self._saved_descriptor)
             self._saved_descriptor = None
 
-    def _copy_to_job_stderr(self) -> None:
+    def copy_to_job_stderr(self) -> None:
         while chunk := os.read(self._reader, _CHUNK_BYTES):
             self._job_stderr.write(chunk)
 
@@ -90,7 +95,7 @@ class _CapturedStream(io.RawIOBase):
         """Empty the file, keeping the beginning and the end of the stream in memory."""
         if not os.fstat(self._file).st_size:
             return
-        self._copy_to_job_stderr()
+        self.copy_to_job_stderr()
         os.lseek(self._file, 0, os.SEEK_SET)
         while chunk := os.read(self._file, _KEPT_BYTES):
             room = _KEPT_BYTES - len(self._head)
@@ -120,7 +125,8 @@ class PrintedOutput:
 
     def __init__(self, slot: str, is_resumed: bool = False) -> None:
         self._originals = sys.stdout, sys.stderr
-        self._job_stderr = ToStderr(os.dup(2))  # descriptor 2 itself may be redirected
+        tail_path = os.path.join(slot, TAIL_FILE) if requested_interval(slot) else ""
+        self._job_stderr = ToStderr(os.dup(2), tail_path)  # descriptor 2 itself may be redirected
         self._stdout = _CapturedStream(os.path.join(slot, "call_stdout"), 1, self._job_stderr)
         self._stderr = _CapturedStream(os.path.join(slot, "call_stderr"), 2, self._job_stderr)
         self._streams = _text_stream(self._stdout), _text_stream(self._stderr)
@@ -128,6 +134,17 @@ class PrintedOutput:
         self._printed_before_restart = self._take() if is_resumed else None
         sys.stdout, sys.stderr = self._streams
         process_hooks.subscribe(self._on_subprocess, *_SUBPROCESS_EVENTS)
+        if tail_path:
+            _thread.start_new_thread(self._keep_copying, ())
+
+    def _keep_copying(self, sleep: Callable[[float], None] = time.sleep) -> None:
+        """Take no lock, which a fork could inherit.  A call may replace ``time.sleep``."""
+        with suppress(OSError):  # a call has closed the descriptors
+            while True:
+                sleep(_COPY_SECONDS)
+                if self._is_in_call:
+                    self._stdout.copy_to_job_stderr()
+                    self._stderr.copy_to_job_stderr()
 
     def begin_call(self) -> None:
         # Discard what the import and the initializer printed, or each job would repeat it.

@@ -326,7 +326,7 @@ function drawJob(job) {
     ...item.trickles.map((trickle) =>
       element("p", { class: "said" }, `${formatTime(trickle.time)}: ${trickle.text}`)),
     element("pre", { class: "printed" }, item.stderr || (item.outcome === "in progress" ?
-      "It printed nothing so far. BOINC's clients send it when the job has ended." :
+      "Its host has reported no output so far." :
       "It printed nothing.")),
   ]);
   main.replaceChildren(element("p", {}, element("a", { href: path }, "All jobs")),

@@ -1,0 +1,58 @@
+"""What the hosts have last reported about the instances of unfinished jobs."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+
+class CallStatus(NamedTuple):
+    """A pool's job is making the call at *position* among its *call_count* calls.
+
+    That call has run for *call_seconds*, and all calls together for *job_seconds*.
+    """
+
+    position: int
+    call_count: int
+    has_raised: bool = False
+    """Whether an earlier call has raised an exception."""
+    call_seconds: float = 0.0
+    job_seconds: float = 0.0
+
+    @classmethod
+    def parse(cls, text: str) -> CallStatus | None:
+        """Read the untrusted *text* from :mod:`pyboinc.slave.current_call`; None if invalid."""
+        fields = text.split()
+        try:
+            position, call_count, has_raised = map(int, fields[:3])
+            call_seconds, job_seconds = map(float, fields[3:])
+        except ValueError:
+            return None
+        if not (0 <= position < call_count and 0 <= call_seconds <= job_seconds < math.inf):
+            return None
+        return cls(position, call_count, bool(has_raised), call_seconds, job_seconds)
+
+
+class InstanceStatus(NamedTuple):
+    """An instance of the job *sequence* that is running, or that *has_failed*.
+
+    Give a new field a default, since a lab sends these to masters of other releases.
+    """
+
+    sequence: int
+    instance: int
+    has_failed: bool = False
+    fraction: float = 0.0
+    call: str = ""
+    """Its latest :class:`CallStatus` as text; empty if it was making no call."""
+
+    @classmethod
+    def from_message(cls, fields: Mapping[str, Any]) -> InstanceStatus:
+        return cls(**{name: fields[name] for name in cls._fields if name in fields})
+
+
+def statuses_at(backend: object) -> list[InstanceStatus]:
+    """Ask a *backend*.  That of a third party need not inherit the optional methods."""
+    statuses: list[InstanceStatus] = getattr(backend, "instance_statuses", list)()
+    return statuses

@@ -1,0 +1,94 @@
+"""Counts a pool's calls as they finish or are cancelled."""
+
+from __future__ import annotations
+
+import sys
+import time
+from concurrent.futures import CancelledError, Future
+from concurrent.futures.process import BrokenProcessPool
+from typing import Any
+
+from pyboinc.backend_api import Counts
+from pyboinc.executor.ctrl_c import is_caused_by_interrupt
+from pyboinc.executor.program_calls import start_future
+from pyboinc.executor.remote.refusals import peek_exception
+
+_CANCEL_DELAY_SECONDS = 0.2
+"""Ctrl-C in a loop over ``map`` cancels calls a moment before the pool learns of the cause."""
+
+
+class CallProgress:
+    """Counts the calls of one busy period, such as a notebook's cell, for the progress display."""
+
+    def __init__(self) -> None:
+        self.unfinished: set[Future[Any]] = set()
+        self._initial_counts: Counts | None = None
+        self._submitted = 0
+        self.cancelled = 0
+        self.is_interrupted = False
+        """Whether the latest cancellation was due to ``KeyboardInterrupt``."""
+        self._failed = 0
+        self._cancelled_at: float | None = None
+
+    def add(self, future: Future[Any]) -> None:
+        self._submitted += 1
+        self.unfinished.add(future)
+        future.add_done_callback(self._on_done)
+
+    def add_cancelled(self, count: int) -> None:
+        """Count calls that the program gave up before it had submitted them."""
+        self._submitted += count
+        self.cancelled += count
+
+    def _on_done(self, future: Future[Any]) -> None:
+        """Count a finished future; runs in the program's thread if the program cancels it."""
+        self.unfinished.discard(future)
+        is_interrupted = is_caused_by_interrupt(sys.exc_info()[1])
+        try:
+            error = peek_exception(future)
+        except CancelledError as cancellation:
+            error = cancellation
+            start_future(future)
+            self.is_interrupted = is_interrupted
+            self._cancelled_at = self._cancelled_at or time.monotonic()
+        if type(error) in (CancelledError, BrokenProcessPool):  # the latter after a termination
+            self.cancelled += 1
+        elif error is not None:
+            self._failed += 1
+
+    def take_cancellations(self) -> bool:
+        """Return whether calls have been cancelled since this last returned True."""
+        since = self._cancelled_at
+        if since is None or time.monotonic() < since + _CANCEL_DELAY_SECONDS:
+            return False
+        self._cancelled_at = None
+        return True
+
+    def finished_and_total(self) -> tuple[int, int]:
+        total = self._submitted - self.cancelled
+        return total - len(self.unfinished), total
+
+    def counts(self, jobs: Counts, job_sizes: list[int], has_history: bool) -> Counts:
+        """Convert the backend's counts of *jobs* to calls, given the sizes of unfinished jobs.
+
+        *has_history* means that the backend has run jobs before this busy period.  Its totals of
+        retries and backup instances then include those jobs, so the totals that this method saw
+        first are subtracted.
+        """
+        if self._initial_counts is None:
+            self._initial_counts = jobs if has_history else Counts()
+        calls_per_job = sum(job_sizes) / max(1, len(job_sizes))
+        running = min(sum(job_sizes), jobs.running)  # a job runs one call at a time
+        finished, total = self.finished_and_total()
+        return Counts(
+            total=total,
+            queued=len(self.unfinished) - running,
+            running=running,
+            done=finished - self._failed,
+            failed=self._failed,
+            retries=max(0, jobs.retries - self._initial_counts.retries),
+            backups=max(0, jobs.backups - self._initial_counts.backups),
+            capacity=jobs.capacity and jobs.capacity * calls_per_job,
+            partial=jobs.partial * calls_per_job,
+            pace=jobs.pace * calls_per_job,
+        )

@@ -1,0 +1,215 @@
+"""Follows a pool's jobs on hosts, so that the program cannot tell how its calls are grouped.
+
+Hosts report which call each job is making.  From that follow three things:
+
+* A call is marked as running once it has begun.  Until then it can be cancelled, and a job that
+  has no other calls is withdrawn.
+* A call that has crashed gets a job of its own, and the other calls of its job get new ones.
+* Calls that wait behind a slow one are taken back, and so are those before it, whose results a job
+  returns only when it ends.
+
+Each of these only makes or withdraws ordinary jobs.  Without the program, or without reports, the
+jobs run to their end.  A report may be outdated, or false; at worst, a call is then made twice.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from pyboinc.backend_api.statuses import CallStatus, InstanceStatus, statuses_at
+from pyboinc.executor.dispatch.call_grouper import CallGrouper
+from pyboinc.executor.dispatch.call_queue import CallQueue
+from pyboinc.executor.dispatch.job_state import PendingJob
+from pyboinc.executor.dispatch.pool_batch import PoolBatch
+
+_MIN_POLL_SECONDS = 1.0
+_PAUSE_PER_POLL_SECONDS = 50
+"""The pause after a poll is this many times its duration, which bounds the load on the server."""
+
+_SLOW_FACTOR = 4
+"""A call is slow once it has taken this many times as long as expected."""
+
+_STUCK_SECONDS = 30.0
+"""A slow call that has run this long keeps no other call, even if all cores are busy."""
+
+_MAX_TIMES_TAKEN_BACK = 2
+"""Of calls that wait behind a job's first one.  That may be slow in any job, as if it loads a
+model, and moving the others on would then never end."""
+
+
+class _RunningJob(NamedTuple):
+    job: PendingJob
+    status: CallStatus
+
+    @property
+    def earlier(self) -> list[int]:
+        return [position for position in self.job.calls if position < self.status.position]
+
+    @property
+    def later(self) -> list[int]:
+        """The positions of the calls that have not begun, and that may go to other jobs."""
+        limit = _MAX_TIMES_TAKEN_BACK if self.status.position == 0 else float("inf")
+        return [
+            position
+            for position, call in self.job.calls.items()
+            if position > self.status.position and call.times_taken_back < limit
+        ]
+
+    @property
+    def earlier_seconds(self) -> float:
+        return self.status.job_seconds - self.status.call_seconds
+
+    @property
+    def is_slow(self) -> bool:
+        position = self.status.position
+        expected = self.job.queue.call_time.expected_seconds
+        if position:
+            expected = self.earlier_seconds / position
+        return self.status.call_seconds > _SLOW_FACTOR * expected
+
+    @property
+    def is_stuck(self) -> bool:
+        patience = max(_STUCK_SECONDS, 2 * self.earlier_seconds)
+        return self.is_slow and self.status.call_seconds >= patience
+
+    @property
+    def gain(self) -> float:
+        """Estimate how many seconds sooner the job would end without its later calls."""
+        return len(self.later) * self.status.job_seconds / (self.status.position + 1)
+
+
+class JobControl:
+    """Acts on what the hosts report about the jobs that *grouper* has made for *batch*."""
+
+    def __init__(self, batch: PoolBatch, grouper: CallGrouper) -> None:
+        self._batch = batch
+        self._grouper = grouper
+        self._next_poll = 0.0
+        self._queues_with_exception: set[CallQueue] = set()
+
+    def _jobs(self) -> list[PendingJob]:
+        return [job for job in self._batch.jobs.unfinished() if job.queue.is_cancellable_in_job]
+
+    def drop_cancelled_calls(self, is_interrupted: bool) -> None:
+        """Free the hosts of cancelled calls, unless the program *is_interrupted* and may resume."""
+        unwanted = []
+        to_stop = []
+        for job in self._jobs():
+            count = len(job.calls)
+            job.mark_begun(0)
+            if len(job.calls) == count:
+                continue
+            job.is_kept |= is_interrupted
+            if job.is_kept:
+                continue
+            # In place, a cancelled call would write its files, so its job must not go on.
+            if job.queue.runs_in_place and job.logged_position is None:
+                job.return_to_queue(job.calls)
+            if not job.calls:
+                unwanted.append(job)
+            elif job.queue.runs_in_place:
+                to_stop.append(job)
+        self._batch.jobs.withdraw(unwanted)
+        self._batch.jobs.stop_early(to_stop)
+
+    def poll(self) -> None:
+        """Ask the backend for the hosts' reports, if that is due, and act on them."""
+        began = time.monotonic()
+        if began < self._next_poll:
+            return
+        jobs = {job.sequence: job for job in self._jobs()}
+        statuses = statuses_at(self._batch.backend) if jobs else []
+        pause = _PAUSE_PER_POLL_SECONDS * (time.monotonic() - began)
+        self._next_poll = began + max(_MIN_POLL_SECONDS, pause)
+        running, crashed = _sort_statuses(statuses, jobs)
+        for job, status in running:
+            job.mark_begun(status.position + 1)
+        # With a quorum, all instances of a job must make the same calls.
+        if self._batch.directory.run_record.limits.get("quorum", 1) == 1:
+            self._isolate(crashed)
+            unsplit = [each for each in running if each.job.calls and not each.job.is_kept]
+            self._stop_unneeded(unsplit)
+            self._share_out(unsplit, len(jobs))
+
+    def _isolate(self, crashed: list[_RunningJob]) -> None:
+        for job, status in crashed:
+            for position, call in job.calls.items():
+                # Memory may have run out gradually, so no later job is as large as this one.
+                size = status.position if position < status.position else status.call_count // 2
+                call.max_calls_in_job = 1 if position == status.position else size
+                call.chunk = None
+            job.return_to_queue(job.calls)
+        self._batch.jobs.withdraw([job for job, _ in crashed])
+
+    def _stop_unneeded(self, running: list[_RunningJob]) -> None:
+        """End the jobs whose other calls are cancelled, and the first that has an exception."""
+        to_stop = []
+        for job, status in running:
+            if status.position + 1 == status.call_count:
+                continue
+            # The program may end because of it.  One that does not will not mind the later ones.
+            is_first_error = status.has_raised and job.queue not in self._queues_with_exception
+            if is_first_error and not _is_chunk(job):
+                self._queues_with_exception.add(job.queue)
+                to_stop.append(job)
+            elif job.has_lost_calls and max(job.calls) <= status.position:
+                to_stop.append(job)
+        self._batch.jobs.stop_early(to_stop)
+
+    def _share_out(self, running: list[_RunningJob], job_count: int) -> None:
+        """Take calls back from the jobs that would hold them up longest."""
+        idle_cores = self._grouper.count_usable_cores() - job_count
+        min_gain = self._grouper.sizes.min_gain
+        has_no_queue = idle_cores >= 0
+        to_stop = []
+        for each in sorted(running, key=lambda each: -each.gain):
+            job = each.job
+            if _is_chunk(job) or each.status.call_count == 1:
+                continue
+            is_worthwhile = each.gain >= min_gain
+            is_wanted = idle_cores > 0 or (has_no_queue and each.is_slow)
+            positions = each.later if each.is_stuck or (is_worthwhile and is_wanted) else []
+            if positions:
+                idle_cores -= len(positions)
+                to_stop.append(job)
+                job.queue.call_time.record_unfinished(each.status.call_seconds)
+            if each.is_stuck:
+                positions += each.earlier
+            for position in positions:
+                job.calls[position].times_taken_back += 1
+                job.has_lost_calls = True
+            job.return_to_queue(positions)
+        self._batch.jobs.stop_early([job for job in to_stop if job.calls])
+        self._batch.jobs.withdraw([each.job for each in running if not each.job.calls])
+
+
+def _sort_statuses(
+    statuses: Iterable[InstanceStatus], jobs: dict[int, PendingJob]
+) -> tuple[list[_RunningJob], list[_RunningJob]]:
+    """Return the running *jobs* by their furthest instance, and the jobs to split after a crash."""
+    running: dict[int, _RunningJob] = {}
+    crashed: dict[int, _RunningJob] = {}
+    for status in statuses:
+        job = jobs.get(status.sequence)
+        if job is None:
+            continue
+        call = CallStatus.parse(status.call)
+        if job.queue.runs_in_place:  # it is followed through its call log
+            position = job.logged_position
+            is_known = status.has_failed and position is not None and len(job.calls) > 1
+            call = CallStatus(position or 0, max(job.calls) + 1) if is_known else None
+        if call is None:
+            continue
+        if status.has_failed:
+            if call.call_count > 1 and not job.is_kept:
+                crashed[job.sequence] = _RunningJob(job, call)
+        elif job.sequence not in running or running[job.sequence].status < call:
+            running[job.sequence] = _RunningJob(job, call)
+    return list(running.values()), list(crashed.values())
+
+
+def _is_chunk(job: PendingJob) -> bool:
+    """The calls of a chunk stay together, as in Python's pools."""
+    return any(call.chunk is not None for call in job.calls.values())

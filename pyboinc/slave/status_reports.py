@@ -1,0 +1,117 @@
+"""Tells a PyBOINC server what a running task has printed, and how far it has come.
+
+The server asks for that with a file in the slot, whose name has the interval in seconds.  A full
+BOINC project never does.  Each report is a trickle-up message of three lines:
+
+    0.250000 0.001000000    the fraction done and its growth per second; empty if unknown
+    3 20 0 1.5 4.6          a pool's current call (``current_call.py``); empty for a slave
+    c3RlcCAx                the end of what the job has printed, in Base64
+
+All of that is read from files in the slot.  So the task's parent process can report, even while the
+job holds the GIL, or after it has crashed.
+"""
+
+from __future__ import annotations
+
+import _thread
+import os
+import time
+from binascii import b2a_base64
+
+from pyboinc.slave import FRACTION_DONE, current_call
+from pyboinc.slave.stdout import TAIL_FILE
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from pyboinc.slave.boinc_api import Task
+
+INTERVAL_FILE_PREFIX = "pyboinc_status_seconds_"
+
+STATUS_VARIETY = "pyboinc_status"
+OUTPUT_VARIETY = "pyboinc_output"
+"""The labels of a status report, and of a message that holds a sealed output in Base64."""
+
+MAX_PRINTED_BYTES = 2_000
+MAX_TRICKLED_OUTPUT_BYTES = 16_000
+
+
+def requested_interval(slot: str) -> int:
+    """Return the seconds between reports; 0 if the server wants none."""
+    for name in os.listdir(slot):
+        seconds = name[len(INTERVAL_FILE_PREFIX) :]
+        if name.startswith(INTERVAL_FILE_PREFIX) and seconds.isdecimal():
+            return int(seconds)
+    return 0
+
+
+class StatusReporter:
+    """Sends the status of *task* whenever it has changed, at most once in each interval."""
+
+    def __init__(self, task: Task) -> None:
+        self._task = task
+        self._lock = _thread.allocate_lock()
+        self._last_report = b"\n\n"
+        self._first_fraction: tuple[float, float] | None = None  # with its time
+        self._fraction = 0.0
+        self._progress_line = b""
+
+    def start(self) -> None:
+        if self._task.status_seconds:
+            _thread.start_new_thread(self._run, ())
+
+    def stop(self) -> None:
+        """Send no further report, except by :meth:`send`."""
+        self._lock.acquire()
+
+    def _run(self) -> None:
+        task = self._task
+        interval = task.status_seconds
+        # A host's tasks report at the same moments, which costs its client only one request.
+        offset = task.init_data.number("hostid")
+        while True:
+            time.sleep(interval - (time.time() + offset) % interval)
+            with self._lock:
+                if task.is_orphan():  # the slot may have another process by now
+                    return
+                # A client keeps all messages until its server is back, however many they are.
+                if not task.count_undelivered_trickles(task.init_data["result_name"]):
+                    self.send()
+
+    def send(self) -> None:
+        slot = self._task.slot
+        printed = b2a_base64(_end_of_printed(slot), newline=False)
+        report = b"\n".join([self._read_progress(), current_call.read(slot).encode(), printed])
+        if report != self._last_report and self._task.send_own_trickle(STATUS_VARIETY, report):
+            self._last_report = report
+
+    def _read_progress(self) -> bytes:
+        try:
+            fraction = float(_end_of(f"{self._task.slot}/{FRACTION_DONE}"))
+        except ValueError:  # the job has reported none
+            return self._progress_line
+        if fraction != self._fraction:
+            now = time.monotonic()
+            self._fraction = fraction
+            self._first_fraction = self._first_fraction or (fraction, now)
+            first, start = self._first_fraction
+            rate = max(0.0, fraction - first) / (now - start) if now > start else 0.0
+            self._progress_line = b"%.6f %.9f" % (fraction, rate)
+        return self._progress_line
+
+
+def _end_of_printed(slot: str) -> bytes:
+    printed = _end_of(f"{slot}/stderr.txt") + _end_of(f"{slot}/{TAIL_FILE}")
+    if len(printed) < MAX_PRINTED_BYTES:
+        return printed
+    end = printed[-MAX_PRINTED_BYTES:]
+    # The server could not recognize a credential whose beginning is cut off.
+    return end.partition(b"\n")[2] or end.partition(b"\r")[2] or end.partition(b" ")[2]
+
+
+def _end_of(path: str) -> bytes:
+    try:
+        with open(path, "rb") as file:
+            file.seek(max(0, file.seek(0, os.SEEK_END) - MAX_PRINTED_BYTES))
+            return file.read(MAX_PRINTED_BYTES)
+    except OSError:
+        return b""
