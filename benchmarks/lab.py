@@ -22,6 +22,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from base64 import b64encode
 from collections import defaultdict
 from contextlib import suppress
 from hashlib import md5
@@ -36,6 +37,8 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "support"))
 from fake_client import FakeClient, element_text
 
 from pyboinc import codec
+from pyboinc.server.scheduler.task_statuses import MAX_INTERVAL_SECONDS
+from pyboinc.slave.status_reports import MAX_PRINTED_BYTES, STATUS_VARIETY
 
 ASK_LAB = """<acct_mgr_request>
 <name>office</name><password_hash>{password}</password_hash><host_cpid>{cpid}</host_cpid>
@@ -48,6 +51,7 @@ PEOPLE = 5
 _WARM_UP_SECONDS = 60.0
 _JOBS = 50_000
 _INTERVAL = 10.0
+_ROUNDS_PER_STATUS = int(MAX_INTERVAL_SECONDS / _INTERVAL)
 
 
 def pss(session: int) -> float:
@@ -73,6 +77,12 @@ def pss(session: int) -> float:
 def cpu_seconds(process: int) -> float:
     fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def _status_report() -> str:
+    """Return a report of the largest size."""
+    printed = b64encode((b"%39.6f\n" % time.time()) * (MAX_PRINTED_BYTES // 40)).decode()
+    return f"<variety>{STATUS_VARIETY}</variety>\n0.5 0.001\n\n{printed}"
 
 
 async def live(
@@ -125,6 +135,9 @@ async def live(
                 client.finish(next(iter(client.tasks)), codec.encode(0), options.job_seconds)
                 upload_url, body = uploads.pop()
                 await ask(urljoin(url, upload_url), body)
+            if options.printing and (client.seqno + number) % _ROUNDS_PER_STATUS == 0:
+                for index, task in enumerate(client.tasks):
+                    client.trickles[index] = task, _status_report()
             client.seqno += 1
             client.take(await ask(f"{url}cgi", client.request()))
         await asyncio.sleep(_INTERVAL)
@@ -151,6 +164,7 @@ def main() -> None:
     parser.add_argument("--computers", type=int, default=200)
     parser.add_argument("--seconds", type=float, default=60.0)
     parser.add_argument("--job-seconds", type=float, default=40.0)
+    parser.add_argument("--printing", action="store_true", help="all tasks send status reports")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name, "lab")

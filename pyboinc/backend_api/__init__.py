@@ -345,7 +345,7 @@ class Backend(Protocol):
         return None
 
     def instance_statuses(self) -> list[InstanceStatus]:
-        """Return the running and the failed instances of unfinished jobs, as far as reported."""
+        """Return the instances of unfinished jobs that have ended, or have reported a status."""
         return []
 
     def attempt_rows(self, first: int, last: int) -> list[AttemptRow] | None:

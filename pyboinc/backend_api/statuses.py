@@ -35,9 +35,10 @@ class CallStatus(NamedTuple):
 
 
 class InstanceStatus(NamedTuple):
-    """An instance of the job *sequence* that is running, or that *has_failed*.
+    """An instance of the unfinished job *sequence*.  *has_failed* means an error.
 
-    Give a new field a default, since a lab sends these to masters of other releases.
+    The *fraction* done is 0 unless the instance is running.  Give a new field a default, since a
+    lab sends these to masters of other releases.
     """
 
     sequence: int

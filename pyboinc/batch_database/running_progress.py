@@ -75,22 +75,27 @@ def sent_instances(store: Store, batch: int, slots_directory: str) -> list[SentI
 
 
 def instance_statuses(store: Store, batch: int, slots_directory: str) -> list[InstanceStatus]:
-    """Return the running and the failed instances of the unfinished jobs of *batch*."""
+    """Return the instances of the unfinished jobs of *batch* that have ended, or have reported."""
     rows = store.execute(
-        "select w.sequence, r.instance, r.server_state, r.slot, r.sent_time, r.fraction, "
-        "r.current_call from workunit w join result r on r.workunit = w.id "
-        f"where w.batch = ? and {IS_UNFINISHED} and (r.server_state = ? or r.outcome in (?, ?))",
-        (batch, *map(int, (ServerState.IN_PROGRESS, Outcome.CLIENT_ERROR, Outcome.VALIDATE_ERROR))),
+        "select w.sequence, r.instance, r.outcome, r.server_state, r.slot, r.sent_time, "
+        "r.fraction, r.current_call from workunit w join result r on r.workunit = w.id "
+        f"where w.batch = ? and {IS_UNFINISHED} and r.host is not null",
+        (batch,),
     )
     statuses = []
-    for sequence, instance, state, slot_number, sent_time, fraction, call in rows:
-        status = InstanceStatus(sequence, instance, state == ServerState.OVER, fraction, call)
+    for sequence, instance, outcome, state, slot_number, sent_time, fraction, call in rows:
         slot = f"{slots_directory}/{slot_number}"
+        if outcome in (Outcome.CLIENT_ERROR, Outcome.VALIDATE_ERROR):
+            statuses.append(InstanceStatus(sequence, instance, has_failed=True, call=call))
+            continue
+        if state == ServerState.OVER:
+            statuses.append(InstanceStatus(sequence, instance))
+            continue
         if slot_number is not None and has_begun(slot, sent_time or 0.0):
-            progress = read_progress(slot) or InstanceProgress(0.0, 0.0)
-            status = status._replace(fraction=progress.fraction, call=current_call.read(slot))
-        if status.has_failed or status.fraction or status.call:
-            statuses.append(status)
+            fraction, _ = read_progress(slot) or (0.0, 0.0)
+            call = current_call.read(slot)
+        if fraction or call:
+            statuses.append(InstanceStatus(sequence, instance, fraction=fraction, call=call))
     return statuses
 
 

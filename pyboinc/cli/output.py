@@ -11,18 +11,25 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import NamedTuple
 
 import click
 
 from pyboinc.backend_api import WITHDRAWN, Attempt, Failure
-from pyboinc.backend_api.attempts import IN_PROGRESS, SUCCESS
 from pyboinc.backend_api.hosts import display_host
 from pyboinc.backend_api.statuses import statuses_at
+from pyboinc.backends.lab import LabBackend
 from pyboinc.cli.common.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.common.stored_batch import StoredBatch, open_to_read
 from pyboinc.jobdir import OUTPUT
 from pyboinc.master.failures_text import describe_ending
-from pyboinc.messages.formatting import excerpt, pluralize, printable_line, span_text
+from pyboinc.messages.formatting import (
+    excerpt,
+    pluralize,
+    printable_line,
+    span_text,
+    without_overwritten,
+)
 from pyboinc.messages.log import say
 from pyboinc.validation.job_formats import format_of
 
@@ -58,8 +65,34 @@ def command(job: str, directory: Path, follow: bool, as_json: bool) -> None:
     """
     if follow and as_json:
         raise click.UsageError("--follow prints text, so it cannot be used with --json")
-    if follow:
-        _follow(job, directory)
+    view = _follow(job, directory) if follow else _read_job(job, directory)
+    state = view.summary["state"]
+    if as_json:
+        progress = {"fraction_done": view.fraction} if view.fraction else {}
+        attempts = list(map(_as_data, view.attempts))
+        echo_json({**view.summary, **progress, **view.values, "attempts": attempts})
+    else:
+        done = f", {view.fraction:.0%} done" if view.fraction else ""
+        echo(f"Job {view.summary['job']}, {view.summary['program']}: {state}{done}")
+        for label, text in view.values.items():
+            if text:
+                echo(f"{label}:\n{text}" if "\n" in text else f"{label}: {text}")
+        if not follow:
+            _print_attempts(view.attempts, view.backend)
+    sys.exit(_EXIT_CODES[state])
+
+
+class _JobView(NamedTuple):
+    summary: dict[str, str]
+    values: dict[str, str]
+    attempts: list[Attempt]
+    fraction: float
+    backend: str
+    is_held_by_lab: bool
+    """Whether it has ended, but the program has yet to fetch its outcome."""
+
+
+def _read_job(job: str, directory: Path) -> _JobView:
     with open_to_read(directory) as batch:
         sequence = batch.find_job(job)
         spool = batch.directory.spool
@@ -69,80 +102,70 @@ def command(job: str, directory: Path, follow: bool, as_json: bool) -> None:
         failure = batch.failures_by_job().get(sequence)
         attempts = _read_attempts(batch, name, failure, texts.printed)
         state = _state_of(batch, sequence, failure, attempts)
-        fraction = _fraction_of(batch, sequence) if state == "running" else 0.0
+        all_statuses = batch.ask_project(statuses_at) if state in ("running", "queued") else None
+        statuses = [each for each in all_statuses or () if each.sequence == sequence]
+        has_ended = state == "queued" and bool(attempts) and not statuses
         number = batch.display_name(sequence)
         program = format_of(call.slave).program_name(batch.path)
-    values = {"input": texts.input, "output": texts.output, "calls": texts.calls}
-    if as_json:
-        summary = {"job": number, "name": name, "program": program, "state": state}
-        progress = {"fraction_done": fraction} if fraction else {}
-        echo_json({**summary, **progress, **values, "attempts": list(map(_as_data, attempts))})
-    else:
-        echo(f"Job {number}, {program}: {state}" + (f", {fraction:.0%} done" if fraction else ""))
-        for label, text in values.items():
-            if text:
-                echo(f"{label}:\n{text}" if "\n" in text else f"{label}: {text}")
-        if not follow:
-            _print_attempts(attempts, batch.record.backend)
-    sys.exit(_EXIT_CODES[state])
+        return _JobView(
+            summary={"job": number, "name": name, "program": program, "state": state},
+            values={"input": texts.input, "output": texts.output, "calls": texts.calls},
+            attempts=attempts,
+            fraction=max((status.fraction for status in statuses), default=0.0),
+            backend=batch.record.backend,
+            is_held_by_lab=has_ended and isinstance(batch.backend, LabBackend),
+        )
 
 
-def _follow(job: str, directory: Path) -> None:
+def _follow(job: str, directory: Path) -> _JobView:
     """Print what the attempts at *job* print, until it has ended."""
     shown: dict[int, str] = {}  # by instance
-    latest: int | None = None
-    last_percent = "0%"
+    latest_instance = None
+    shown_fraction = 0.0
+    was_held = False
     while True:
-        with open_to_read(directory) as batch:
-            sequence = batch.find_job(job)
-            failure = batch.failures_by_job().get(sequence)
-            spool = batch.directory.spool
-            call = spool.call(sequence)
-            output = batch.read_output(sequence)
-            printed = (
-                format_of(call.slave).texts(spool.data(call), output).printed if output else ""
-            )
-            attempts = _read_attempts(batch, batch.job_name(sequence), failure, printed)
-            state = _state_of(batch, sequence, failure, attempts)
-            percent = f"{_fraction_of(batch, sequence):.0%}"
-            backend = batch.record.backend
-        for attempt in attempts:
-            text = _new_part(shown.get(attempt.instance, ""), attempt.stderr)
-            if attempt.stderr:
-                shown[attempt.instance] = attempt.stderr
-            if text and attempt.instance != latest:
-                latest = attempt.instance
-                echo(f"Printed on {printable_line(display_host(attempt.host, backend))}:")
-            if text := text.strip("\n"):
-                echo(excerpt(text))
-        if percent not in (last_percent, "0%"):
-            last_percent = percent
-            say(f"pyboinc: {percent} done")
-        # A lab keeps an outcome until the program fetches it.
-        outcomes = {attempt.outcome for attempt in attempts}
-        if state in ("done", "failed") or (SUCCESS in outcomes and IN_PROGRESS not in outcomes):
-            return
+        view = _read_job(job, directory)
+        for attempt in view.attempts:
+            text = without_overwritten(attempt.stderr)
+            if lines := _new_lines(shown.get(attempt.instance, ""), text):
+                shown[attempt.instance] = text
+                if attempt.instance != latest_instance:
+                    latest_instance = attempt.instance
+                    echo(f"Printed on {printable_line(display_host(attempt.host, view.backend))}:")
+                echo(excerpt("\n".join(lines)))
+        if view.fraction >= shown_fraction + 0.01:
+            shown_fraction = view.fraction
+            say(f"pyboinc: {view.fraction:.0%} done")
+        if view.summary["state"] in ("done", "failed"):
+            return view
+        if view.is_held_by_lab and was_held:  # a running program would have fetched it by now
+            say("pyboinc: the job has ended; run its program again, to fetch the outcome")
+            return view
+        was_held = view.is_held_by_lab
         time.sleep(_FOLLOW_SECONDS)
 
 
-def _new_part(earlier: str, text: str) -> str:
+def _new_lines(earlier: str, text: str) -> list[str]:
     """Return what *text* adds to *earlier*.  Either may be only the end of all that was printed."""
-    if not earlier or text in earlier:
-        return "" if earlier else text
-    _, found, after = text.partition(earlier)
-    if found:
-        return after
-    for start in range(len(earlier)):
-        is_line_start = earlier[start - 1] == "\n"
-        if is_line_start and text.startswith(earlier[start:]):
-            return text[len(earlier) - start :]
-    return f"[...]\n{text}"
+    if text in earlier:
+        return []
+    *complete, unfinished = earlier.split("\n")
+    lines = text.removesuffix("\n").split("\n")
+    new = _after_overlap(complete, lines)
+    if new is None:
+        return ["[...]", *lines]
+    return new[1:] if unfinished and new[:1] == [unfinished] else new
 
 
-def _fraction_of(batch: StoredBatch, sequence: int) -> float:
-    statuses = batch.ask_project(statuses_at)
-    running = (each for each in statuses or () if each.sequence == sequence and not each.has_failed)
-    return max((each.fraction for each in running), default=0.0)
+def _after_overlap(earlier: list[str], lines: list[str]) -> list[str] | None:
+    """Return the *lines* after all the *earlier* ones, or else after the last of those."""
+    for start in range(len(lines)):
+        if lines[start : start + len(earlier)] == earlier:
+            return lines[start + len(earlier) :]
+    for count in range(len(earlier) - 1, 0, -1):
+        if lines[:count] == earlier[-count:]:
+            return lines[count:]
+    return None
 
 
 def _read_attempts(

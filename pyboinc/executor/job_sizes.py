@@ -36,13 +36,14 @@ class CallTime:
     _JOBS_ALWAYS_MEASURED = 10
     # After the first jobs, only one in this many is measured, because each needs a backend query.
     _MEASURING_INTERVAL = 20
-    _UNFINISHED_SECONDS = 10.0  # about how long hosts wait for a trial
+    _ASSUMED_SECONDS = 10.0  # about how long hosts wait for a trial
     _MIN_SECONDS = 1e-5  # noise can make the difference of two measurements negative
 
     def __init__(self) -> None:
         self._seconds_by_job_size: dict[int, float] = {}
         self._jobs_done = 0
-        self._unfinished_seconds = self._UNFINISHED_SECONDS
+        self.has_outlasted_estimate = False
+        """Whether a call on a host has taken far longer than :attr:`expected_seconds`."""
         self.was_tried = False
         """Whether a trial has run, even one that was too short to measure a call."""
 
@@ -65,11 +66,8 @@ class CallTime:
 
     @property
     def expected_seconds(self) -> float:
-        """Like :attr:`seconds`; without a measurement, how long a call has been seen to run."""
-        return self._unfinished_seconds if self.seconds is None else self.seconds
-
-    def record_unfinished(self, seconds: float) -> None:
-        self._unfinished_seconds = max(self._unfinished_seconds, seconds)
+        """Like :attr:`seconds`, with a guess if nothing has been measured."""
+        return self._ASSUMED_SECONDS if self.seconds is None else self.seconds
 
     @property
     def is_unknown(self) -> bool:
@@ -202,12 +200,11 @@ class JobSizes:
             return min(max(1, math.ceil((waiting - 1) / jobs_left)), _MAX_CALLS)
         target = self._LAB_JOB_SECONDS if hosts.are_managed else self._VOLUNTEER_JOB_SECONDS
         longest = self._settings.delay_bound / self._JOBS_PER_DEADLINE
-        # Only private hosts report their progress, so that a job which is too long can be split.
         shortest = self._SECONDS_PER_HOST_CORE * self._host_cores() if hosts.are_private else 0.0
         most = call_time.calls_within(min(max(target, shortest), longest))
         seconds = call_time.expected_seconds
-        if call_time.seconds is None and call_time.was_tried and self._settings.limits.quorum == 1:
-            most = max(1, int(min(shortest, longest) / seconds))
+        if call_time.seconds is None and self._may_guess(call_time, pending_jobs):
+            most = max(1, int(shortest / seconds))
         if most == 1 or seconds < self._MIN_CALL_SECONDS:
             return most
         cores = self._expected_cores()
@@ -217,6 +214,17 @@ class JobSizes:
             share = math.ceil(waiting / (2 * cores - made))
         size = min(most, max(share, int(self._MIN_JOB_SECONDS / seconds)))
         return self._add_to_round(size, waiting, made)
+
+    def _may_guess(self, call_time: CallTime, pending_jobs: int) -> bool:
+        """Whether calls that have outlasted their trial so far may be grouped all the same.
+
+        They may take hours.  So only the first job of each core is risked, which soon shows that,
+        and is then split.  That is impossible with a quorum, and may be too late for a deadline.
+        """
+        settings = self._settings
+        may_split = settings.limits.quorum == 1 and settings.origin("delay_bound") == "default"
+        is_open = call_time.was_tried and not call_time.has_outlasted_estimate
+        return may_split and is_open and pending_jobs < self._count_cores()
 
     def _count_jobs_in_round(self, waiting: int, cores: int) -> int:
         return self._jobs_in_round % cores if waiting == self._calls_left else 0

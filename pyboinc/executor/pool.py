@@ -137,7 +137,8 @@ class Pool(multiprocessing.pool.Pool):
         if initializer:
             self._executor._exit_signal = signal.SIGTERM
         self._cache: dict[int, object] = {}  # unfinished result objects register here
-        self._results = _ResultHandler(self._executor, processes or os.cpu_count() or 1)
+        self._local_size = processes or os.cpu_count() or 1
+        self._results = _ResultHandler(self._executor, self._local_size)
         # Stop when the pool is garbage collected.  That can't happen too early, because unfinished
         # result objects refer to their pool.
         weakref.finalize(self, self._results.request_stop)
@@ -152,7 +153,7 @@ class Pool(multiprocessing.pool.Pool):
         return self._executor._max_workers
 
     def __repr__(self) -> str:
-        return f"<pyboinc.Pool state={self._state} pool_size={self._processes}>"
+        return f"<pyboinc.Pool state={self._state} pool_size={self._local_size}>"
 
     def apply_async(
         self,

@@ -10,7 +10,9 @@ batch's own handlers, and :data:`_BATCH_ROUTES` says who may use each route.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from html import escape
 from pathlib import Path
@@ -39,6 +41,11 @@ from pyboinc.server.web.routes import Audience, Route
 from pyboinc.server.web.schemas import ClientFields, Digits, Fields, PassThrough, Url, matching
 
 _PROJECT_NAME = "PyBOINC lab"
+
+# A program that has just got its last result often submits further jobs at once.  The client's next
+# request is seven seconds away, so its reply waits up to two seconds for them.
+_NEXT_ROUND_POLLS = 20
+_NEXT_ROUND_POLL_SECONDS = 0.1
 
 _READ = ("GET", "HEAD")
 _GET = ("GET",)
@@ -121,7 +128,18 @@ class ProjectRoutes:
     async def _schedule(self, http_request: web.Request, request: SchedulerRequest) -> web.Response:
         await self._batches.ready.wait()
         reply = self._empty_reply(http_request)
-        return scheduler_response(await self._project.run(self._scheduler.answer, request, reply))
+        await self._project.run(self._scheduler.answer, request, reply)
+        if reply.awaits_next_round and await self._wait_for_jobs():
+            again = replace(request, finished_tasks=(), trickles=())
+            await self._project.run(self._scheduler.answer, again, reply)
+        return scheduler_response(reply)
+
+    async def _wait_for_jobs(self) -> bool:
+        for _ in range(_NEXT_ROUND_POLLS):
+            await asyncio.sleep(_NEXT_ROUND_POLL_SECONDS)
+            if await self._project.run(self._scheduler.has_unsent_jobs):
+                return True
+        return False
 
     async def check_reader(self, request: web.Request) -> None:
         """Respond with 401 unless *request* comes from the batch's owner or the administrator."""

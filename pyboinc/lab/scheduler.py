@@ -120,6 +120,10 @@ class LabScheduler:
             reply.refuse("There are too many hosts now; try again later", DELAY_AFTER_REFUSAL)
         return reply
 
+    def has_unsent_jobs(self) -> bool:
+        batches = self._batches.hosted().values()
+        return any(batch.has_unsent(processor) for batch in batches for processor in Processor)
+
     def dismiss(self, host: Host, member: str | None = None) -> None:
         """Resend the jobs of a *host* that has left, and take it off the list of computers."""
         for batch in self._batches_of(member).values():
@@ -168,6 +172,9 @@ class LabScheduler:
         if no_work is not None:
             request = replace(request, work_seconds=0.0, gpu_work_seconds=0.0)
         by_prefix = _split_by_batch(request)
+        unfinished = [
+            batch for batch in batches.values() if request.trickles and batch.is_unfinished
+        ]
         is_trusted = no_work not in (NoWork.REMOVED, NoWork.OLD_PASSWORD)
         parts = _Exchanges(host, request, batches, is_trusted, is_lent=access.member is not None)
         for program, batch in batches.items():
@@ -190,7 +197,9 @@ class LabScheduler:
         for prefix, rest in by_prefix.items():
             if not self._batches.is_paused(prefix.removesuffix("_")):
                 _drop_tasks(prefix, rest, reply)
-        reply.has_received_trickles = bool(request.trickles)
+        reply.has_received_trickles |= bool(request.trickles)
+        has_ended_batch = not all(batch.is_unfinished for batch in unfinished)
+        reply.awaits_next_round = has_ended_batch and presence.no_work is NoWork.NO_JOBS
         reply.unneeded_files += self._unneeded_files(request, batches)
 
     def _should_see(self, batch: HostedBatch, host: Host) -> bool:

@@ -73,6 +73,11 @@ def excerpt(text: str) -> str:
     return "\n".join(map(excerpt_line, text.split("\n")))
 
 
+def without_overwritten(text: str) -> str:
+    """Keep of each line only what follows its last carriage return, as of a progress bar."""
+    return "\n".join(line.rstrip("\r").rpartition("\r")[2] for line in text.split("\n"))
+
+
 def excerpt_line(text: str, max_characters: int = _MAX_LINE_CHARACTERS) -> str:
     """Return untrusted output as a single printable line, truncated if it is long."""
     if len(text) > max_characters:

@@ -18,7 +18,9 @@ import pytest
 from cli_apps import wait_for
 from masters import Workdir
 
+from pyboinc.cli.output import _new_lines
 from pyboinc.executor import pickles
+from pyboinc.messages.formatting import without_overwritten
 from pyboinc.slave import stdout
 from pyboinc.validation.job_formats import format_of
 
@@ -218,3 +220,21 @@ def test_function_is_shown_by_its_name_and_file(tmp_path: Path) -> None:
 def test_lambda_is_shown_by_its_name() -> None:
     output = pickles.dumps(lambda: 0)
     assert format_of("app_slave.py").texts(pickle.dumps(0), output).output.endswith(".<lambda>")
+
+
+@pytest.mark.parametrize(
+    ("earlier", "text", "new"),
+    [
+        ("", "a\n", ["a"]),
+        ("a\n", "a\n", []),
+        ("a\n", "", []),
+        ("a\n", "a\nb\n", ["b"]),
+        ("a\nb\n", "b\nc\n", ["c"]),
+        ("b\n", "a\nb\nc\n", ["c"]),
+        ("a\n", "y\nz\n", ["[...]", "y", "z"]),
+        ("a\n10 %", "a\n20 %\r30 %", ["30 %"]),
+        ("a\n99 %", "a\n99 %\nb\n", ["b"]),
+    ],
+)
+def test_follow_shows_only_what_is_new(earlier: str, text: str, new: list[str]) -> None:
+    assert _new_lines(earlier, without_overwritten(text)) == new

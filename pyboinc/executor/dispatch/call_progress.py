@@ -25,8 +25,8 @@ class CallProgress:
         self._initial_counts: Counts | None = None
         self._submitted = 0
         self.cancelled = 0
-        self.is_interrupted = False
-        """Whether the latest cancellation was due to ``KeyboardInterrupt``."""
+        self._was_interrupted = False  # during the latest cancellation
+        self._earlier_error_id = id(getattr(sys, "last_value", None))
         self._failed = 0
         self._cancelled_at: float | None = None
 
@@ -49,12 +49,19 @@ class CallProgress:
         except CancelledError as cancellation:
             error = cancellation
             start_future(future)
-            self.is_interrupted = is_interrupted
+            self._was_interrupted = is_interrupted
             self._cancelled_at = self._cancelled_at or time.monotonic()
         if type(error) in (CancelledError, BrokenProcessPool):  # the latter after a termination
             self.cancelled += 1
         elif error is not None:
             self._failed += 1
+
+    @property
+    def is_interrupted(self) -> bool:
+        """Whether ``KeyboardInterrupt`` has cancelled calls, or has ended a notebook's cell."""
+        error = getattr(sys, "last_value", None)
+        is_new = id(error) != self._earlier_error_id
+        return self._was_interrupted or (is_new and is_caused_by_interrupt(error))
 
     def take_cancellations(self) -> bool:
         """Return whether calls have been cancelled since this last returned True."""

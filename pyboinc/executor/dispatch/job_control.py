@@ -97,9 +97,7 @@ class JobControl:
         unwanted = []
         to_stop = []
         for job in self._jobs():
-            count = len(job.calls)
-            job.mark_begun(0)
-            if len(job.calls) == count:
+            if not job.drop_cancelled():
                 continue
             job.is_kept |= is_interrupted
             if job.is_kept:
@@ -174,7 +172,7 @@ class JobControl:
             if positions:
                 idle_cores -= len(positions)
                 to_stop.append(job)
-                job.queue.call_time.record_unfinished(each.status.call_seconds)
+                job.queue.call_time.has_outlasted_estimate |= each.is_slow
             if each.is_stuck:
                 positions += each.earlier
             for position in positions:

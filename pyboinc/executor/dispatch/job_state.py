@@ -56,12 +56,18 @@ class PendingJob:
         return self.queue.status_of(self.sequence)
 
     def mark_begun(self, count: int) -> None:
-        """Mark the job's first *count* calls as running, and forget the cancelled ones."""
-        for position, call in list(self.calls.items()):
-            is_wanted = call.start() if position < count else not call.future.cancelled()
-            if not is_wanted:
-                del self.calls[position]
-                self.has_lost_calls = True
+        """Mark the job's first *count* calls as running, unless they are cancelled."""
+        for position, call in self.calls.items():
+            if position < count:
+                call.start()
+
+    def drop_cancelled(self) -> bool:
+        """Forget the cancelled calls; return whether there were any."""
+        cancelled = [position for position, call in self.calls.items() if call.future.cancelled()]
+        for position in cancelled:
+            del self.calls[position]
+            self.has_lost_calls = True
+        return bool(cancelled)
 
     def return_to_queue(self, positions: Iterable[int]) -> None:
         """Let the calls at these *positions* wait for another job."""

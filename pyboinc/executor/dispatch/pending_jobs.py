@@ -293,6 +293,7 @@ class PendingJobs:
     def _review_and_deliver(self, job: PendingJob, output: JobOutput) -> bool:
         """Deliver, resend or hold each call of *job*; return whether all are delivered."""
         job.mark_begun(len(output.results))
+        job.drop_cancelled()
         verdicts = {position: self._review(job, output, position) for position in job.calls}
         held = {n: job.calls.pop(n) for n in verdicts if verdicts[n] is CallVerdict.HOLD}
         resent = [job.calls.pop(n) for n in verdicts if verdicts[n] is CallVerdict.RESEND]

@@ -47,6 +47,7 @@ from pyboinc.messages.log import say
 from pyboinc.worker import copy_socket
 
 _RANDOM_SALT_FILE = "random_salt"
+_HOSTS_CORES_FILE = "hosts_cores"
 
 _MANY_OUTDATED_BYTES = 100_000_000
 
@@ -71,6 +72,9 @@ class PoolBatch(MasterBatch):
         self.random_salt: bytes = previous.random_salt if previous else self._load_random_salt()
         """Random bytes that stay the same in later runs.  They seed the random generators that the
         user has not seeded, whose states would otherwise differ in each run."""
+        self.hosts_cores: int = previous.hosts_cores if previous else self._load_hosts_cores()
+        """What the program was told, or 0.  It may split its work by that, so a run that resumes
+        another is told the same."""
         self._jobs: PendingJobs | None = previous._jobs if previous else None
         self._placements: PlacementSummary = (
             previous._placements if previous else PlacementSummary()
@@ -87,6 +91,17 @@ class PoolBatch(MasterBatch):
             with suppress(OSError):
                 return (self.directory.state / _RANDOM_SALT_FILE).read_bytes()
         return _draw_salt()
+
+    def _load_hosts_cores(self) -> int:
+        if not self.settings.fresh:
+            with suppress(OSError, ValueError):
+                return int((self.directory.state / _HOSTS_CORES_FILE).read_bytes())
+        return 0
+
+    def remember_hosts_cores(self, cores: int) -> None:
+        self.hosts_cores = cores
+        if cores and self.is_open:
+            write_if_changed(self.directory.state / _HOSTS_CORES_FILE, b"%d" % cores)
 
     @property
     def jobs(self) -> PendingJobs:
@@ -164,6 +179,7 @@ class PoolBatch(MasterBatch):
         self.arguments = other.arguments
         self.settings = other.settings
         self.runs_in_place = None
+        self.hosts_cores = 0
         self.display = other.display
         self.calls = CallRegistrar(self.directory, other.settings.include, other.calls.guard)
         self.is_open = False
@@ -192,6 +208,7 @@ class PoolBatch(MasterBatch):
         pickles = HostPickles(directory, self.settings)
         pickles.check_hosts(self.hosts())
         self.is_open = True
+        self.remember_hosts_cores(self.hosts_cores)
         self.calls.classes.add_installed([CompletedProcess])  # see Definitions.classes
         previous_results = None if previous is None else previous.earlier
         earlier = EarlierResults(directory, self.unpack, self.settings.reuse, previous_results)
@@ -287,6 +304,9 @@ class PoolBatch(MasterBatch):
             # The lock has been released, so `pyboinc clean` may have removed the batch.
             with suppress(OSError, PyboincError):
                 self._jobs.earlier.record_finished_run(self._jobs.jobs_of_run())
+                if self.hosts_cores:
+                    self.hosts_cores = 0
+                    disk.remove(self.directory.state / _HOSTS_CORES_FILE)
 
     def record_exit(self, has_failed: bool) -> None:
         """Record whether an exception has ended the program, for ``pyboinc status``."""

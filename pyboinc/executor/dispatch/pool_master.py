@@ -106,9 +106,12 @@ class PoolMaster:
         """In any thread: return how many calls the hosts can make at once; 0 if that is unknown."""
         if not self.batch.sends_jobs():
             return 0
-        with self.busy_lock, suppress(PyboincError), self.batch.backend_for_query() as backend:
-            return count_usable_cores(backend, self.batch.settings)
-        return 0
+        with self.busy_lock:
+            batch = self.batch
+            if not batch.hosts_cores:
+                with suppress(PyboincError), batch.backend_for_query() as backend:
+                    batch.remember_hosts_cores(count_usable_cores(backend, batch.settings))
+            return batch.hosts_cores
 
     def report_if_results_are_files(self, error: BaseException) -> None:
         """Show why calls fail, since a program that only wants their files reads no results."""

@@ -143,7 +143,7 @@ class PrivateChanges:
             return True
         # A waiting call will get a job unless the program cancels it.  start() rules that out, by
         # marking the call's future as running.
-        return any(not call.future.done() and call.start() for call in queue.waiting)
+        return any(call.start() for call in queue.waiting)
 
     def keep_files_of(self, sequence: int) -> None:
         """Apply the private files that the last attempt at a failed job wrote."""

@@ -140,7 +140,7 @@ class RemoteCallQueue(CallQueue):
     def prepare_job(self, calls: Sequence[RemoteCall]) -> tuple[PackedArchive, bytes]:
         """Return the archive and the input; raise ``ConfigurationError`` if the trial fails."""
         archive = self._archives.archive_for(calls)
-        return self._builder.prepare_job(archive, calls, self.call_time.seconds)
+        return self._builder.prepare_job(archive, calls, self.call_time.expected_seconds)
 
     # Trials.
 

@@ -92,8 +92,7 @@ class ResultDelivery:
         has_files = output and (output.file_changes or output.returned_files)
         if output and not has_files and (output.real_writes(position) or not outcome.has_passed):
             postponed.remove(call)
-            if call.start():
-                self.deliver(queue, call, output, position)
+            self.deliver(queue, call, output, position)
         queue.new_calls[:0] = postponed
         if outcome.note:
             self._batch.show_note_once(outcome.note)

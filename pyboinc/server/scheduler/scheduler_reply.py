@@ -140,6 +140,8 @@ class SchedulerReply:
     unneeded_files: list[str] = field(default_factory=list)
     """The names of sticky files that the client is to delete once no task uses them."""
     has_received_trickles: bool = False
+    awaits_next_round: bool = False
+    """Whether the request has brought a batch's last outputs, and got no work.  It is not sent."""
     code_sign_key: str = ""
     min_delay: float = 0.0
     max_delay: float = 0.0

@@ -11,6 +11,7 @@ from math import ceil, inf
 
 from pyboinc.backend_api.statuses import CallStatus
 from pyboinc.batch_database.running_progress import parse_progress
+from pyboinc.messages.formatting import without_overwritten
 from pyboinc.project import Result, ServerState
 from pyboinc.project.policy import REQUEST_SECONDS
 from pyboinc.server.batch.jobs import BatchJobs
@@ -55,7 +56,7 @@ class TaskStatuses:
         if result.server_state != ServerState.IN_PROGRESS:
             return
         execution = self._jobs.job(result.workunit).executions[result.instance]
-        execution.stderr = without_reports(printed.decode("utf-8", "replace"))
+        execution.stderr = without_overwritten(without_reports(printed.decode("utf-8", "replace")))
         is_valid = len(call) <= _MAX_CALL_LENGTH and CallStatus.parse(call)
         execution.current_call = call if is_valid else ""
         if progress := parse_progress(progress_line):

@@ -7,7 +7,9 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from masters import Workdir
 from served_masters import make_workdir, serve, stop
+from served_pools import run
 
 from pyboinc import ProcessPoolExecutor
 from pyboinc.backends.served import ServedBackend
@@ -83,3 +85,34 @@ def test_running_server_accepts_a_pool_of_any_size(tmp_path: Path) -> None:
     ran = workdir.run(command=[sys.executable, "squares.py"])
     stop(server)
     assert (ran.code, ran.stdout) == (0, "14\n5\n"), ran
+
+
+@pytest.mark.parametrize(("size", "workers"), [(None, 500), (3, 3)])
+def test_library_is_told_the_hosts_cores_unless_the_pool_has_a_size(
+    tmp_path, monkeypatch, size, workers
+):
+    monkeypatch.setattr(ServedBackend, "host_cores", lambda *_: {"a": 400, "b": 600})
+    with ProcessPoolExecutor(size, directory=tmp_path, boinc_clients=1, cores=2) as pool:
+        assert pool._max_workers == workers
+
+
+ASKS_FOR_WORKERS = """
+import os, sys
+os.cpu_count = lambda: 1
+from pyboinc import Pool
+
+if __name__ == "__main__":
+    with Pool(skip_trial=True) as pool:
+        print(pool._processes, pool.apply(abs, [-1]), flush=True)
+        if "killed" in sys.argv:
+            os._exit(0)
+"""
+
+
+@pytest.mark.slow
+def test_run_that_resumes_another_is_told_the_same_number_of_workers(tmp_path):
+    (tmp_path / "sweep.py").write_text(ASKS_FOR_WORKERS)
+    workdir = Workdir(tmp_path)
+    runs = ("killed", "2"), ("resumed", "3"), ("new", "3")
+    told = [run(workdir, "sweep.py", word, PYBOINC_WORKERS=count).stdout for word, count in runs]
+    assert told == ["2 1\n", "2 1\n", "3 1\n"]

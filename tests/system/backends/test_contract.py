@@ -515,6 +515,14 @@ KEEPS_DEFAULT: dict[str, dict[str, str]] = {
     },
     "describe_hosts": {},
     "last_trickle": {"simulated": "Only `pyboinc status` asks, and it can't reach a simulation."},
+    "instance_statuses": {
+        "simulated": "A simulation must not depend on when reports arrive.",
+        "boinc": "Its tasks send no status reports.",
+    },
+    "stop_early": {
+        "simulated": "A simulation must not depend on when reports arrive.",
+        "boinc": "Its tasks send no status reports.",
+    },
     "measurements": {"simulated": "Only `pyboinc status` asks, and it can't reach a simulation."},
     "attempt_rows": {"simulated": "Only `pyboinc jobs` asks, and it can't reach a simulation."},
     "longest_running": {"simulated": "Warnings about stalls go by real time, not virtual time."},
@@ -535,6 +543,7 @@ KEEPS_DEFAULT: dict[str, dict[str, str]] = {
 ARGUMENTS = {
     "attempt_rows": [0, 1],
     "set_workers": [2],
+    "stop_early": [[0]],
     "wait_for_news": [0.0],
     "is_at_client": [0],
     "host_cores": [0.0],
@@ -810,6 +819,20 @@ def test_last_trickle_has_the_message_of_a_job(create_harness: CreateHarness) ->
     name, sent_time, text = trickle
     assert (name, text) == (f"{harness.job_name(1)}_0", "step 2 < 3")
     assert start_time - 1 <= sent_time <= time.time()  # a file's time may lag behind the clock
+
+
+@covers("stop_early")
+def test_stop_early_cancels_no_job(create_harness: CreateHarness) -> None:
+    harness = create_harness(2)
+    backend = run_batch(harness)
+    hanging = harness.start_hanging_job()
+    backend.stop_early([0, hanging, hanging + 1])
+    assert (harness.outcomes(), backend.counts().failed) == ({"0.out": 4}, 0)
+
+
+@covers("instance_statuses")
+def test_finished_jobs_have_no_statuses(create_harness: CreateHarness) -> None:
+    assert run_batch(create_harness(2, RAISES)).instance_statuses() == []
 
 
 @covers("attempt_rows")
