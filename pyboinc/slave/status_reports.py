@@ -34,6 +34,8 @@ OUTPUT_VARIETY = "pyboinc_output"
 MAX_PRINTED_BYTES = 2_000
 MAX_TRICKLED_OUTPUT_BYTES = 16_000
 
+_MAX_UNDELIVERED = 2  # one may be on its way
+
 
 def requested_interval(slot: str) -> int:
     """Return the seconds between reports; 0 if the server wants none."""
@@ -74,7 +76,10 @@ class StatusReporter:
                 if task.is_orphan():  # the slot may have another process by now
                     return
                 # A client keeps all messages until its server is back, however many they are.
-                if not task.count_undelivered_trickles(task.init_data["result_name"]):
+                if (
+                    task.count_undelivered_trickles(task.init_data["result_name"])
+                    < _MAX_UNDELIVERED
+                ):
                     self.send()
 
     def send(self) -> None:

@@ -110,7 +110,9 @@ class LabBackend(Backend):
         self._directory = directory
         # The master's ID begins with a hash of this location.  By that, the lab recognizes a
         # restarted master, and lets it take over the batch at once.
-        location = f"{os.uname().nodename} {copies.inode_of(directory.state)}"
+        # A pool may ask for the hosts' cores before it has created the state directory.
+        place = directory.state if directory.state.is_dir() else directory.path
+        location = f"{os.uname().nodename} {copies.inode_of(place)}"
         self._client = self._make_client(f"{checksum(location.encode())}-{os.getpid()}")
         self._max_backups = settings.given(["max_backups"]).get("max_backups")
         self._inbox = FileReceiver(directory)

@@ -32,7 +32,9 @@ class CallMessages:
         if self._options.loggers:  # `logging` is slow to import
             from .log_records import RecordCollector
 
-            self._log = RecordCollector(self._options.loggers, self._paths.mark)
+            printed = self._printed
+            show = printed.show if printed and printed.is_watched else None
+            self._log = RecordCollector(self._options.loggers, self._paths.mark, show)
 
     def begin_call(self) -> None:
         if self._printed:

@@ -71,12 +71,17 @@ class RecordCollector:
     """Collects log records on a host, as dictionaries that JSON can encode.
 
     *loggers* is the result of :func:`describe_loggers` in the submitting program.  *mark_paths*
-    makes the host's paths in a text portable.
+    makes the host's paths in a text portable.  *show* gets each record's message at once.
     """
 
     def __init__(
-        self, loggers: Mapping[str, Sequence[int]], mark_paths: Callable[[str], str]
+        self,
+        loggers: Mapping[str, Sequence[int]],
+        mark_paths: Callable[[str], str],
+        show: Callable[[str], None] | None = None,
     ) -> None:
+        self._show = show
+        self._last_shown: logging.LogRecord | None = None  # several loggers may handle a record
         self._mark_paths = mark_paths
         self._records: list[dict[str, Any]] = []
         self._last: deque[dict[str, Any]] = deque(maxlen=_LAST_RECORDS)
@@ -102,6 +107,9 @@ class RecordCollector:
 
     def _add(self, logger: str, record: logging.LogRecord) -> None:
         encoded = self._encode(logger, record)
+        if self._show and record is not self._last_shown:
+            self._last_shown = record
+            self._show(f"{record.levelname}:{record.name}:{record.getMessage()}\n")
         if self._bytes <= MAX_REPORT_BYTES // 2:
             self._records.append(encoded)
             self._bytes += _estimate_size(encoded)

@@ -125,7 +125,8 @@ class PrintedOutput:
 
     def __init__(self, slot: str, is_resumed: bool = False) -> None:
         self._originals = sys.stdout, sys.stderr
-        tail_path = os.path.join(slot, TAIL_FILE) if requested_interval(slot) else ""
+        self.is_watched = bool(requested_interval(slot))
+        tail_path = os.path.join(slot, TAIL_FILE) if self.is_watched else ""
         self._job_stderr = ToStderr(os.dup(2), tail_path)  # descriptor 2 itself may be redirected
         self._stdout = _CapturedStream(os.path.join(slot, "call_stdout"), 1, self._job_stderr)
         self._stderr = _CapturedStream(os.path.join(slot, "call_stderr"), 2, self._job_stderr)
@@ -134,7 +135,7 @@ class PrintedOutput:
         self._printed_before_restart = self._take() if is_resumed else None
         sys.stdout, sys.stderr = self._streams
         process_hooks.subscribe(self._on_subprocess, *_SUBPROCESS_EVENTS)
-        if tail_path:
+        if self.is_watched:
             _thread.start_new_thread(self._keep_copying, ())
 
     def _keep_copying(self, sleep: Callable[[float], None] = time.sleep) -> None:
@@ -145,6 +146,10 @@ class PrintedOutput:
                 if self._is_in_call:
                     self._stdout.copy_to_job_stderr()
                     self._stderr.copy_to_job_stderr()
+
+    def show(self, text: str) -> None:
+        """Write *text* to the job's stderr, without capturing it."""
+        self._job_stderr.write(text.encode("utf-8", "backslashreplace"))
 
     def begin_call(self) -> None:
         # Discard what the import and the initializer printed, or each job would repeat it.

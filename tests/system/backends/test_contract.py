@@ -49,9 +49,10 @@ from pyboinc import config
 from pyboinc.backend_api.measurements import BatchMeasurements
 from pyboinc.backends import Backend, Counts, Failure
 from pyboinc.backends.boinc import backend as boinc_backend
+from pyboinc.backends.finding import find_backend
 from pyboinc.errors import CheckpointMismatch, ConfigurationError
 from pyboinc.filesystem import disk
-from pyboinc.jobdir import OUTPUT
+from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.master.outcome_handling import attempts_for_handler
 from pyboinc.master.slave_reports import note_on_seeds
 
@@ -935,6 +936,18 @@ def test_host_cores_lists_the_remote_hosts_seen_since_a_time(
     else:
         assert cores[attempt.host] == (1 if backend_name == "boinc" else 2)
     assert backend.host_cores(since=2.0**31 - 1) == {}
+
+
+@covers("host_cores")
+def test_host_cores_can_be_asked_before_the_job_directory_is_set_up(
+    create_harness: CreateHarness, tmp_path: Path
+) -> None:
+    harness = create_harness(2)
+    (tmp_path / "unused").mkdir()
+    directory = JobDirectory(tmp_path / "unused", read_only=True)
+    with closing(find_backend(harness.backend_name)(directory, harness.settings)) as backend:
+        assert backend.host_cores(since=2.0**31 - 1) == {}
+    assert not directory.state.exists()
 
 
 @covers("host_gpus")

@@ -13,7 +13,7 @@ from served_masters import install_keys
 pytestmark = BOINC
 
 SCRIPT = """
-import os, signal, subprocess, sys, time
+import logging, os, signal, subprocess, sys, time
 from pyboinc import ProcessPoolExecutor, pyboinc_fraction_done
 
 def solve(item):
@@ -22,12 +22,13 @@ def solve(item):
     if item == "talks":
         pyboinc_fraction_done(0.5)
         subprocess.run(["sh", "-c", "echo process $$; exec sleep 200"])
-        print("converged")
+        logging.info("converged")
     if item == "crashes":
         os.kill(os.getpid(), signal.SIGKILL)
     return item
 
 if __name__ == "__main__":
+    logging.basicConfig(level=logging.INFO)
     with ProcessPoolExecutor(skip_trial=True, max_errors=2) as pool:
         results = pool.map(solve, sys.argv[1].split(","), chunksize=4)
         try:
@@ -57,7 +58,7 @@ def test_output_of_a_calls_program_is_followed_while_it_runs(tmp_path):
     with subprocess.Popen([*command, "--follow"], stdout=subprocess.PIPE, text=True) as follower:
         line = next(line for line in follower.stdout if line.startswith("process "))
         os.kill(int(line.split()[1]), signal.SIGTERM)
-        assert follower.stdout.readline() == "converged\n"
+        assert follower.stdout.readline() == "INFO:root:converged\n"
         follower.stdout.read()
     assert (follower.returncode, finish(master, 120).code) == (0, 0)
 
