@@ -379,6 +379,10 @@ class Backend(Protocol):
         """Return the core count of each remote host seen *since* then, by ``Attempt.host``."""
         return {}
 
+    def worker_count(self) -> int:
+        """Return how many cores of this computer run jobs, besides those of :meth:`host_cores`."""
+        return 0
+
     def host_gpus(self, since: float) -> dict[str, int]:
         """Like :meth:`host_cores`, for the NVIDIA GPUs of the hosts that have any."""
         return {}

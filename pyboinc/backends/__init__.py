@@ -27,6 +27,7 @@ from pyboinc.backend_api import (
 )
 from pyboinc.backend_api.attempt_rows import AttemptRow
 from pyboinc.backend_api.measurements import BatchMeasurements, Total
+from pyboinc.backend_api.statuses import InstanceStatus
 from pyboinc.config import Settings
 from pyboinc.jobdir import JobDirectory
 
@@ -41,6 +42,7 @@ __all__ = [
     "Counts",
     "Failure",
     "Hosts",
+    "InstanceStatus",
     "Job",
     "JobDirectory",
     "Settings",

@@ -176,7 +176,7 @@ class LabScheduler:
             batch for batch in batches.values() if request.trickles and batch.is_unfinished
         ]
         is_trusted = no_work not in (NoWork.REMOVED, NoWork.OLD_PASSWORD)
-        parts = _Exchanges(host, request, batches, is_trusted, is_lent=access.member is not None)
+        parts = _Exchanges(host, request, batches, is_trusted)
         for program, batch in batches.items():
             batch_request = by_prefix.pop(batch.project.identity.task_prefix, None)
             if batch_request or self._should_see(batch, host):
@@ -310,11 +310,8 @@ class _BatchExchange:
     tasks again.
     """
 
-    def __init__(
-        self, batch: HostedBatch, host: Host, request: SchedulerRequest, is_lent: bool
-    ) -> None:
+    def __init__(self, batch: HostedBatch, host: Host, request: SchedulerRequest) -> None:
         self.batch = batch
-        self._is_lent = is_lent
         self._dispatcher = batch.dispatcher
         self.host = host
         self._request = request
@@ -372,7 +369,7 @@ class _BatchExchange:
                         self._version,
                         self._environment_for(job, self._version),
                         request_seconds=request_interval(self._request.resource_share),
-                        is_stock_client=not self._is_lent,
+                        is_stock_client=not self._request.is_lent,
                     )
                     self.assignments.append(assignment)
         return len(self.assignments) - before
@@ -448,17 +445,14 @@ class _Exchanges(dict[LabProgram, _BatchExchange]):
         request: SchedulerRequest,
         batches: dict[LabProgram, HostedBatch],
         is_trusted: bool,
-        is_lent: bool,
     ) -> None:
         self.batches = batches
-        self._is_lent = is_lent
         self._host = host
         self._without_tasks = _without_tasks(request)
         self._is_trusted = is_trusted
 
     def begin(self, program: LabProgram, request: SchedulerRequest | None = None) -> _BatchExchange:
-        request = request or self._without_tasks
-        exchange = _BatchExchange(self.batches[program], self._host, request, self._is_lent)
+        exchange = _BatchExchange(self.batches[program], self._host, request or self._without_tasks)
         exchange.synchronize(self._is_trusted)
         self[program] = exchange
         return exchange

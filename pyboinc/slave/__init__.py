@@ -34,6 +34,8 @@ from pyboinc.codec.rebuilders import Rebuilder, RefusingRebuilder
 from pyboinc.codec.registry import is_trusted, new_rebuilder, result_rebuilder
 from pyboinc.errors import RejectedResult, SlaveError
 from pyboinc.slave.cores import CORES_VARIABLE
+from pyboinc.slave.files import FRACTION_DONE as FRACTION_DONE
+from pyboinc.slave.files import TRICKLE_UP as TRICKLE_UP
 from pyboinc.slave.files import read_bytes, write_atomically, write_bytes
 from pyboinc.slave_detection import IN_SLOT
 
@@ -48,8 +50,6 @@ if TYPE_CHECKING:  # `typing` is too slow an import for a slave
 INPUT = "in"
 OUTPUT = "out"
 CHECKPOINT = "checkpoint"
-FRACTION_DONE = "fraction_done"
-TRICKLE_UP = "trickle_up.xml"
 OUTPUT_TOO_BIG = "output_too_big"  # tells the emulator the size of an output that was refused
 FILES_DIRECTORY = "files"
 

@@ -24,8 +24,8 @@ import time
 from binascii import b2a_base64
 
 from pyboinc.errors import SlaveError
-from pyboinc.slave import FRACTION_DONE, TRICKLE_UP, memory_use, status_reports
-from pyboinc.slave.files import read_bytes, write_bytes
+from pyboinc.slave import memory_use, status_reports
+from pyboinc.slave.files import FRACTION_DONE, TRICKLE_UP, read_bytes, write_bytes
 from pyboinc.slave.seal import MAX_SEALED_BYTES, MAX_STDERR_BYTES, SEALED_OUTPUT, Seal
 from pyboinc.system.task import ProcessGroup, task_system
 
@@ -88,6 +88,7 @@ _PROJECT_FILE_PATTERN = re.compile(
 _ALMOST_DONE = 0.999999999
 
 _NEW_TRICKLE = "<have_new_trickle_up/>\n"
+_MAX_UNDELIVERED_OF_TASK = 2  # one may be on its way
 _MAX_UNDELIVERED_TRICKLES = 200  # they all go into one request, whose size is limited
 
 
@@ -121,7 +122,7 @@ def supervise_child(slot: str) -> None:
     The parent waits for the child, reports its exit to the client, and exits.
     """
     task = Task(slot)
-    status = task_system.start_and_wait_for_slave(task.status_reporter.start)
+    status = task_system.start_and_wait_for_slave(task.start_status_reports)
     if status is not None:
         task.status_reporter.stop()
         os._exit(task.report_exit(status))
@@ -261,7 +262,7 @@ class Task:
         self._parent_pid = task_system.parent_pid()
         self._memory_name = self.init_data["comm_obj_name"]
         self.status_seconds = status_reports.requested_interval(slot)
-        self.status_reporter = status_reports.StatusReporter(self)
+        self.status_reporter = status_reports.StatusReporter(slot, self._send_own_trickle)
         self._channels: Channels | None = None
         try:
             size = len(CHANNELS) * CHANNEL_SIZE
@@ -348,7 +349,18 @@ class Task:
         if self._channels is not None:
             self._channels.send("trickle_up", _NEW_TRICKLE, overwrite=True)
 
-    def send_own_trickle(self, variety: str, text: bytes, request: str = "") -> bool:
+    def start_status_reports(self) -> None:
+        # A host's tasks report at the same moments, which costs its client only one request.
+        offset = self.init_data.number("hostid")
+        if self.status_seconds:
+            self.status_reporter.start(self.status_seconds, offset, self._may_send_status)
+
+    def _may_send_status(self) -> bool:
+        """A client keeps all messages until its server is back, however many they are."""
+        undelivered = self.count_undelivered_trickles(self.init_data["result_name"])
+        return undelivered < _MAX_UNDELIVERED_OF_TASK and not self.is_orphan()
+
+    def _send_own_trickle(self, variety: str, text: bytes, request: str = "") -> bool:
         """Send a message of PyBOINC's, along with another *request* to the client.
 
         Return False if that is not possible.  A slot holds one message, and the job's comes first.
@@ -571,7 +583,7 @@ class Task:
         if self.count_undelivered_trickles() >= _MAX_UNDELIVERED_TRICKLES:
             return False
         text = b2a_base64(read_bytes(path), newline=False)
-        return self.send_own_trickle(status_reports.OUTPUT_VARIETY, text, request)
+        return self._send_own_trickle(status_reports.OUTPUT_VARIETY, text, request)
 
     def exit_temporarily(self, seconds: int, reason: str) -> NoReturn:
         """Exit, and ask the client to restart the task after *seconds*."""

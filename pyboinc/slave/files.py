@@ -62,6 +62,10 @@ _WINDOWS_DEVICES = frozenset(
 # Unpacked files stay writable on Windows, which could not delete them otherwise.
 _ADDED_PERMISSIONS = 0o222 if os.name == "nt" else 0
 
+# The files in a slot through which a job reports while it runs.
+FRACTION_DONE = "fraction_done"
+TRICKLE_UP = "trickle_up.xml"
+
 
 def read_bytes(path: str) -> bytes:
     with open(path, "rb", buffering=0) as file:

@@ -18,12 +18,13 @@ import os
 import time
 from binascii import b2a_base64
 
-from pyboinc.slave import FRACTION_DONE, current_call
+from pyboinc.slave import current_call
+from pyboinc.slave.files import FRACTION_DONE
 from pyboinc.slave.stdout import TAIL_FILE
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from pyboinc.slave.boinc_api import Task
+    from collections.abc import Callable
 
 INTERVAL_FILE_PREFIX = "pyboinc_status_seconds_"
 
@@ -33,8 +34,6 @@ OUTPUT_VARIETY = "pyboinc_output"
 
 MAX_PRINTED_BYTES = 2_000
 MAX_TRICKLED_OUTPUT_BYTES = 16_000
-
-_MAX_UNDELIVERED = 2  # one may be on its way
 
 
 def requested_interval(slot: str) -> int:
@@ -47,51 +46,45 @@ def requested_interval(slot: str) -> int:
 
 
 class StatusReporter:
-    """Sends the status of *task* whenever it has changed, at most once in each interval."""
+    """Sends the status of the task in *slot*, whenever it has changed.
 
-    def __init__(self, task: Task) -> None:
-        self._task = task
+    *send_trickle* takes a variety and a text, and returns whether it has sent them.
+    """
+
+    def __init__(self, slot: str, send_trickle: Callable[[str, bytes], bool]) -> None:
+        self._slot = slot
+        self._send_trickle = send_trickle
         self._lock = _thread.allocate_lock()
         self._last_report = b"\n\n"
         self._first_fraction: tuple[float, float] | None = None  # with its time
         self._fraction = 0.0
         self._progress_line = b""
 
-    def start(self) -> None:
-        if self._task.status_seconds:
-            _thread.start_new_thread(self._run, ())
+    def start(self, interval: int, offset: float, may_send: Callable[[], bool]) -> None:
+        """Report whenever the time plus *offset* is a multiple of *interval*."""
+        _thread.start_new_thread(self._run, (interval, offset, may_send))
 
     def stop(self) -> None:
         """Send no further report, except by :meth:`send`."""
         self._lock.acquire()
 
-    def _run(self) -> None:
-        task = self._task
-        interval = task.status_seconds
-        # A host's tasks report at the same moments, which costs its client only one request.
-        offset = task.init_data.number("hostid")
+    def _run(self, interval: int, offset: float, may_send: Callable[[], bool]) -> None:
         while True:
             time.sleep(interval - (time.time() + offset) % interval)
             with self._lock:
-                if task.is_orphan():  # the slot may have another process by now
-                    return
-                # A client keeps all messages until its server is back, however many they are.
-                if (
-                    task.count_undelivered_trickles(task.init_data["result_name"])
-                    < _MAX_UNDELIVERED
-                ):
+                if may_send():
                     self.send()
 
     def send(self) -> None:
-        slot = self._task.slot
+        slot = self._slot
         printed = b2a_base64(_end_of_printed(slot), newline=False)
         report = b"\n".join([self._read_progress(), current_call.read(slot).encode(), printed])
-        if report != self._last_report and self._task.send_own_trickle(STATUS_VARIETY, report):
+        if report != self._last_report and self._send_trickle(STATUS_VARIETY, report):
             self._last_report = report
 
     def _read_progress(self) -> bytes:
         try:
-            fraction = float(_end_of(f"{self._task.slot}/{FRACTION_DONE}"))
+            fraction = float(_end_of(f"{self._slot}/{FRACTION_DONE}"))
         except ValueError:  # the job has reported none
             return self._progress_line
         if fraction != self._fraction:

@@ -79,6 +79,9 @@ class LocalBackend(DatabaseBackend):
     def set_workers(self, count: int) -> None:
         self._workers = count
 
+    def worker_count(self) -> int:
+        return self._workers
+
     def _handle_message(self, message: Message) -> None:
         if "counts" in message:
             self._counts = Counts.from_message(message)

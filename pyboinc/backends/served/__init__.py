@@ -37,10 +37,16 @@ class ServedBackend(LocalBackend):
 
     def options(self) -> ServedOptions:
         options = ServedOptions.extend(super().options(), self._settings)
+        return replace(options, workers=self.worker_count())
+
+    def worker_count(self) -> int:
+        settings = self._settings
+        if settings.origin("workers") == "default":
+            return 0
         # Workers would take every job before a client has started.
-        if options.clients and not self._settings.asks_for_workers and not self._unmet_need():
-            return replace(options, workers=0)
-        return options
+        if settings.boinc_clients and not settings.asks_for_workers and not self._unmet_need():
+            return 0
+        return super().worker_count()
 
     def _unmet_need(self) -> str:
         """Name what the jobs need and this master's own clients lack; empty if there is nothing."""

@@ -53,14 +53,13 @@ def count_places(backend: Backend, limits: Limits, since: float) -> int:
 def count_usable_cores(backend: Backend, settings: Settings) -> int:
     """Return how many calls run at once, on the hosts and on a served project's own workers."""
     since = time.time() - _ACTIVE_HOST_SECONDS
-    return count_places(backend, settings.limits, since) + _count_workers(settings)
+    return count_places(backend, settings.limits, since) + _count_workers(backend, settings)
 
 
-def _count_workers(settings: Settings) -> int:
-    has_only_clients = settings.boinc_clients and not settings.asks_for_workers
-    if settings.backend != "local" or has_only_clients:
-        return 0
-    return settings.workers // settings.cores
+def _count_workers(backend: Backend, settings: Settings) -> int:
+    # A third party's backend need not inherit the optional methods.
+    workers: int = getattr(backend, "worker_count", int)()
+    return workers // settings.cores
 
 
 class CallGrouper:
@@ -112,7 +111,7 @@ class CallGrouper:
         return sum(self._current_places())
 
     def count_usable_cores(self) -> int:
-        return self._count_cores() + _count_workers(self._batch.settings)
+        return self._count_cores() + _count_workers(self._batch.backend, self._batch.settings)
 
     def _typical_host_cores(self) -> float:
         """Return the size of the host that the average core belongs to."""

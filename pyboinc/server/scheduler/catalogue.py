@@ -95,17 +95,17 @@ class Catalogue:
             self._archive_signer.public_key, sys.executable if is_private else None
         )
         number = _script_version_number(script, store)
-        self._script_version = self.version_of_script(SCRIPT_APP, script, number)
+        version = self.version_of_script(SCRIPT_APP, script, number)
+        self._script_version = replace(version, supports_inline_input=True)
 
     def version_of_script(
         self, app: str, script: bytes, number: int = _FIRST_VERSION
     ) -> OfferedVersion:
-        """Return an app version without a platform, whose only file is from ``make_script``."""
+        """Return an app version without a platform, whose only file is *script*."""
         file = self._store_file(f"pyboinc_{_short_digest(script)}", script)
         signature = self.code_sign_key.sign(script)  # clients check this instead of the MD5
         program = replace(file, md5="", signature=signature, executable=True)
-        key = key_id(self._archive_signer.public_key)
-        return OfferedVersion(app, number, "", (program,), key, supports_inline_input=True)
+        return OfferedVersion(app, number, "", (program,), key_id(self._archive_signer.public_key))
 
     def _add_built_file(self, directory: Path, file: DownloadFile) -> DownloadFile:
         """Make an immutable copy of a built *file* in *directory*; return it with its signature."""

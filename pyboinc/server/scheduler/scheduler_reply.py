@@ -299,6 +299,7 @@ def _workunit(assignment: Assignment) -> str:
         markers.append(f"{LIMIT_FILE_PREFIX}{ceil(assignment.max_memory)}")
     if assignment.status_seconds:
         markers.append(f"{INTERVAL_FILE_PREFIX}{assignment.status_seconds}")
+    small_file = assignment.inputs[0 if assignment.command_line else -1]
     return block(
         "workunit",
         tag("name", assignment.result_name),
@@ -307,7 +308,7 @@ def _workunit(assignment: Assignment) -> str:
         tag("command_line", assignment.command_line) if assignment.command_line else None,
         *(_file_reference(file.name, file.open_name) for file in assignment.downloads),
         # Only a marker's name matters, so a second link to a file saves a download.
-        *(_file_reference(assignment.downloads[-1].name, marker) for marker in markers),
+        *(_file_reference(small_file.name, marker) for marker in markers),
     )
 
 

@@ -254,6 +254,7 @@ class SchedulerRequest:
     """
     reports_times: bool = False  # whether it lists those, which it does once it has been asked to
     is_goodbye: bool = False
+    is_lent: bool = False  # whether PyBOINC has started the client, over ssh or in an allocation
     ends_at: float = math.inf  # when the host stops, as at the end of a Slurm allocation
 
     def computed_tasks(self) -> set[str]:
@@ -295,6 +296,7 @@ def _make_request(
     times = scan(fields.get("time_stats", ""), _UPTIME_ELEMENTS)
     unfinished = fields.get("other_results", fields.get("in_progress_results"))
     alternatives = list(map(_name_in, lists["alt_platform"][:_MAX_ALTERNATIVE_PLATFORMS]))
+    is_lent = any(name.startswith(GLIBC_PLATFORM) for name in alternatives)
     if glibc := _take_prefixed(alternatives, GLIBC_PLATFORM):
         host["os_version"] = f"[libc {glibc}]"
     end = _take_prefixed(alternatives, END_PLATFORM)
@@ -339,6 +341,7 @@ def _make_request(
         seconds_remaining=dict(_seconds_remaining(fields.get("in_progress_results", ""))),
         reports_times="in_progress_results" in fields,
         is_goodbye=bool(values[GOODBYE]),
+        is_lent=is_lent,
         ends_at=int(end) if re.fullmatch("[0-9]{1,12}", end) else math.inf,
     )
     return request if values["dont_send_work"] else _despite_pending_uploads(request)

@@ -319,10 +319,11 @@ class Scheduler:
         new = self._dispatcher.send(host, version, room)
         if request.work_seconds and not new:
             reply.messages.append(("low", "No work available"))
+        is_managed = self._registry.accounts[host.account].is_managed
         assign = partial(
             self._project.make_assignment,
             request_seconds=request_interval(request.resource_share),
-            is_stock_client=not self._registry.accounts[host.account].is_managed,
+            is_stock_client=not (is_managed or request.is_lent),
         )
         reply.assignments = [assign(job, result, version) for job, result in resent + new]
         self._dispatcher.phases.update(host.name)

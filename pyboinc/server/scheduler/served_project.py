@@ -56,6 +56,7 @@ SEALED_SUFFIX = "_r1"
 """The same for its sealed output (:mod:`pyboinc.slave.seal`)."""
 
 _DEFAULT_FPOPS = Limits().fpops
+_STOCK_TRANSFERS = 2  # how many files a client downloads at once, by default
 
 _JOB_NAME = "(?P<batch>[0-9]{1,9})_(?P<sequence>[0-9]{1,12})"
 _RESULT_NAME_PATTERN = re.compile(_JOB_NAME + "_(?P<instance>[0-9]{1,9})")
@@ -230,7 +231,9 @@ class ServedProject:
         seconds = job.executions[result.instance].estimate or estimated_seconds(job)
         allowed = self.host_limits.for_task(result.host or "", job)
         inputs = *self.job_files(job, version, environment), self._input_file(job)
-        may_inline = is_stock_client and version.supports_inline_input
+        host = self.registry.host_named(result.host)
+        has_queued_downloads = is_stock_client and host and host.cpus > _STOCK_TRANSFERS
+        may_inline = has_queued_downloads and version.supports_inline_input
         assignment = Assignment(
             result_name=result.name,
             deadline=result.report_deadline,

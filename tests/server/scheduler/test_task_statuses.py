@@ -15,6 +15,7 @@ from pyboinc.slave.seal import MAX_SEALED_BYTES, Seal
 from pyboinc.slave.status_reports import MAX_PRINTED_BYTES, OUTPUT_VARIETY, STATUS_VARIETY
 
 TASK = "1_0_0"
+LINUX = "x86_64-pc-linux-gnu"
 SEALED = output(49) + Seal(b"", 2.5, 1.5).to_bytes()
 
 
@@ -101,15 +102,20 @@ def test_request_to_stop_is_sent_once(bench, client):
 
 
 def test_stock_client_gets_a_small_input_in_the_command_line(bench, tmp_path, monkeypatch):
-    reply = bench.client().ask()
+    reply = bench.client(cpus=4).ask()
     assert "1_0.in" not in reply
     monkeypatch.setenv(inline_input.VARIABLE, element_text(reply, "command_line"))
     inline_input.write_into(str(tmp_path))
     assert (tmp_path / "in").read_bytes() == INPUT
 
 
-def test_managed_client_downloads_its_input(bench):
-    reply = bench.client(1).ask()
+@pytest.mark.parametrize(
+    ("account", "cores", "platforms"),
+    [(1, 4, [LINUX]), (0, 2, [LINUX]), (0, 4, [LINUX, "pyboinc-glibc-2.31"])],
+    ids=["managed", "small", "lent"],
+)
+def test_client_with_a_transfer_for_each_core_downloads_its_input(bench, account, cores, platforms):
+    reply = bench.client(account, cpus=cores, platforms=platforms).ask()
     assert "1_0.in" in reply and "command_line" not in reply
 
 

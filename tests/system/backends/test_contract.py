@@ -535,6 +535,7 @@ KEEPS_DEFAULT: dict[str, dict[str, str]] = {
     },
     "wait_reasons": {"simulated": "Only `pyboinc status` asks, and it can't reach a simulation."},
     "host_cores": {"simulated": "There are no real hosts."},
+    "worker_count": dict.fromkeys(["lab", "simulated", "boinc"], "No job runs on this computer."),
     "host_gpus": {"simulated": "There are no real hosts."},
     "platforms": {"simulated": "There are no app versions."},
     "hosts_share_disk": dict.fromkeys(BACKENDS, "Only hosts of --ssh and --slurm are checked."),
@@ -948,6 +949,11 @@ def test_host_cores_can_be_asked_before_the_job_directory_is_set_up(
     with closing(find_backend(harness.backend_name)(directory, harness.settings)) as backend:
         assert backend.host_cores(since=2.0**31 - 1) == {}
     assert not directory.state.exists()
+
+
+@covers("worker_count")
+def test_worker_count_is_that_of_the_settings(create_harness: CreateHarness) -> None:
+    assert create_harness(workers=3).open().worker_count() == 3
 
 
 @covers("host_gpus")
