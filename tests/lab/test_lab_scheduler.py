@@ -25,6 +25,7 @@ from pyboinc.errors import JobDirectoryError
 from pyboinc.lab import batch_manager
 from pyboinc.lab.computers import NoWork
 from pyboinc.server.batch.uploads import Uploads
+from pyboinc.slave import inline_input
 from pyboinc.slave.seal import MAX_SEALED_BYTES, Seal
 
 # A client's report of how long it has been running, and for how much of that it could compute.
@@ -45,7 +46,10 @@ def finish_all(client: FakeClient, elapsed: float = 0.2) -> None:
         client.finish(name, square(task.sequence), elapsed)
 
 
-def test_one_reply_has_jobs_of_several_people(bench: LabBench) -> None:
+def test_one_reply_has_jobs_of_several_people(
+    bench: LabBench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(inline_input, "MAX_INPUT_BYTES", 0)  # their files must not collide
     batches = [bench.submit("ann", 2), bench.submit("bob", 9)]
     client = bench.client(cpus=4)
     client.ask()
