@@ -49,7 +49,13 @@ from pyboinc.backends.lab.program_requests import ProgramRequests
 from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.config import Settings
 from pyboinc.config.limits import LIMIT_FEATURES, Limits
-from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError, RejectedRequest
+from pyboinc.errors import (
+    BackendError,
+    CheckpointMismatch,
+    ConfigurationError,
+    PyboincError,
+    RejectedRequest,
+)
 from pyboinc.filesystem import disk
 from pyboinc.jobdir import JobDirectory, copies
 from pyboinc.jobdir.ownership import OUTCOME_NAME
@@ -472,9 +478,15 @@ class LabBackend(Backend):
         return None
 
     def instance_statuses(self) -> list[InstanceStatus]:
-        answer = self._query_if_supported("instance_statuses") if self._has_statuses else None
-        self._has_statuses = answer is not None
-        return list(map(InstanceStatus.from_message, answer or ()))
+        """A pool asks this often, so leave it to :meth:`wait` to deal with a lab in trouble."""
+        fields = {"what": "instance_statuses", "arguments": (), "session": self._session_id}
+        answer = []
+        try:
+            if self._has_statuses:
+                answer = self._client.request(f"/{self._token}/look-up", fields).fields["answer"]
+        except PyboincError as error:
+            self._has_statuses = not isinstance(error, RejectedRequest)
+        return list(map(InstanceStatus.from_message, answer))
 
     def attempt_rows(self, first: int, last: int) -> list[AttemptRow] | None:
         answer = self._query_if_supported("attempt_rows", first, last)

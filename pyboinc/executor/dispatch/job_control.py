@@ -25,6 +25,7 @@ from pyboinc.executor.dispatch.job_state import PendingJob
 from pyboinc.executor.dispatch.pool_batch import PoolBatch
 
 _MIN_POLL_SECONDS = 1.0
+_MAX_POLL_SECONDS = 30.0
 _PAUSE_PER_POLL_SECONDS = 50
 """The pause after a poll is this many times its duration, which bounds the load on the server."""
 
@@ -120,7 +121,7 @@ class JobControl:
         jobs = {job.sequence: job for job in self._jobs()}
         statuses = statuses_at(self._batch.backend) if jobs else []
         pause = _PAUSE_PER_POLL_SECONDS * (time.monotonic() - began)
-        self._next_poll = began + max(_MIN_POLL_SECONDS, pause)
+        self._next_poll = time.monotonic() + min(max(_MIN_POLL_SECONDS, pause), _MAX_POLL_SECONDS)
         running, crashed = _sort_statuses(statuses, jobs)
         for job, status in running:
             job.mark_begun(status.position + 1)
@@ -128,8 +129,9 @@ class JobControl:
         if self._batch.directory.run_record.limits.get("quorum", 1) == 1:
             self._isolate(crashed)
             unsplit = [each for each in running if each.job.calls and not each.job.is_kept]
-            self._stop_unneeded(unsplit)
-            self._share_out(unsplit, len(jobs))
+            if unsplit:  # otherwise the server may be away, and counting its cores would wait
+                self._stop_unneeded(unsplit)
+                self._share_out(unsplit, len(jobs))
 
     def _isolate(self, crashed: list[_RunningJob]) -> None:
         for job, status in crashed:

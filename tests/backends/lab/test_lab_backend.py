@@ -166,6 +166,27 @@ def test_queries_that_an_older_lab_rejects_have_the_default_answers(
             assert backend.measurements().instances == 0
 
 
+@pytest.mark.parametrize(
+    ("status", "body"),
+    [
+        (502, b"<html>"),
+        (400, pack({"kind": "BackendError", "message": "this batch has not been started"})),
+        (400, pack({"kind": "RejectedRequest", "message": "the lab cannot look that up"})),
+    ],
+    ids=["away", "restored", "older"],
+)
+def test_asking_for_statuses_neither_waits_for_a_lab_nor_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: int, body: bytes
+) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    with stub_lab(status, body) as lab, closing(JobDirectory(tmp_path)) as directory:
+        save_membership(lab)
+        directory.lock()
+        directory.begin(RunRecord("token", "lab", 1, "m.py", batch="1"))
+        with closing(LabBackend(directory, config.load(tmp_path, environ={}))) as backend:
+            assert backend.instance_statuses() == []
+
+
 def test_paused_lab_is_reported_once_with_the_cause(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
