@@ -254,7 +254,9 @@ def served_with_one_result(
     master = workdir.start("--serve=127.0.0.1:0", command=(sys.executable, "app_master.py"))
     try:
         address = address_of(workdir, master)
-        client = FakeClient(address.keys[0], address.post, cpus=cpus)
+        # A lent client downloads even a small input, so its tasks have a URL for that route.
+        platforms = "x86_64-pc-linux-gnu", "pyboinc-glibc-2.36"
+        client = FakeClient(address.keys[0], address.post, cpus=cpus, platforms=platforms)
         wait_until(lambda: client.ask() and client.tasks, master)
         task = next(iter(client.tasks.values()))
         client.finish(task.name, output_of(task), elapsed=3600.0)

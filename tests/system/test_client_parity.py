@@ -69,6 +69,8 @@ while job.what == "cancelled" or (waits_for and is_first and not is_there(waits_
     # A client ends a suspended task that can go on from a checkpoint.  One that it keeps in memory
     # ends itself when it is resumed after its deadline.
     pyboinc_save_checkpoint(job.what)
+if job.what == "offline":
+    print("." * 20_000)  # too much for a trickle message, which an update would still deliver
 is_liar = job.what == "outvoted" and is_first and is_there("liars")
 pyboinc_return_output(Output("a lie" if is_liar else job.what))
 """

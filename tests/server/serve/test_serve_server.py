@@ -156,7 +156,7 @@ def test_run_without_serve_reclaims_client_jobs(tmp_path: Path) -> None:
         for words in (["status"], ["output", next(iter(client.tasks)).rpartition("_")[0]])
     )
     assert status.endswith("to resume:    python app_master.py --serve 127.0.0.1:0\n")
-    assert "(nothing so far; BOINC's clients send it when the job has ended)" in output
+    assert "(nothing so far, or its host sends it only when the job has ended)" in output
 
     run = workdir.run()
     workdir.check(run, ANSWER)
