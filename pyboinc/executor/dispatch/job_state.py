@@ -44,7 +44,7 @@ class PendingJob:
     has_lost_calls: bool = False
     """Whether it has calls that are cancelled, or that were given to other jobs."""
     is_kept: bool = False
-    """Whether Ctrl-C has cancelled some of its calls, so that it goes on for the next run."""
+    """Whether Ctrl-C has cancelled its calls.  It keeps running, so the next run can resume it."""
     is_stopping: bool = False
     """Whether it has been asked to end after its current call."""
     _logs: dict[Path, CallLogReader] = field(default_factory=dict)  # one for each instance
