@@ -85,12 +85,13 @@ def suspects_in(texts: Iterable[str]) -> dict[str, str]:
         for match in _PATH_PATTERN.finditer(text, 0, _MAX_TEXT_LENGTH):
             path = os.path.normpath(match[0].rstrip("."))
             is_covered = is_users_file(path) and not path.startswith(_INSTALLED_SOFTWARE)
-            if is_covered and len(suspects) < _MAX_SUSPECTS and (needed := _visible_part(path)):
+            if is_covered and len(suspects) < _MAX_SUSPECTS and (needed := visible_part(path)):
                 suspects.setdefault(path, needed)
     return suspects
 
 
-def _visible_part(path: str) -> str:
+def visible_part(path: str) -> str:
+    """Return the nearest directory of *path*; in a shared folder the file, or else nothing."""
     directory = path
     while not os.path.isdir(directory):
         directory = os.path.dirname(directory)

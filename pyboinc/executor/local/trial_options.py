@@ -21,6 +21,9 @@ BESIDE_LOCAL = "PYBOINC_TRIAL_BESIDE_LOCAL"
 HIDDEN_PROGRAM = "PYBOINC_SLOT_HIDDEN_PROGRAM"
 """The environment variable with the name of a program that a sandbox is to lack."""
 
+READABLE_PATHS = "PYBOINC_TRIAL_READABLE_PATHS"
+"""The variable with a JSON list of the user's paths that a sandbox's Python code may read."""
+
 VISIBLE_PATHS = "PYBOINC_TRIAL_VISIBLE_PATHS"
 """The variable that gives a sandbox a host's view of the files; a JSON list of the exceptions."""
 

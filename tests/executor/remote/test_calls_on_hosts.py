@@ -182,7 +182,7 @@ CATCHES_EACH_ERROR = """
 import pyboinc
 
 def call(number):
-    return open("PATH").read()
+    return open("PATH", "w").close()
 
 if __name__ == "__main__":
     pool = pyboinc.Pool()

@@ -47,7 +47,7 @@ class DerivedOutputs:
     shared_directories: Collection[str] = ()
     """The absolute paths of the directories that the calls' commands name without translation."""
     required_paths: Collection[str] = ()
-    """The absolute paths without which the calls' C code has failed in a trial."""
+    """The absolute paths without which the calls have failed in a trial."""
     is_disputed: bool = False
     """Whether the hosts of a quorum have disagreed, perhaps on the calls' files."""
 

@@ -21,6 +21,7 @@ from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.comparison import TriedCalls
 from pyboinc.executor.remote.trials.launcher import TrialPair
 from pyboinc.executor.variable_pickler import encode_users_path
+from pyboinc.shipping.analysis.missed_files import with_directories
 from pyboinc.slave.calls.observers.shared_directories import PATH_ADVICE
 from pyboinc.slave.file_report import FileReport
 from pyboinc.slave.remedies import without_advice
@@ -80,11 +81,21 @@ def _subprocess_hints(archive: FunctionArchive, trials: TrialPair) -> list[str]:
 
 
 def _absolute_paths(function: RemoteFunction, trials: TrialPair) -> Iterator[str]:
-    """Describe the function's hard-coded absolute paths, if the sandbox blocked any of them."""
+    if paths := blocked_paths(function, trials):
+        shown = printable_line(shorten_list(sorted(paths), _MAX_PATHS_SHOWN))
+        noun = "path" if len(paths) == 1 else "paths"
+        yield (
+            f"{function.name}() spells out the {noun} {shown}, which hosts do not have; "
+            f"{PATH_ADVICE}"
+        )
+
+
+def blocked_paths(function: RemoteFunction, trials: TrialPair) -> set[str]:
+    """Return the function's hard-coded absolute paths, if the sandbox blocked any of them."""
     used = trial_files.paths_used(function, trials.local)
     hidden = [path for path in trials.remote.hidden_paths if {path, os.path.realpath(path)} & used]
     if not hidden:
-        return
+        return set()
     # The sandboxed call stopped at the first blocked path.  To report all of them at once, look for
     # string literals that the local trial used as paths.
     literals = {
@@ -94,10 +105,8 @@ def _absolute_paths(function: RemoteFunction, trials: TrialPair) -> Iterator[str
         if os.path.isabs(path) and encode_users_path(path, function.program.job_directory)
     }
     paths = {prefix for prefix in literals if any(path.startswith(prefix) for path in used)}
-    paths |= {path for path in hidden if not path.startswith(tuple(paths))}
-    shown = printable_line(shorten_list(sorted(paths), _MAX_PATHS_SHOWN))
-    noun = "path" if len(paths) == 1 else "paths"
-    yield f"{function.name}() spells out the {noun} {shown}, which hosts do not have; {PATH_ADVICE}"
+    parents = with_directories(paths)  # os.makedirs() begins with those
+    return paths | {path for path in {*hidden} - parents if not path.startswith(tuple(paths))}
 
 
 def _missing_variables(function: RemoteFunction, trials: TrialPair) -> Iterator[str]:

@@ -246,7 +246,7 @@ class FunctionTrial:
                 shared = attempt(replace(requirements, home="", shares_home=True))
                 if _passes_with_shared_home(shared[1]):
                     return shared
-        return archive, comparison
+            return self._paths.retry_with_shared_disk(archive, comparison, attempt_candidates)
 
     def _run_first_call(self, early: EarlySandbox) -> Trial:
         if not self.hosts.are_simulated:  # a simulation must not depend on real time
@@ -291,8 +291,12 @@ class FunctionTrial:
             local = self._run_locally(calls, None if first_run.was_cut_short else early)
             if is_only_for_files and (local.was_cut_short or not self._has_news(archive, calls)):
                 return self._untested(archive, calls, local)
-            compare = partial(self.comparer.compare, archive, local, with_common, early)
-            _, comparison = self._paths.compare(with_common, lambda: (archive, compare()))
+
+            def attempt() -> tuple[FunctionArchive, CallComparison]:
+                return archive, self.comparer.compare(archive, local, with_common, early)
+
+            _, comparison = self._paths.compare(with_common, attempt)
+            _, comparison = self._paths.retry_with_shared_disk(archive, comparison, attempt)
         self.needs.add(comparison.observation_of(calls))
         return TriedCalls(calls, comparison)
 

@@ -37,7 +37,12 @@ from pyboinc.executor.local.dependency_hashes import (
 )
 from pyboinc.executor.local.job_server import SCRATCH_DIRECTORY
 from pyboinc.executor.local.local_runner import MAX_TRIAL_SECONDS
-from pyboinc.executor.local.trial_options import BESIDE_LOCAL, VISIBLE_PATHS, TrialOptions
+from pyboinc.executor.local.trial_options import (
+    BESIDE_LOCAL,
+    READABLE_PATHS,
+    VISIBLE_PATHS,
+    TrialOptions,
+)
 from pyboinc.executor.local.trial_symptoms import read_symptoms
 from pyboinc.executor.program_calls import PoolCall, encode_job_input
 from pyboinc.executor.remote.program.definition_registry import LoadedClassRegistry
@@ -393,6 +398,8 @@ class TrialLauncher:
     """Whether a sandbox gets no more time than the local run, which has no result to compare."""
     visible_paths: Sequence[str] | None = field(default=None, init=False)
     """If set, sandboxes get a host's view of the files, with these exceptions."""
+    readable_paths: set[str] = field(default_factory=set, init=False)
+    """The user's paths that a sandbox may read, as hosts that share the disk would."""
     local_symptoms: set[str] = field(default_factory=set, init=False)
     """The identities of the symptoms that any local run has had."""
     on_slow_run: Callable[[float], None] | None = field(default=None, init=False)
@@ -475,6 +482,8 @@ class TrialLauncher:
         # An early sandbox starts before the comparison for which it is meant.
         if is_sandboxed and (self.visible_paths is not None or BESIDE_LOCAL in variables):
             variables[VISIBLE_PATHS] = json.dumps(list(self.visible_paths or ()))
+        if is_sandboxed:
+            variables[READABLE_PATHS] = json.dumps(sorted(self.readable_paths))
         memory = self._limits.memory
         if BESIDE_LOCAL not in variables:  # two large calls at once might not fit
             memory = local_memory(memory)

@@ -17,6 +17,7 @@ import errno
 import json
 import os
 import time
+from pathlib import PurePath
 from typing import Any
 
 from pyboinc import file_events, process_hooks
@@ -25,6 +26,7 @@ from pyboinc.executor.local.trial_options import (
     BESIDE_LOCAL,
     HIDDEN_PROGRAM,
     IMPORT_ONLY,
+    READABLE_PATHS,
     VISIBLE_PATHS,
 )
 from pyboinc.executor.paths_in_text import paths_in
@@ -75,6 +77,7 @@ _IS_BESIDE_LOCAL = os.environ.pop(BESIDE_LOCAL, None) is not None
 _IS_IMPORT_ONLY = os.environ.pop(IMPORT_ONLY, None) is not None
 _HIDDEN_PROGRAM = os.environ.pop(HIDDEN_PROGRAM, "")
 _VISIBLE_PATHS = os.environ.pop(VISIBLE_PATHS, None)
+_READABLE_PATHS: list[str] = json.loads(os.environ.pop(READABLE_PATHS, "[]"))
 
 _import_listing: ImportListing = {}
 
@@ -139,11 +142,12 @@ def _check_file_event(event: file_events.FileEvent, slot: str) -> None:
         path for path in (event.path, event.target) if path and not path.startswith(own_directories)
     ]
     is_hidden = event.operation in _HIDDEN_OPERATIONS and event.path in outside
-    if is_hidden and _is_missing_on_hosts(event.path):
+    may_change = event.writes or event.operation in _CHANGING_OPERATIONS
+    is_shared = not may_change and any(map(PurePath(event.path).is_relative_to, _READABLE_PATHS))
+    if is_hidden and not is_shared and _is_missing_on_hosts(event.path):
         HIDDEN_PATHS.add(slot, event.path)
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), event.path)
     if _IS_BESIDE_LOCAL:
-        may_change = event.writes or event.operation in _CHANGING_OPERATIONS
         for path in filter(is_users_file, outside):
             if may_change or (is_hidden and os.path.exists(path)):
                 os._exit(1)

@@ -1,7 +1,9 @@
-"""Finds the absolute paths that a call's C code or programs use, and that hosts do not get.
+"""Finds the absolute paths that a call uses, and that hosts do not get.
 
 A trial's sandbox begins with a host's view of the files.  Hosts may share the user's disk, though.
 So calls that differ with that view are tried again without it, and only those runs can stop them.
+Python code may then read its paths, but never write there: on a host with another directory of the
+same name, that result would be lost.
 """
 
 from __future__ import annotations
@@ -16,12 +18,13 @@ from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.program.remote_function import RemoteCall
+from pyboinc.executor.remote.trials.causes import blocked_paths
 from pyboinc.executor.remote.trials.comparison import CallComparer, CallComparison
 from pyboinc.executor.remote.trials.launcher import Trial
 from pyboinc.slave.calls.observers.shared_directories import PATH_ADVICE
 from pyboinc.slave.files_left import is_hidden
 from pyboinc.utils.messages.formatting import Alert, Detail, printable_line, shorten_list
-from pyboinc.worker.host_view import suspects_in
+from pyboinc.worker.host_view import suspects_in, visible_part
 
 Attempt = Callable[[], tuple[FunctionArchive, CallComparison]]
 
@@ -54,6 +57,28 @@ class UnsentPaths:
         # The paths in commands are listed and checked in any case.
         if not (comparison.problem or own_directories_of(comparison.trials.remote.command_paths)):
             self._explain(archive, comparison.trials.local, calls, evidence)
+        return archive, comparison
+
+    def retry_with_shared_disk(
+        self, archive: FunctionArchive, comparison: CallComparison, attempt: Attempt
+    ) -> tuple[FunctionArchive, CallComparison]:
+        """Let Python read the paths that it has lacked; if that helps, hosts must have them.
+
+        This rules out all hosts without the user's disk, so it is a trial's last resort.
+        """
+        readable = self.comparer.launcher.readable_paths
+        paths: set[str] = set()
+        while comparison.problem:
+            blocked = blocked_paths(archive.function, comparison.trials)
+            if not (needed := set(filter(None, map(visible_part, blocked))) - readable):
+                return archive, comparison
+            paths |= blocked
+            readable |= needed
+            archive, comparison = attempt()
+        if paths and not self.comparer.hosts.are_simulated:
+            self.notes.append(_uses_paths(archive.function.name, sorted(paths)))
+            required = DerivedOutputs(required_paths=tuple(readable))
+            self.comparer.needs.add(Observation(outputs=required))
         return archive, comparison
 
     @contextmanager

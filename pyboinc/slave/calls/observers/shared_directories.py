@@ -1,4 +1,4 @@
-"""Fails a call whose command line or C code names a directory that is missing on the host.
+"""Fails a call whose command line or code names a directory that is missing on the host.
 
 In ``os.system("solver /mnt/data/mesh.dat")``, the path is not translated for the host, so it works
 only if the host mounts the same disk.  Without this check, the command could fail unnoticed.

@@ -378,7 +378,7 @@ def precise(x):
     return str(1 / decimal.Decimal(x))
 
 def read(x):
-    with open("HOME/table.txt") as file:
+    with open("HOME/table.txt", "r+") as file:
         return file.read()
 
 if __name__ == "__main__":
@@ -393,7 +393,7 @@ if __name__ == "__main__":
 @pytest.mark.unmeasured
 def test_difference_from_local_run_is_reported_before_sending(tmp_path: Path) -> None:
     """The trial finds three causes: a result that a host cannot return, a setting that is changed
-    under the ``__main__`` guard, and a file that the call names by its absolute path."""
+    under the ``__main__`` guard, and a file that the call may change by its absolute path."""
     script = DIFFERS_ON_HOSTS.replace("HOME", str(tmp_path))
     workdir = Workdir(tmp_path, {"fit.py": script, "table.txt": "1"})
     fitted, precise, read = re.split(

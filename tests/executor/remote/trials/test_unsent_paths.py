@@ -1,4 +1,4 @@
-"""Tests what a run says about an absolute path that only C code opens, and what its hosts do."""
+"""Tests what a run says about an absolute path that a call spells out, and what its hosts do."""
 
 from __future__ import annotations
 
@@ -41,3 +41,17 @@ def test_host_that_lacks_a_required_path_fails_the_call_before_it_begins(tmp_pat
     require_paths([str(tmp_path)])
     with pytest.raises(SlaveError, match="disk, which its host does not have; put each into"):
         require_paths([str(tmp_path / "disk")])
+
+
+@pytest.mark.slow
+def test_path_that_python_reads_is_listed_and_required_of_hosts(tmp_path):
+    (tmp_path / "disk").mkdir()
+    path = tmp_path / "disk/survey.txt"
+    workdir = script(tmp_path / "job", f"return open({str(path)!r}).read()", arguments=[0])
+    for text in ("data", "newer data"):
+        path.write_text(text)
+        ran = run(workdir, "fit.py")
+        assert ran.stdout == f"[{text!r}]\n"  # these hosts share the disk
+        assert f"call() uses the path {path}, which hosts have only if they share" in ran.stderr
+    (stored,) = (workdir / ".pyboinc").glob("*/outputs-*")
+    assert f'"required_paths": ["{path.parent}"]' in stored.read_text()
