@@ -20,10 +20,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from collections.abc import Callable, Container, Iterator, Sequence
 
-FILES_LEFT_ADVICE = (
-    "which stays on the computer that runs it: return what you need, or name the file in the "
-    "setting outputs"
-)
+_STAYS = "which stays on the computer that runs it: "
+
+FILES_LEFT_ADVICE = _STAYS + "return what you need, or name the file in the setting outputs"
 """The end of the warning, which follows the names of the files."""
 
 _LOG_FILE_PATTERN = r"(?i)(?<![^\W_])logs?(/|[\W\d_]*(\.[a-z]+)?$)"
@@ -193,11 +192,14 @@ def _leads_downward(file: object) -> bool:
 
 def warning_in(stderr: str) -> str | None:
     """Return the line that :func:`report_files_left` has written to *stderr*, if there is one."""
-    return next((line for line in stderr.splitlines() if line.endswith(FILES_LEFT_ADVICE)), None)
+    return next((line for line in stderr.splitlines() if _STAYS in line), None)
 
 
-def report_files_left(written: Sequence[str], is_slave: bool = True) -> None:
-    """Print a warning on stderr about the files with these names, if there are any."""
+def report_files_left(written: Sequence[str], is_slave: bool = True, reason: str = "") -> None:
+    """Print a warning on stderr about the files with these names, if there are any.
+
+    A *reason* for which they could not be returned replaces the advice to ask for them.
+    """
     if written:
         not_shown = len(written) - _MAX_FILES_SHOWN
         listing = ", ".join(written[:_MAX_FILES_SHOWN])
@@ -205,7 +207,8 @@ def report_files_left(written: Sequence[str], is_slave: bool = True) -> None:
             listing += f" and {not_shown} more"
         if is_slave and written[0].startswith("../"):
             listing += " (outside the working directory, to which outputs is limited)"
+        ending = _STAYS + reason if reason else FILES_LEFT_ADVICE
         try:
-            sys.stderr.write(f"wrote {listing}, {FILES_LEFT_ADVICE}\n")
+            sys.stderr.write(f"wrote {listing}, {ending}\n")
         except (AttributeError, OSError, ValueError):
             pass  # the user's function closed stderr, replaced it, or set it to None

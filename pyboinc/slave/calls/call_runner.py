@@ -265,7 +265,7 @@ class _CallRunner:
         report_raised_calls(self._results.describe_exceptions(self._to_be_resent))
         file_report = self._observer.unsent.report()
         file_report._replace(with_host_paths=self._files.names_with_host_paths()).write()
-        report_files_left(self._files.names_left(), is_slave=False)
+        report_files_left(self._files.names_left(), is_slave=False, reason=self._files.reason_left)
         return value
 
 

@@ -67,6 +67,8 @@ class CallFiles:
         self._writes = writes
         self.max_bytes = attached_limit(attachments) * _SHARE_FOR_FILES
         self.by_call: dict[int, list[ReturnedFile]] = {}
+        self.reason_left = ""
+        """Why the first of the :meth:`names_left` that has a problem could not be returned."""
         self.left_by_call: dict[str, str] = {}
         """Maps each file of the last call that was not collected to the reason."""
         self.must_end_job = False

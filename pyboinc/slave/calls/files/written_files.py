@@ -113,6 +113,10 @@ class AllWrittenFiles(CallFiles):
         left = {path: problem for path, problem in problems.items() if problem is not None}
         self.left_by_call = {self._name_of(path): left[path] for path in left}
         self._leave_on_host(left)
+        for path, problem in left.items():
+            name = self._display_name(path)
+            if problem and not (self.reason_left or is_hidden(name)):
+                self.reason_left = f"{name} {problem}, and set PYBOINC_FRESH=1 once"
         return True
 
     def _needs_full_scan(self) -> bool:

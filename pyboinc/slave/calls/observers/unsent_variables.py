@@ -53,8 +53,8 @@ class UnsentVariables:
 
     def on_command(self, command: ParsedCommand) -> None:
         """The command may set a variable itself, so its reads are only reported."""
-        unsent = (name for name in command.variables if hash_of_name(name) in self._hashes)
-        self.read_by_libraries.update(unsent)
+        unset = set(command.variables).difference(os.environ)  # a lookup would count as a read
+        self.read_by_libraries.update(name for name in unset if hash_of_name(name) in self._hashes)
 
     def missing(self) -> list[str]:
         """Return the name of the variable for which the last call was stopped, if any."""
