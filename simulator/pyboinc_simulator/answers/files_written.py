@@ -65,13 +65,13 @@ def file_with(content: bytes | memoryview | None) -> WrittenFile:
 
 
 def files_written(
-    directory: Path, stamps_before: Stamps, original: Path | None = None
+    directory: Path, stamps_before: Stamps, original: Path | None = None, top: Path | None = None
 ) -> dict[str, WrittenFile]:
     """Return the files that have changed since :func:`read_stamps` gave *stamps_before*.
 
     *original* is the directory of which *directory* is a copy.
     """
-    stamps_now = read_stamps(directory)
+    stamps_now = read_stamps(directory, top)
     written_files = {name: REMOVED for name in stamps_before if name not in stamps_now}
     for name, stamp in stamps_now.items():
         path = directory / name
@@ -100,12 +100,13 @@ def contents_of(files: Mapping[str, WrittenFile]) -> dict[str, bytes]:
     return {name: file.content for name, file in files.items() if file.content is not None}
 
 
-def read_stamps(directory: Path) -> dict[str, Stamp]:
-    """Return the stamps of the program's files, by their names relative to *directory*.
+def read_stamps(directory: Path, top: Path | None = None) -> dict[str, Stamp]:
+    """Return the stamps of the files below *top*, by their names relative to *directory*.
 
-    The whole parent of *directory* is searched, because the program may write to ``../results``.
+    *top* is the parent of *directory* by default, because the program may write to ``../results``.
     """
-    return {os.path.relpath(path, directory): _stamp_of(path) for path in _find_files(directory)}
+    paths = _find_files(top or directory.parent)
+    return {os.path.relpath(path, directory): _stamp_of(path) for path in paths}
 
 
 def _stamp_of(path: Path) -> Stamp:
@@ -118,13 +119,13 @@ def _stamp_of(path: Path) -> Stamp:
     return stamp
 
 
-def _find_files(directory: Path) -> Iterator[Path]:
-    """Yield the files below the parent of *directory*, except PyBOINC's own.
+def _find_files(top: Path) -> Iterator[Path]:
+    """Yield the files below *top*, except PyBOINC's own.
 
     Those include the two files in which the simulator captures the master's stdout and stderr.
     """
-    pyboinc_files = {directory.parent / name for name in ("stdout", "stderr")}
-    for folder, subfolders, names in os.walk(directory.parent):
+    pyboinc_files = {top / name for name in ("stdout", "stderr")}
+    for folder, subfolders, names in os.walk(top):
         if STATE_DIRECTORY in subfolders:  # the job directory of the program, or of an executor
             pyboinc_files.update(_outcome_files(Path(folder)))
         subfolders[:] = [name for name in subfolders if name not in ownership.RESERVED_NAMES]

@@ -26,12 +26,15 @@ from types import ModuleType
 from pyboinc.config.faults import FaultKind, FaultPlan, format_faults
 from pyboinc.errors import ConfigurationError
 from pyboinc.shipping.validation.user_classes import UserClasses
+from pyboinc.slave.job_environment import MAX_TEMPORARY_PATH_BYTES
+from pyboinc.system.short_paths import ShortPath
 from pyboinc.utils.filesystem import rmtree
 from pyboinc.worker.isolated_validator import IsolatedValidator
 from pyboinc.worker.worker import Isolation
 from pyboinc_simulator.answers.compare import Answer
 from pyboinc_simulator.answers.files_written import Stamps, WrittenFile, files_written, read_stamps
-from pyboinc_simulator.campaign.copied_program import MasterProgram, copy_tree
+from pyboinc_simulator.campaign.copied_program import MasterProgram, ProgramCopy, copy_tree
+from pyboinc_simulator.campaign.copied_project import copy_project
 from pyboinc_simulator.campaign.masters.kill_points import KillPoint, downtime, kill_points_of
 from pyboinc_simulator.campaign.masters.local_workers import LocalWorkers
 from pyboinc_simulator.campaign.masters.master_leftovers import Leftover, find_leftovers, undo
@@ -82,7 +85,7 @@ class Campaign:
         self._scratch_directory = ScratchDirectory(program.size())
         self.scratch = self._scratch_directory.path
         self._directory = self.scratch  # in_a_fork() gives each fork its own.
-        self._pristine_copy = self._directory / "program"
+        self._short_path = ShortPath(MAX_TEMPORARY_PATH_BYTES)
         preload = program.modules_to_preload() if isolation == "fork" else ()
         # These fork the masters, not the slaves.  There is one for each value of PYTHONHASHSEED.
         self._fork_servers = [ForkServer(hash_seed, preload) for hash_seed in HASH_SEEDS]
@@ -93,7 +96,7 @@ class Campaign:
         try:
             for server in self._fork_servers:
                 server.connect()
-            self._program_in_copy = program.copy_with_dependencies(self._pristine_copy)
+            self.pristine_copy = program.copy_with_dependencies(self.scratch / "program")
         # This includes Ctrl-C, which is likely while a large program is being copied.
         except BaseException:
             self.close()
@@ -105,11 +108,30 @@ class Campaign:
         It is performed on the first call, and then cached.
         """
         if self._baseline is None:
-            self._baseline = self._run(
-                OneFastComputer(), FaultPlan(), Scenario(), title="baseline", is_baseline=True
-            )
+            self._baseline = self._run_in_sufficient_copy()
             self.slaves.baseline_jobs = [call.job for call in self._baseline.calls]
         return self._baseline
+
+    def _run_in_sufficient_copy(self) -> SimulatedRun:
+        """If the program fails, try it in its project, and keep the copy where it gets further."""
+        run = self._run_baseline()
+        if run.calls and run.has_worked:
+            return run
+        project = copy_project(self.program.path, self.scratch / "project")
+        if project is None:
+            return run
+        first_copy = self.pristine_copy
+        self.pristine_copy = project
+        in_project = self._run_baseline()
+        if _progress_of(in_project) > _progress_of(run):
+            return in_project
+        self.pristine_copy = first_copy
+        return run
+
+    def _run_baseline(self) -> SimulatedRun:
+        return self._run(
+            OneFastComputer(), FaultPlan(), Scenario(), title="baseline", is_baseline=True
+        )
 
     def run_scenario(self, scenario: Scenario, undone: Collection[str] = ()) -> SimulatedRun:
         """Run the program as *scenario* says.
@@ -173,19 +195,20 @@ class Campaign:
         first_entropy = 1 if scenario and scenario.find(Kind.OTHER_SEEDS) else 0
         is_slow = bool(scenario and scenario.find(Kind.SLOW))
         time_changes = scenario.find(*TIME_KINDS) if scenario else []
-        with self._copied_program(title, is_baseline) as directory:
+        with self._copied_program(title, is_baseline) as copy:
+            directory = copy.directory
             for name, content in (files or {}).items():
                 (directory / name).parent.mkdir(parents=True, exist_ok=True)
                 (directory / name).unlink(missing_ok=True)  # it may be a shared hard link
                 (directory / name).write_bytes(content)
-            stamps_before = read_stamps(directory)
+            stamps_before = read_stamps(directory, copy.top)
             exits: list[MasterExit] = []
             leftovers: dict[str, Leftover] = {}
             while not exits or _was_killed(exits[-1], faults):
                 kills = len(exits)
                 if kills:
                     project.pass_downtime(downtime(faults.seed, kills - 1))
-                    leftovers |= self._prepare_restart(directory, stamps_before, undone)
+                    leftovers |= self._prepare_restart(stamps_before, undone)
                 if kills > len(kill_points) + MAX_KILLS:
                     raise ConfigurationError(
                         f"the master was killed {kills} times and has still not finished; give "
@@ -202,6 +225,7 @@ class Campaign:
                     kill_point=tuple(kill_points[kills]) if kills < len(kill_points) else None,
                     entropy=entropy,
                     temporary_directory=str(self._directory / "tmp"),
+                    temporary_link=self._temporary_link(),
                     local_workers=local_workers,
                     # A pool's results may be held back this long, so that timeouts expire.
                     hold_seconds=self.baseline().seconds if is_slow else None,
@@ -212,13 +236,13 @@ class Campaign:
                     is_sampling=self.slaves.is_sampling,
                 )
                 server = self._fork_servers[entropy]
-                master = MasterProcess(self.program, server, directory, start, self.slaves.debugger)
+                master = MasterProcess(self.program, server, copy, start, self.slaves.debugger)
                 exits.append(_run_master(master, project))
                 self._digests.update(exits[-1].report.digests)
             if project.last_error is not None:
                 raise project.last_error
-            answer = self._answer_of_run(project, exits, directory, stamps_before)
-            run = self._summarise(project, exits, answer, directory, time.monotonic() - began)
+            answer = self._answer_of_run(project, exits, stamps_before)
+            run = self._summarise(project, exits, answer, time.monotonic() - began)
             return self._made_comparable(replace(run, leftovers=leftovers), scenario or Scenario())
 
     def _made_comparable(self, run: SimulatedRun, scenario: Scenario) -> SimulatedRun:
@@ -227,23 +251,20 @@ class Campaign:
         return replace(run, answer=comparable_answer(run, scenario, self._baseline, self.slaves))
 
     def _answer_of_run(
-        self,
-        project: SimulatedProject,
-        exits: Sequence[MasterExit],
-        directory: Path,
-        stamps_before: Stamps,
+        self, project: SimulatedProject, exits: Sequence[MasterExit], stamps_before: Stamps
     ) -> Answer:
+        copy = self._copy_of_run
         # A pool does not rewrite a returned file if an earlier run has left the same one.  That
         # file is part of the answer all the same.
         returned = {
-            os.path.relpath(path, directory)
+            os.path.relpath(path, copy.directory)
             for master_exit in exits
             for path in master_exit.report.files_returned
         }
         stamps = {name: stamp for name, stamp in stamps_before.items() if name not in returned}
-        original = self._pristine_copy / self._program_in_copy
+        written = files_written(copy.directory, stamps, self.pristine_copy.directory, copy.top)
         return replace(
-            _answer_of(exits, files_written(directory, stamps, original)),
+            _answer_of(exits, written),
             returned_names=frozenset(project.returned_names),
             changed_returns=project.changed_returns(),
         )
@@ -253,7 +274,6 @@ class Campaign:
         project: SimulatedProject,
         exits: Sequence[MasterExit],
         answer: Answer,
-        directory: Path,
         seconds: float,
     ) -> SimulatedRun:
         calls = (
@@ -263,7 +283,7 @@ class Campaign:
         files_used: dict[str, FileUse] = {}
         for master_exit in reversed(exits):
             for path, fields in master_exit.report.files_used.items():
-                name = self._reported_name(Path(path), directory)
+                name = self._reported_name(Path(path))
                 use = FileUse(*fields)
                 is_read = use.is_read or files_used.get(name, use).is_read
                 files_used[name] = use._replace(is_read=is_read)
@@ -283,51 +303,64 @@ class Campaign:
             contacted_project=project.was_contacted,
             uses_executor=project.uses_executor,
             trace=tuple(project.trace),
+            had_project=self.pristine_copy.has_project,
         )
+
+    @property
+    def _copy_of_run(self) -> ProgramCopy:
+        return replace(self.pristine_copy, root=self._directory / "run")
+
+    @property
+    def _stored_baseline(self) -> Path:
+        return self._directory / f"baseline-{self.pristine_copy.root.name}"
+
+    def _temporary_link(self) -> str:
+        return self._short_path.to(str(self._directory / "tmp"))
 
     def as_original(self, text: str) -> str:
         """Return *text* with paths into the copy of the program changed to the user's own."""
-        copy = self._directory / "run" / self._program_in_copy
-        return text.replace(str(copy), str(self.program.path.parent))
+        return self._copy_of_run.as_original(text)
 
-    def _reported_name(self, path: Path, directory: Path) -> str:
-        if path.is_relative_to(self._directory / "tmp"):
-            return f"{TEMPORARY_PREFIX}/{path.relative_to(self._directory / 'tmp')}"
-        is_in_copy = path.is_relative_to(self._directory / "run")
-        return os.path.relpath(path, directory) if is_in_copy else str(path)
+    def _reported_name(self, path: Path) -> str:
+        for temporary in (self._directory / "tmp", self._temporary_link()):
+            if path.is_relative_to(temporary):
+                return f"{TEMPORARY_PREFIX}/{path.relative_to(temporary)}"
+        copy = self._copy_of_run
+        is_in_copy = path.is_relative_to(copy.root)
+        return os.path.relpath(path, copy.directory) if is_in_copy else str(path)
 
     def _prepare_restart(
-        self, directory: Path, stamps_before: Stamps, undone: Collection[str]
+        self, stamps_before: Stamps, undone: Collection[str]
     ) -> dict[str, Leftover]:
         """Return what killed masters have left, by name, and undo the part named in *undone*."""
-        original = self._pristine_copy / self._program_in_copy
-        found = find_leftovers(directory, stamps_before, original, self._directory / "tmp")
+        pristine = self.pristine_copy
+        found = find_leftovers(self._copy_of_run, stamps_before, pristine, self._directory / "tmp")
         leftovers = {}
         for path, kind in found.items():
-            name = self._reported_name(path, directory)
+            name = self._reported_name(path)
             leftovers[name] = kind
             if name in undone:
-                undo(path, kind, original / name)
+                undo(path, kind, pristine.directory / name)
         return leftovers
 
     @contextmanager
-    def _copied_program(self, title: str, is_baseline: bool) -> Iterator[Path]:
-        """Yield the program's directory in a fresh copy, in which large files are hard links.
+    def _copied_program(self, title: str, is_baseline: bool) -> Iterator[ProgramCopy]:
+        """Yield a fresh copy of the program, in which large files are hard links.
 
         The copy is deleted afterwards, except the baseline's, which :meth:`after_baseline` needs.
         """
-        copy = self._directory / "run"
+        copy = self._copy_of_run
         temporary = self._directory / "tmp"
         try:
             temporary.mkdir()
-            copy_tree(self._pristine_copy, copy, link_if_large)
-            with _temporary_modules(copy / self._program_in_copy):
-                yield copy / self._program_in_copy
+            copy_tree(self.pristine_copy.root, copy.root, link_if_large)
+            with _temporary_modules(copy.directory):
+                yield copy
         finally:
-            self._keep_copy(copy, title)
-            if is_baseline and copy.exists():
-                copy.rename(self._directory / "baseline")
-            for path in filter(Path.exists, (copy, temporary)):
+            self._keep_copy(copy.root, title)
+            if is_baseline and copy.root.exists():
+                copy.root.rename(self._stored_baseline)
+            for path in filter(Path.exists, (copy.root, temporary)):
                 rmtree.remove(str(path))
 
     def _keep_copy(self, directory: Path, title: str) -> None:
@@ -361,11 +394,10 @@ class Campaign:
 
         Probes, which run a job without its master, need this: its input may refer to those files.
         """
-        copy = self._directory / "run"
-        stored = self._directory / "baseline"
-        stored.rename(copy)
+        copy = self._copy_of_run
+        self._stored_baseline.rename(copy.root)
         try:
-            directory = copy / self._program_in_copy
+            directory = copy.directory
             with _temporary_modules(directory):
                 validator = IsolatedValidator(
                     directory, UserClasses(directory), self.slaves.max_output
@@ -373,7 +405,7 @@ class Campaign:
                 validator.add(self.slaves.modules)
                 yield validator
         finally:
-            copy.rename(stored)
+            copy.root.rename(self._stored_baseline)
 
     @contextmanager
     def in_a_fork(self) -> Iterator[None]:
@@ -384,6 +416,7 @@ class Campaign:
         """
         self._directory = self._directory / str(os.getpid())
         self._directory.mkdir()
+        self._short_path = ShortPath(MAX_TEMPORARY_PATH_BYTES)
         self.watchdog.on_poll = lambda: None  # only the parent process shows progress
         self.slaves.after_fork(self._directory)
         for server in self._fork_servers:
@@ -394,14 +427,19 @@ class Campaign:
             self._end_processes()
 
     def _end_processes(self) -> None:
-        """Stop the fork servers and workers that this process started."""
+        """Stop the fork servers and workers that this process started, and remove its link."""
         for server in self._fork_servers:
             server.close()
         self.slaves.close()
+        self._short_path.close()
 
     def close(self) -> None:
         self._end_processes()
         self._scratch_directory.close()
+
+
+def _progress_of(run: SimulatedRun) -> tuple[bool, int, bool]:
+    return bool(run.calls) and run.has_worked, len(run.calls), not run.has_lacked_file
 
 
 def _special_files(directory: str, names: list[str]) -> list[str]:

@@ -1,7 +1,7 @@
 """Copies a user's program and its data, so that simulated runs leave the originals untouched.
 
 A file in the parent or the current directory is available only if the program's source or arguments
-name it.  A path that begins with ``Path(__file__).parents[1]`` may not work.
+name it.  A program that needs more gets a copy of its whole project (``copied_project.py``).
 """
 
 from __future__ import annotations
@@ -27,6 +27,46 @@ _NEVER_COPIED = frozenset(
     {STATE_DIRECTORY, CHECKPOINT_FILE, ".git", ".tox", ".venv", "__pycache__", "node_modules"}
 )
 
+NameFilter = Callable[[str, Sequence[str]], list[str]]
+"""Gets a directory and the names in it, and returns those to leave out."""
+
+
+@dataclass(frozen=True)
+class ProgramCopy:
+    """A copy in *root*, where *place* is the relative path of the program's *original* directory.
+
+    A copy of a project has every directory at its absolute path below *root*, and the program runs
+    in *working_place*.  Otherwise it runs in its own directory.
+    """
+
+    root: Path
+    original: Path
+    place: Path
+    working_place: Path | None = None
+
+    @property
+    def has_project(self) -> bool:
+        return self.working_place is not None
+
+    @property
+    def directory(self) -> Path:
+        return self.root / self.place
+
+    @property
+    def working_directory(self) -> Path:
+        return self.root / (self.working_place or self.place)
+
+    @property
+    def top(self) -> Path:
+        """The directory below which the program's files are compared."""
+        return self.root if self.has_project else self.directory.parent
+
+    def as_original(self, text: str) -> str:
+        """Return *text* with paths into this copy changed to the user's own."""
+        if self.has_project:
+            return text.replace(str(self.root), "")
+        return text.replace(str(self.directory), str(self.original))
+
 
 @dataclass(frozen=True)
 class MasterProgram:
@@ -51,20 +91,14 @@ class MasterProgram:
 
     def files(self) -> Iterator[tuple[str, os.stat_result]]:
         """Yield the path and ``stat`` result of each file to copy from the program's directory."""
-        for parent, subdirectories, names in os.walk(self.path.parent):
-            not_copied = _names_not_copied(parent, [*subdirectories, *names])
-            subdirectories[:] = [name for name in subdirectories if name not in not_copied]
-            for name in names:
-                if name not in not_copied:
-                    path = os.path.join(parent, name)
-                    yield path, os.stat(path)
+        return files_in(self.path.parent, names_not_copied)
 
     def size(self) -> int:
         """Return the total size of :meth:`files` in bytes."""
         return sum(status.st_size for _, status in self.files())
 
-    def copy_with_dependencies(self, target: Path) -> Path:
-        """Copy the program's directory into *target*; return the copy's path relative to it.
+    def copy_with_dependencies(self, target: Path) -> ProgramCopy:
+        """Copy the program's directory into *target*.
 
         Also copies the data files that the program names in the parent directory, and the
         ``__init__.py`` of each enclosing package.  For the directory of the package ``lab.fits``,
@@ -80,20 +114,33 @@ class MasterProgram:
             directory.parents[: len(packages)], (parent, *parent.parents), strict=False
         ):
             shutil.copy2(package / "__init__.py", copy)
-        return (parent / directory.name).relative_to(target)
+        return ProgramCopy(target, self.path.parent, Path(*packages, directory.name))
 
     def copy_directory(self, target: Path) -> None:
-        """Copy the program's directory to *target*, excluding PyBOINC's own files.
-
-        The copy is writable even if the original is read-only, as a CI checkout may be.
-        """
-        copy_tree(self.path.parent, target, shutil.copy2)
-        for path in chain([target], target.rglob("*")):
-            if not path.is_symlink():
-                owner_access = 0o700 if path.is_dir() else 0o600
-                path.chmod(path.stat().st_mode | owner_access)
+        """Copy the program's directory to *target*, excluding PyBOINC's own files."""
+        copy_users_directory(self.path.parent, target, names_not_copied)
         _add_files(_data_in_current_directory(self.path, self.arguments), target)
-        _redirect_links(self.path.parent, target)
+
+
+def files_in(directory: Path, left_out: NameFilter) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield the path and ``stat`` result of each file that a copy of *directory* would have."""
+    for parent, subdirectories, names in os.walk(directory):
+        not_copied = left_out(parent, [*subdirectories, *names])
+        subdirectories[:] = [name for name in subdirectories if name not in not_copied]
+        for name in names:
+            if name not in not_copied:
+                path = os.path.join(parent, name)
+                yield path, os.stat(path)
+
+
+def copy_users_directory(directory: Path, target: Path, left_out: NameFilter) -> None:
+    """The copy is writable even if the original is read-only, as a CI checkout may be."""
+    copy_tree(directory, target, shutil.copy2, left_out)
+    for path in chain([target], target.rglob("*")):
+        if not path.is_symlink():
+            owner_access = 0o700 if path.is_dir() else 0o600
+            path.chmod(path.stat().st_mode | owner_access)
+    _redirect_links(directory, target)
 
 
 def _add_files(files: Mapping[str, Path], target: Path) -> None:
@@ -103,12 +150,16 @@ def _add_files(files: Mapping[str, Path], target: Path) -> None:
         shutil.copy2(file, target / name)
 
 
-def copy_tree(directory: Path, target: Path, copy_file: Callable[[str, str], object]) -> None:
-    """Copy a program's *directory* to *target*, skipping files made by PyBOINC, Python or git."""
+def copy_tree(
+    directory: Path,
+    target: Path,
+    copy_file: Callable[[str, str], object],
+    left_out: NameFilter | None = None,
+) -> None:
+    """Copy *directory* to *target*; by default, skip files made by PyBOINC, Python or git."""
+    ignore = left_out or names_not_copied
     try:
-        shutil.copytree(
-            directory, target, symlinks=True, ignore=_names_not_copied, copy_function=copy_file
-        )
+        shutil.copytree(directory, target, symlinks=True, ignore=ignore, copy_function=copy_file)
     except (OSError, shutil.Error) as error:
         raise ConfigurationError(
             f"{directory} cannot be copied to {target} to run the program there: "
@@ -131,7 +182,7 @@ def _redirect_links(original: Path, copy: Path) -> None:
         link.symlink_to(target)
 
 
-def _names_not_copied(directory: str, names: Sequence[str]) -> list[str]:
+def names_not_copied(directory: str, names: Sequence[str]) -> list[str]:
     """Return the *names* to skip: PyBOINC's, Python's and git's files, sockets, broken links."""
     left_out = _NEVER_COPIED | _find_outcomes(Path(directory))
     paths = {name: Path(directory, name) for name in names}

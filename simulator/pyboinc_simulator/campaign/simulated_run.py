@@ -22,6 +22,11 @@ from pyboinc_simulator.campaign.slaves import DistinctJob
 
 _DEVICE_PATTERN = re.compile(r"/dev/(?!shm/)")
 
+_PYBOINC_EXIT_CODES = range(1, 5)
+"""PyBOINC's exit codes for a master that has failed.  Others are the program's own."""
+
+_MISSING_FILE_ERRORS = FileNotFoundError.__name__, ModuleNotFoundError.__name__
+
 
 class ObservedCall(NamedTuple):
     """One job that the program submitted.
@@ -81,6 +86,7 @@ class SimulatedRun:
     * ``contacted_project`` is false if no master ever connected to the simulated project.
     * ``trace`` is a log with one line per event.
     * ``leftovers`` says what killed masters had done to each file or directory, by its name.
+    * ``had_project`` is true if the program ran in a copy of its whole project.
     """
 
     master_exits: tuple[MasterExit, ...]
@@ -99,10 +105,23 @@ class SimulatedRun:
     uses_executor: bool = False
     trace: tuple[str, ...] = ()
     leftovers: Mapping[str, Leftover] = field(default_factory=dict)
+    had_project: bool = False
 
     @property
     def last_exit(self) -> MasterExit:
         return self.master_exits[-1]
+
+    @property
+    def has_worked(self) -> bool:
+        """Whether it ended without a crash, so that other runs can be compared with it."""
+        code = self.last_exit.exit_code
+        return code >= 0 and code not in _PYBOINC_EXIT_CODES
+
+    @property
+    def has_lacked_file(self) -> bool:
+        """Whether the program has crashed for a missing file or module."""
+        crash = self.last_exit.crash
+        return crash is not None and crash.kind in _MISSING_FILE_ERRORS
 
     @property
     def kill_steps(self) -> list[str]:

@@ -22,6 +22,7 @@ from pyboinc.utils.messages.formatting import pluralize, printable_line, shorten
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import compare
 from pyboinc_simulator.answers.ignored_files import is_compared
+from pyboinc_simulator.campaign.copied_project import MAX_PROJECT_BYTES, MAX_PROJECT_FILES
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
 from pyboinc_simulator.checks import portability
@@ -40,9 +41,6 @@ from pyboinc_simulator.probes.probe import Probe
 
 NAME = "baseline"
 
-_PYBOINC_EXIT_CODES = range(1, 5)
-"""PyBOINC's exit codes for a master that has failed.  Others are the program's own."""
-
 _DIFFERS = "the answer differs from one run to the next"
 _NOT_COMPARED = "the answer could not be compared"
 
@@ -50,27 +48,22 @@ UNSTEADY_TITLES = _DIFFERS, _NOT_COMPARED
 """The titles of the findings about an answer that varies even without faults."""
 
 NO_ANSWER = "the program prints and writes nothing, so no check can compare its answer"
+_ANSWER_OUTSIDE = "the program writes only outside its directory, where no check can compare it"
 
 _ERROR_ABOVE = "the error above, which occurs without any fault"
 
 _MAX_NAMES_SHOWN = 5
 
 _MISSING_FILE_ADVICE = (
-    "A simulation runs the program in a copy of its directory. Put the files that it reads there, "
-    "and open them by a relative path or with Path(__file__).with_name(...); other files are "
-    "copied only if its source or its arguments name them"
+    "A simulation runs the program in a copy of its directory, or else of its project, if that has "
+    f"at most {MAX_PROJECT_FILES:,} files and {MAX_PROJECT_BYTES / 1e9:g} GB. Put the files that "
+    "it reads there, or open them by an absolute path"
 )
 
 _STDIN_ADVICE = (
     "It reads standard input, which is empty in a simulation because the program is run many "
     "times; let it take that from a file, or from arguments after --"
 )
-
-
-def has_worked(run: SimulatedRun) -> bool:
-    """Whether *run* ended without a crash, so that other runs can be compared with it."""
-    code = run.last_exit.exit_code
-    return code >= 0 and code not in _PYBOINC_EXIT_CODES
 
 
 def parts_of_answer(run: SimulatedRun) -> Sequence[str]:
@@ -83,20 +76,20 @@ def require_jobs(experiments: Experiments) -> None:
     baseline = experiments.baseline
     program = experiments.options.program
     master_exit = baseline.last_exit
-    if master_exit.report.reads_stdin and not (baseline.calls and has_worked(baseline)):
+    if master_exit.report.reads_stdin and not (baseline.calls and baseline.has_worked):
         raise ConfigurationError(f"{program} cannot be simulated. {_STDIN_ADVICE}")
     stderr_and_advice = "\n".join(
         ["it said:", *(end_of_stderr(master_exit.stderr) or ["  nothing"]), *_advice(baseline)]
     )
     if not baseline.contacted_project:
         when = "before it called pyboinc_master"
-        if has_worked(baseline):
+        if baseline.has_worked:
             when = "and never called pyboinc_master (or asks for another backend itself)"
         raise ConfigurationError(
             f"{program} ended with exit code {master_exit.exit_code} {when}, so there is nothing "
             f"to simulate; {stderr_and_advice}"
         )
-    if has_worked(baseline) and not baseline.calls:
+    if baseline.has_worked and not baseline.calls:
         raise ConfigurationError(
             f"{program} made no job, so there is nothing to simulate. If it skips work whose "
             "results are in its directory, simulate it in a copy without them"
@@ -117,13 +110,17 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     report_warnings(experiments, result)
     with experiments.budget.suspended():
         _check_equal_inputs(experiments, result)
-    if not has_worked(baseline):
+    if not baseline.has_worked:
         return
     if compared:
         result.exercised.append(f"compares {compared}")
     elif parts:
         names = shorten_list(parts, _MAX_NAMES_SHOWN)
         result.not_checked.append(f"{names}: logs and pictures may differ between runs")
+    elif baseline.files_outside:
+        evidence = (f"it writes {shorten_list(baseline.files_outside, _MAX_NAMES_SHOWN)}",)
+        fix = "Print the answer too, or write it to a relative path"
+        result.add(Finding(NAME, Severity.WARNING, _ANSWER_OUTSIDE, evidence=evidence, fix=fix))
     else:
         fix = "Print the answer, or write it to a file"
         result.add(Finding(NAME, Severity.WARNING, NO_ANSWER, fix=fix))
@@ -202,7 +199,8 @@ def _check_equal_inputs(experiments: Experiments, result: CheckResult) -> None:
 
 
 def _describe_run(baseline: SimulatedRun) -> str:
-    return f"{pluralize(len(baseline.calls), 'job')} without faults"
+    where = ", in a copy of the project" if baseline.had_project else ""
+    return f"{pluralize(len(baseline.calls), 'job')} without faults{where}"
 
 
 def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
@@ -246,7 +244,7 @@ def _failed_job(experiments: Experiments, job: int | None = None) -> Finding | N
                 cause = missed.cause
                 fix = missed.fix
     severity = Severity.ERROR
-    if has_worked(baseline):
+    if baseline.has_worked:
         evidence += ("the program ends normally without the result",)
         if jobs.succeeded():  # other jobs succeed, so the program may expect some to fail
             severity = Severity.WARNING
@@ -264,7 +262,7 @@ def _failed_job(experiments: Experiments, job: int | None = None) -> Finding | N
 
 def _failed_program(baseline: SimulatedRun) -> Finding | None:
     master_exit = baseline.last_exit
-    if has_worked(baseline):
+    if baseline.has_worked:
         return None
     crash = master_exit.crash
     return Finding(

@@ -272,14 +272,16 @@ def _appends(result: ProbeResult) -> bool:
 def _judge(experiments: Experiments, scenario: Scenario, compared: ComparedProbe) -> Finding | None:
     steps = {event.name for event in scenario}
     may_be_cache = not _CACHE_STEPS.isdisjoint(steps)
+    jobs = JobExperiments(experiments)
     if compared.has_failed:
+        if jobs.traceback_of(jobs.job_of(scenario)):  # its call raises without a kill too
+            return None
         # Few jobs are killed in the moment just before they return their output.
         is_rare = may_be_cache or SlaveStep.OUTPUT in steps
         severity = Severity.WARNING if is_rare else Severity.ERROR
         return Finding(
             NAME, severity, "a job fails when it is resumed", scenario, compared.evidence
         )
-    jobs = JobExperiments(experiments)
     is_declared = experiments.options.sameness.is_declared
     if is_declared and not experiments.check_values_differ(
         effect_on_answer(jobs, scenario, compared)

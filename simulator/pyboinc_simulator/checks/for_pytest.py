@@ -213,7 +213,9 @@ class Simulations:
             options.keep,
             options.sample,
         )
-        if self._campaign is None or key != self._campaign_key:
+        # The key does not cover the other files of a project.
+        is_known = key == self._campaign_key
+        if self._campaign is None or not is_known or self._campaign.pristine_copy.has_project:
             self.close()
             self._campaign = make_campaign(options)
             self._campaign_key = key

@@ -202,6 +202,10 @@ def _describe_other_jobs(experiments: Experiments, run: SimulatedRun | None) -> 
     new = _inputs(run) - _inputs(baseline)
     if not new or _inputs(experiments.run(Scenario())) != _inputs(baseline):
         return ()  # the inputs are unchanged, or they differ in every run, as times do
+    jobs = JobExperiments(experiments)
+    if any(map(jobs.file_lacked_by, jobs.succeeded())):
+        experiments.mark_not_checked("whether calls depend on the order: some lacked a file")
+        return ()
     other_jobs = f"in this order, {new.total()} of its {len(run.calls)} jobs have other inputs"
     return (
         (other_jobs,)

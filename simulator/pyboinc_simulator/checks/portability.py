@@ -243,6 +243,8 @@ def _severity_of(
     """Return how serious the change in *compared* is if it reaches the answer; None if harmless."""
     if trait == Trait.CORES:
         return other_cores.severity_of(jobs, job, compared)
+    if compared.has_failed and jobs.experiments.baseline.uses_executor:
+        return Severity.WARNING  # the hosts of a pool may share the user's disk
     # No volunteer has the user's files, whereas only some hosts have the other traits.
     return Severity.ERROR if trait == Trait.NO_FILES else Severity.WARNING
 

@@ -95,7 +95,7 @@ class CheckReport:
         """Whether the program has run to its end once."""
         if not self.baseline.master_exits:
             return False
-        return not (self.options.sample and baseline.has_worked(self.baseline))
+        return not (self.options.sample and self.baseline.has_worked)
 
     @property
     def has_passed(self) -> bool:
@@ -181,7 +181,7 @@ class CheckReport:
         is_same = (
             self.has_answer
             and not self.is_stopped
-            and baseline.has_worked(self.baseline)
+            and self.baseline.has_worked
             and all(verdict.is_same for verdict in self.verdicts)
         )
         return {
@@ -257,7 +257,7 @@ def run_checks(
         on_report(report)
         on_progress(done, name)
 
-    has_worked = baseline.has_worked(experiments.baseline)
+    has_worked = experiments.baseline.has_worked
     if not has_worked and (options.scenario is None or names != [baseline.NAME]):
         with _checking(report, baseline.NAME, experiments) as result:
             baseline.run(experiments, result)

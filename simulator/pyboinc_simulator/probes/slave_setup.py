@@ -13,7 +13,7 @@ from pathlib import Path
 from pyboinc import file_events, process_hooks
 from pyboinc.slave import INPUT
 from pyboinc.slave_detection import IN_SLOT
-from pyboinc_simulator.probes import debugger
+from pyboinc_simulator.probes import debugger, temporary_names
 from pyboinc_simulator.probes.write_guard import WriteGuard
 
 ORIGINAL_VARIABLE = "PYBOINC_SIMULATION_ORIGINAL"
@@ -26,6 +26,7 @@ SCRATCH_VARIABLE = "PYBOINC_SIMULATION_SCRATCH"
 def install() -> None:
     if original := os.environ.pop(ORIGINAL_VARIABLE, None):
         scratch = os.environ.pop(SCRATCH_VARIABLE)
+        temporary_names.use_digits()
         guard = WriteGuard(scratch, original)
         guard.patch_sqlite()
         process_hooks.subscribe(guard.on_audit_event, *file_events.AUDIT_EVENTS)

@@ -29,7 +29,7 @@ import pytest
 from cli_apps import run_cli
 from computers import ISOLATION
 from masters import MASTER, Workdir
-from pyboinc_simulator.campaign.copied_program import MasterProgram, copy_tree
+from pyboinc_simulator.campaign.copied_program import MasterProgram, ProgramCopy, copy_tree
 from pyboinc_simulator.campaign.masters.kill_points import (
     MAX_DOWNTIME_SECONDS,
     StepCount,
@@ -230,7 +230,7 @@ def test_dead_fork_server_is_reported() -> None:
     os.kill(process.pid, signal.SIGKILL)
     process.wait()
     with pytest.raises(BackendError, match="that starts masters has died"):
-        server.start_master(StartRequest("app_master.py", (), ".", ".", ()), [0, 1, 2])
+        server.start_master(StartRequest("app_master.py", (), ".", ".", (), "."), [0, 1, 2])
     server.close()
 
 
@@ -255,9 +255,8 @@ def test_module_that_starts_threads_is_not_preloaded(
     server = ForkServer(1, ["with_threads"])
     program = "import sys; print('with_threads' in sys.modules, flush=True)"
     workdir = Workdir(tmp_path / "app", {"app_master.py": program})
-    master = MasterProcess(
-        MasterProgram(workdir / "app_master.py"), server, workdir.path, MasterStart()
-    )
+    copy = ProgramCopy(tmp_path, workdir.path, Path("app"))
+    master = MasterProcess(MasterProgram(workdir / "app_master.py"), server, copy, MasterStart())
     assert master.wait(MasterReport()) == MasterExit(0, "False\n", "")
     server.close()
 

@@ -101,8 +101,8 @@ def _become_master(request: StartRequest, descriptors: list[int]) -> Channel:
     for descriptor, standard in ((stdout, 1), (stderr, 2)):
         os.dup2(descriptor, standard)
         os.close(descriptor)
-    os.chdir(request.directory)
-    os.environ["PWD"] = request.directory
+    os.chdir(request.working_directory)
+    os.environ["PWD"] = request.working_directory
     os.environ[SOCKET_VARIABLE] = str(channel)
     return Channel(socket.socket(fileno=os.dup(channel)))
 

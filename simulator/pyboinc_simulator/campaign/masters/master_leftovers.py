@@ -15,6 +15,7 @@ from pyboinc.jobs.jobdir.ownership import OUTCOME_DIRECTORIES, RESERVED_NAMES
 from pyboinc.jobs.jobdir.paths import STATE_DIRECTORY
 from pyboinc.utils.filesystem import rmtree
 from pyboinc_simulator.answers.files_written import Stamps, read_stamps
+from pyboinc_simulator.campaign.copied_program import ProgramCopy
 
 _SQLITE_SUFFIXES = "-journal", "-wal", "-shm"
 
@@ -27,17 +28,17 @@ class Leftover(Enum):
 
 
 def find_leftovers(
-    directory: Path, stamps_before: Stamps, original: Path, temporary: Path
+    copy: ProgramCopy, stamps_before: Stamps, pristine: ProgramCopy, temporary: Path
 ) -> dict[Path, Leftover]:
-    """Return the changes in and beside *directory*, a copy of *original*, and in *temporary*."""
-    stamps = read_stamps(directory)
+    """Return the changes in *copy*, which was made from *pristine*, and in *temporary*."""
+    stamps = read_stamps(copy.directory, copy.top)
     leftovers = {}
     for name in sorted({*stamps, *stamps_before}):
         if stamps.get(name) != stamps_before.get(name):
             kind = Leftover.CHANGED_FILE if name in stamps_before else Leftover.NEW_FILE
-            leftovers[Path(os.path.normpath(directory / name))] = kind
-    for path in _users_directories(directory.parent):
-        if not os.path.lexists(original.parent / path.relative_to(directory.parent)):
+            leftovers[Path(os.path.normpath(copy.directory / name))] = kind
+    for path in _users_directories(copy.top):
+        if not os.path.lexists(pristine.top / path.relative_to(copy.top)):
             leftovers[path] = _kind_of_new(path)
     return leftovers | {path: _kind_of_new(path) for path in sorted(temporary.rglob("*"))}
 

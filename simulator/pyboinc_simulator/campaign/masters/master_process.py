@@ -24,7 +24,7 @@ from pyboinc.config.table import SETTINGS_BY_VARIABLE
 from pyboinc.errors import BackendError
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, open_channel
-from pyboinc_simulator.campaign.copied_program import MasterProgram
+from pyboinc_simulator.campaign.copied_program import MasterProgram, ProgramCopy
 from pyboinc_simulator.campaign.masters.master_report import MasterReport
 from pyboinc_simulator.campaign.masters.simulated_master import (
     STACK_SIGNAL,
@@ -108,9 +108,9 @@ class ForkServer:
 
 
 class MasterProcess:
-    """One process running *program* in *directory*, a copy of the user's directory.
+    """One process running *program* in a *copy* of the user's files.
 
-    Its stdout and stderr go to files beside *directory*.  *debugger*, if given, holds the file
+    Its stdout and stderr go to files at the copy's top.  *debugger*, if given, holds the file
     descriptors for the input and output of ``breakpoint()``.
 
     ``channel`` carries the master's requests to the simulated project, and its final report.
@@ -120,21 +120,25 @@ class MasterProcess:
         self,
         program: MasterProgram,
         server: ForkServer,
-        directory: Path,
+        copy: ProgramCopy,
         start: MasterStart,
         debugger: Sequence[int] | None = None,
     ) -> None:
         self._server = server
-        self._copy = str(directory)
-        self._original = str(program.path.parent)
+        self._copy = copy
         # The files are closed in wait() or kill().
-        streams = [(directory.parent / name).open("w+b") for name in ("stdout", "stderr")]
-        stack, stack_for_master = _open_stack_file(directory.parent)
+        streams = [(copy.top / name).open("w+b") for name in ("stdout", "stderr")]
+        stack, stack_for_master = _open_stack_file(copy.top)
         self._stack_file = stack
         self._files: list[IO[bytes]] = [*streams, stack]
         start = start._replace(flags=[*program.flags, *start.flags])
         request = StartRequest(
-            program.path.name, program.arguments, self._copy, self._original, tuple(start)
+            os.path.relpath(copy.directory / program.path.name, copy.working_directory),
+            program.arguments,
+            str(copy.directory),
+            str(copy.original),
+            tuple(start),
+            str(copy.working_directory),
         )
         self.channel, child_channel = open_channel()
         with child_channel, stack_for_master:
@@ -152,7 +156,8 @@ class MasterProcess:
         stack = self._stack_file.read().decode("utf-8", "replace")
         self._stack_file.seek(0)
         self._stack_file.truncate()
-        match = re.search(rf'File "{re.escape(self._copy)}/(.*)", line (\d+)', stack)
+        directory = re.escape(str(self._copy.directory))
+        match = re.search(rf'File "{directory}/(.*)", line (\d+)', stack)
         return f"{match[1]}:{match[2]}" if match else ""
 
     def wait(self, report: MasterReport) -> MasterExit:
@@ -177,7 +182,7 @@ class MasterProcess:
         )
 
     def _decode(self, data: bytes) -> str:
-        return data.decode("utf-8", "replace").replace(self._copy, self._original)
+        return self._copy.as_original(data.decode("utf-8", "replace"))
 
     def kill(self) -> None:
         """Kill the process, unless :meth:`wait` has already reaped it."""

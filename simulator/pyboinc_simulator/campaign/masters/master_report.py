@@ -125,10 +125,10 @@ class _EmptyInput(io.RawIOBase):
 
 
 class MasterObserver:
-    """Collects a :class:`MasterReport` for the program in the current directory."""
+    """Collects a :class:`MasterReport` for the program in *directory*."""
 
-    def __init__(self) -> None:
-        self._directory = os.getcwd()
+    def __init__(self, directory: str) -> None:
+        self.directory = directory
         self._written: dict[str, FileUse] = {}
         self._read: set[str] = set()
         self._returned: set[str] = set()
@@ -186,7 +186,7 @@ class MasterObserver:
         elif event.operation == file_events.OPEN and not is_in_state_directory(event.name):
             self._read.add(event.path)
             if event.path in self._returned and self.callers_location():
-                self._returned_and_read.add(os.path.relpath(event.path, self._directory))
+                self._returned_and_read.add(os.path.relpath(event.path, self.directory))
 
     def _on_write(self, name: str, appends: bool) -> None:
         if location := self.callers_location():
@@ -218,7 +218,7 @@ class MasterObserver:
 
     def _location(self, file: str, line: int | None) -> str:
         is_users = os.path.isabs(file) and is_users_file(file)
-        return f"{os.path.relpath(file, self._directory)}:{line}" if is_users else ""
+        return f"{os.path.relpath(file, self.directory)}:{line}" if is_users else ""
 
     def record_own_output(self) -> None:
         """Record what this process prints, because local workers write to the same file."""

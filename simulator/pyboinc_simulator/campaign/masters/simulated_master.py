@@ -47,6 +47,7 @@ from pyboinc_simulator.campaign.masters.master_writes import MasterWrites
 from pyboinc_simulator.campaign.masters.original_tree import OriginalTreeFinder
 from pyboinc_simulator.campaign.masters.result_timeouts import ResultTimeouts
 from pyboinc_simulator.campaign.scenario import Kind
+from pyboinc_simulator.probes import temporary_names
 from pyboinc_simulator.probes.slave_setup import ORIGINAL_VARIABLE, SCRATCH_VARIABLE
 from pyboinc_simulator.probes.write_guard import WriteGuard
 
@@ -79,6 +80,8 @@ class MasterStart(NamedTuple):
     entropy: int = 0
     """The seed that replaces the system's randomness (see ``entropy.py``)."""
     temporary_directory: str | None = None
+    temporary_link: str = ""
+    """A path to that directory that leaves room for the names of sockets."""
     local_workers: str = ""
     """A value of ``LocalWorkers`` if the master uses the emulator, without counting steps."""
     hold_seconds: float | None = None
@@ -98,7 +101,7 @@ class MasterStart(NamedTuple):
 
 
 class StartRequest(NamedTuple):
-    """Asks for a master that runs *program* in *directory*, a copy of the user's *original*."""
+    """Asks for a master that runs *program* from *directory*, a copy of the user's *original*."""
 
     program: str
     arguments: Sequence[str]
@@ -106,6 +109,7 @@ class StartRequest(NamedTuple):
     original: str
     start: Sequence[Any]
     """The fields of a :class:`MasterStart`."""
+    working_directory: str
 
 
 def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -> None:
@@ -114,10 +118,10 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     On ``STACK_SIGNAL``, the stack trace is written to the file descriptor *stack_descriptor*.
     """
     start = MasterStart(*request.start)
-    observer = MasterObserver()
+    observer = MasterObserver(os.path.realpath(request.directory))
     scratch = Path(request.directory).parent
     if start.temporary_directory is not None:
-        os.environ["TMPDIR"] = start.temporary_directory
+        os.environ["TMPDIR"] = start.temporary_link or start.temporary_directory
         scratch = Path(start.temporary_directory).parent
         if "tempfile" in sys.modules:
             vars(sys.modules["tempfile"])["tempdir"] = None
@@ -144,7 +148,8 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     # Watching each SQL statement takes time, so only the runs that need the writes do it.
     if kill_point and (kill_point.is_at_write or kill_point == FIRST_RESULT):
         locate = observer.callers_location
-        observer.writes = MasterWrites(scratch, kill_point, locate, steps.die_before)
+        link = start.temporary_link
+        observer.writes = MasterWrites(scratch, kill_point, locate, steps.die_before, link)
     if start.local_workers:
         use_workers(LocalWorkers(start.local_workers), variables_log)
         observer.record_own_output()
@@ -165,6 +170,7 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     }
     faulthandler.register(STACK_SIGNAL, stack_descriptor)
     fix_entropy(start.entropy)
+    temporary_names.use_digits()
     guard.patch_sqlite(observer.writes.on_connect if observer.writes else None)
     process_hooks.subscribe(guard.on_audit_event, *file_events.AUDIT_EVENTS)
     observer.install()
@@ -198,7 +204,7 @@ def _count_calls_as_steps() -> None:
 
 
 class _MasterStepCounter:
-    """Counts the steps of the master in the current directory, and kills it at *kill_point*."""
+    """Counts the steps of the master that *observer* watches, and kills it at *kill_point*."""
 
     def __init__(
         self,
@@ -210,7 +216,7 @@ class _MasterStepCounter:
         self._kill_point = kill_point
         self._send_report = send_report
         self._observer = observer
-        self._root = os.path.join(os.path.realpath(os.curdir), "")
+        self._root = os.path.join(observer.directory, "")
         self._counts: Counter[tuple[str, str]] = Counter()
         self._on_results = on_results
         self._results = 0

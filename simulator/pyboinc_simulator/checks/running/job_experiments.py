@@ -16,6 +16,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.shipping.archive.job_kind import JobKind
 from pyboinc.shipping.validation.job_formats import format_of
 from pyboinc.slave.files import EXECUTOR_DIRECTORY
+from pyboinc.slave.remedies import without_advice
 from pyboinc.utils.messages.formatting import excerpt_line, shorten_list, span_text
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import show_difference
@@ -69,6 +70,13 @@ class JobExperiments:
         """Return the first traceback in the output of a pool's *job*; "" if no call has raised."""
         raised = format_of(self.calls[job].job.slave).tracebacks(self.output_of(job))
         return next(iter(raised.values()), "")
+
+    def file_lacked_by(self, job: int) -> str:
+        """Return a file of the user's without which a call has raised.  A pool may send it."""
+        if not self.traceback_of(job):
+            return ""
+        lookups = self.probe(job, Probe()).observed(SlaveStep.LOOKUP)
+        return lookups[0].subject if lookups else ""
 
     def sample(self, candidates: Sequence[int] | None = None) -> list[list[int]]:
         """Return a list of up to three successful jobs for each slave, the most useful job first.
@@ -192,7 +200,7 @@ class JobExperiments:
         slave = self.calls[job].job.slave
         raised = format_of(slave).tracebacks(result.output)
         if raised and not self.traceback_of(job):
-            traceback = next(iter(raised.values()))
+            traceback = without_advice(next(iter(raised.values())).rstrip())
             return f"{self.describe(job)}, raises:", *end_of_stderr(as_original(traceback))
         return ()
 

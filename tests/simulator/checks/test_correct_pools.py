@@ -1,0 +1,61 @@
+"""What a simulation says of pools' scripts that are right on hosts."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from cli_apps import run_cli
+from quick_simulations import quick_simulations
+
+pytestmark = pytest.mark.slow
+
+SCRIPT = """
+import os, tempfile
+from pathlib import Path
+from pyboinc import Pool
+
+def call(number):
+    {body}
+
+with Pool() as pool:
+    for numbers in {rounds}:
+        print(*pool.map(call, numbers), sep="\\n")
+"""
+
+
+def simulate(directory, body, *flags, rounds=((0, 1, 2),)):
+    directory.mkdir(exist_ok=True)
+    (directory / "fit.py").write_text(SCRIPT.format(body=body, rounds=rounds))
+    with quick_simulations():
+        result = run_cli("simulate", directory / "fit.py", "--json", *flags)
+    return result.exit_code, json.loads(result.stdout)
+
+
+def test_every_temporary_name_has_a_digit_so_that_it_can_be_masked(tmp_path):
+    body = "return all(set(tempfile.mktemp()[-8:]) & set('0123456789') for _ in range(500))"
+    _, report = simulate(tmp_path, body, "--select=baseline")
+    assert (report["answer"], report["findings"]) == (["True"] * 3, [])
+
+
+def test_calls_that_are_sent_again_for_a_missed_file_cause_no_finding(tmp_path):
+    (tmp_path / "table").write_text("1" * 2_000_000)
+    body = """if number:
+        Path(f"part{number}").write_text("begun")
+        return len(Path("elbat"[::-1]).read_text())"""
+    rounds = (0, 1, 2, 3, 0), (4, 5, 0)
+    _, report = simulate(tmp_path, body, "--select=order,checkpoint", rounds=rounds)
+    order, _ = report["checks"][:2]
+    assert report["findings"] == []
+    assert "whether calls depend on the order: some lacked a file" in order["not_checked"]
+
+
+def test_absolute_path_that_python_reads_is_a_warning(tmp_path):
+    path = tmp_path / "disk/survey.txt"
+    path.parent.mkdir()
+    path.write_text("data")
+    body = f"return open({str(path)!r}).read()"
+    code, report = simulate(tmp_path / "job", body, "--select=baseline,portability")
+    (finding,) = report["findings"]
+    assert (code, finding["severity"]) == (0, "warning")
+    assert str(path) in finding["cause"]
