@@ -43,6 +43,11 @@ NAME = "checkpoint"
 
 _MAX_FILES_SHOWN = 3
 
+_STARTS_AGAIN = (
+    "a pool gives up a resumed call if the files of its interrupted attempt may be incomplete; "
+    "that costs time, but no result"
+)
+
 _WRITING_STEPS = *SLOT_WRITES, SlaveStep.SHARED_WRITE
 _CACHE_STEPS = frozenset({SlaveStep.HIDDEN_WRITE, SlaveStep.SHARED_WRITE})
 """Writes to a hidden file, or in the home or temporary directory.  Such files are often caches."""
@@ -56,7 +61,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     kills: dict[int, int] = {}
     tried: list[int] = []
     slaves_with_checkpoints: set[str] = set()
-    jobs_with_warning: set[int] = set()
+    warnings: set[tuple[int, bool]] = set()
     is_declared = experiments.options.sameness.is_declared  # whether there is such a tolerance
     # Each entry holds a slave and the points at which it was killed.
     tried_on_many_jobs: set[object] = set()
@@ -89,8 +94,8 @@ def run(experiments: Experiments, result: CheckResult) -> None:
                 result.add(finding)
                 return
             # A later point may still show an error, but one warning about a job is enough.
-            if job not in jobs_with_warning:
-                jobs_with_warning.add(job)
+            if (job, finding.is_advisory) not in warnings:
+                warnings.add((job, finding.is_advisory))
                 result.add(finding)
     others = [job for job in tried if jobs.calls[job].job.slave not in slaves_with_checkpoints]
     _report_nothing_resumed(jobs, others, result)
@@ -225,6 +230,8 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         return None
     kill = next(iter(compared.result.observed(SlaveStep.KILLED)), None)
     location = line_at_fault(compared.result.stderr) or (kill.location if kill else "")
+    if finding.is_advisory:
+        return replace(finding, location=location, cause=_STARTS_AGAIN)
     explanation = ResumeExplanation()
     with experiments.explaining():
         explanation = explain(jobs, job, probe, compared)
@@ -269,6 +276,13 @@ def _appends(result: ProbeResult) -> bool:
     )
 
 
+def _starts_again(experiments: Experiments, result: ProbeResult) -> bool:
+    """Whether a pool has given up a resumed call without a checkpoint (``leftover_files.py``)."""
+    has_given_up = result.output is None and result.exit_code == 1
+    has_checkpoint = bool(result.observed(SlaveStep.CHECKPOINT))
+    return experiments.baseline.uses_executor and has_given_up and not has_checkpoint
+
+
 def _judge(experiments: Experiments, scenario: Scenario, compared: ComparedProbe) -> Finding | None:
     steps = {event.name for event in scenario}
     may_be_cache = not _CACHE_STEPS.isdisjoint(steps)
@@ -276,6 +290,11 @@ def _judge(experiments: Experiments, scenario: Scenario, compared: ComparedProbe
     if compared.has_failed:
         if jobs.traceback_of(jobs.job_of(scenario)):  # its call raises without a kill too
             return None
+        if _starts_again(experiments, compared.result):
+            title = "an interrupted job must start again"
+            return Finding(
+                NAME, Severity.WARNING, title, scenario, compared.evidence, is_advisory=True
+            )
         # Few jobs are killed in the moment just before they return their output.
         is_rare = may_be_cache or SlaveStep.OUTPUT in steps
         severity = Severity.WARNING if is_rare else Severity.ERROR

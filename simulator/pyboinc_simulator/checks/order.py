@@ -11,6 +11,7 @@ from dataclasses import replace
 from itertools import chain
 
 from pyboinc.executor.simulation_hooks import JOBS_OF_A_POOL
+from pyboinc.shipping.validation.job_formats import format_of
 from pyboinc.utils.messages.formatting import pluralize
 from pyboinc_simulator.campaign.scenario import ORDER_KINDS, Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
@@ -202,10 +203,6 @@ def _describe_other_jobs(experiments: Experiments, run: SimulatedRun | None) -> 
     new = _inputs(run) - _inputs(baseline)
     if not new or _inputs(experiments.run(Scenario())) != _inputs(baseline):
         return ()  # the inputs are unchanged, or they differ in every run, as times do
-    jobs = JobExperiments(experiments)
-    if any(map(jobs.file_lacked_by, jobs.succeeded())):
-        experiments.mark_not_checked("whether calls depend on the order: some lacked a file")
-        return ()
     other_jobs = f"in this order, {new.total()} of its {len(run.calls)} jobs have other inputs"
     return (
         (other_jobs,)
@@ -215,7 +212,14 @@ def _describe_other_jobs(experiments: Experiments, run: SimulatedRun | None) -> 
 
 
 def _inputs(run: SimulatedRun) -> Counter[bytes]:
-    return Counter(call.job.input for call in run.calls)
+    """A pool's call counts once and by its key, since it may be sent again with other files."""
+    inputs: Counter[bytes] = Counter()
+    for job in (call.job for call in run.calls):
+        if keys := format_of(job.slave).call_keys(job.input):
+            inputs |= Counter(keys)
+        else:
+            inputs[job.input] += 1
+    return inputs
 
 
 def _report_other_jobs(

@@ -14,7 +14,7 @@ from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.running.experiments import Experiments, end_of_stderr, exit_text
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments, line_at_fault
 from pyboinc_simulator.probes.early_stop import LAST_CHECKPOINT
-from pyboinc_simulator.probes.probe import Probe
+from pyboinc_simulator.probes.probe import Probe, SlaveStep
 
 _MAX_JOBS_SHOWN = 8
 
@@ -81,9 +81,10 @@ def _error_of(jobs: JobExperiments, job: int) -> str:
 
 def _misses_file(jobs: JobExperiments, job: int) -> bool:
     """Whether a call lacks a file of the user's.  A running pool might send it, and try again."""
-    if name := jobs.file_lacked_by(job):
+    lookups = jobs.probe(job, Probe()).observed(SlaveStep.LOOKUP)
+    if lookups:
         jobs.experiments.mark_incomplete(
-            f"job {job} lacks {name}, which a pool can send only after the first results; "
-            "name it with --include"
+            f"job {job} lacks {lookups[0].subject}, which a pool can send only after the first "
+            "results; name it with --include"
         )
-    return bool(name)
+    return bool(lookups)

@@ -45,9 +45,18 @@ def test_calls_that_are_sent_again_for_a_missed_file_cause_no_finding(tmp_path):
         return len(Path("elbat"[::-1]).read_text())"""
     rounds = (0, 1, 2, 3, 0), (4, 5, 0)
     _, report = simulate(tmp_path, body, "--select=order,checkpoint", rounds=rounds)
-    order, _ = report["checks"][:2]
     assert report["findings"] == []
-    assert "whether calls depend on the order: some lacked a file" in order["not_checked"]
+    assert report["checks"][0]["exercised"] == ["results in reverse order and in 1 shuffled order"]
+
+
+def test_call_that_starts_again_after_an_interruption_does_not_fail_the_simulation(tmp_path):
+    body = """if not os.path.exists(f"out{number}"):
+        Path(f"out{number}").write_text("done")"""
+    code, report = simulate(tmp_path, body, "--select=checkpoint", "--strict")
+    assert code == 0
+    assert {finding["title"] for finding in report["findings"]} == {
+        "an interrupted job must start again"
+    }
 
 
 def test_absolute_path_that_python_reads_is_a_warning(tmp_path):

@@ -71,13 +71,6 @@ class JobExperiments:
         raised = format_of(self.calls[job].job.slave).tracebacks(self.output_of(job))
         return next(iter(raised.values()), "")
 
-    def file_lacked_by(self, job: int) -> str:
-        """Return a file of the user's without which a call has raised.  A pool may send it."""
-        if not self.traceback_of(job):
-            return ""
-        lookups = self.probe(job, Probe()).observed(SlaveStep.LOOKUP)
-        return lookups[0].subject if lookups else ""
-
     def sample(self, candidates: Sequence[int] | None = None) -> list[list[int]]:
         """Return a list of up to three successful jobs for each slave, the most useful job first.
 
