@@ -5,7 +5,7 @@ The program runs in a copy of its directory, inside a scratch directory of the s
 * It may write anywhere in the scratch directory.  Large files there are hard links that all
   simulated runs share, so they are copied before the first write.
 * It may not change the original directory, which only absolute paths can reach.  Hidden files,
-  such as caches, are exempt.
+  such as caches, and bytecode are exempt.
 * It may write elsewhere; such files are reported to the user.
 
 The guard does not see writes by a subprocess or a C library, through SQLite's ``ATTACH`` or
@@ -192,7 +192,8 @@ class WriteGuard:
     def _is_protected(self, file: Path) -> bool:
         if file.is_relative_to(self._scratch) or not file.is_relative_to(self._original):
             return False
-        return not any(part.startswith(".") for part in file.relative_to(self._original).parts)
+        parts = file.relative_to(self._original).parts
+        return not any(part.startswith(".") or part == "__pycache__" for part in parts)
 
     def _refuse_if_protected(self, file: Path) -> None:
         if self._is_protected(file):

@@ -19,7 +19,7 @@ import pytest
 from cli_apps import run_cli
 from masters import MASTER, SLAVE, Workdir
 from pyboinc_simulator.answers.files_written import files_written, read_stamps
-from pyboinc_simulator.probes.write_guard import LARGE_FILE_BYTES, WriteGuard
+from pyboinc_simulator.probes.write_guard import LARGE_FILE_BYTES, WriteGuard, refused_write
 from quick_simulations import quick_simulations
 
 from pyboinc.errors import ConfigurationError
@@ -173,6 +173,12 @@ def test_original_files_are_not_removed_or_moved(tmp_path: Path, event: str) -> 
     guard.on_audit_event(event, (copy / "table.csv", copy / "moved"))
     with pytest.raises(ConfigurationError, match="must leave yours alone"):
         guard.on_audit_event(event, (original / "table.csv", copy / "moved"))
+
+
+def test_module_of_the_original_directory_may_be_compiled(tmp_path: Path) -> None:
+    guard = WriteGuard(str(tmp_path / "run"), str(tmp_path / "app"))
+    guard.on_audit_event("os.truncate", (tmp_path / "app/__pycache__/model.pyc", 0))
+    assert not refused_write(tmp_path / "run")
 
 
 def test_symlinks_keep_their_targets_in_copy(
