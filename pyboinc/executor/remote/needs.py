@@ -48,6 +48,8 @@ class Needs:
         self.function = function
         self.program = function.program
         self.rules = rules
+        self.shared_paths: frozenset[str] = frozenset()
+        """How the absolute paths begin that calls read where they are, so that no copy is sent."""
         self._in_arguments = function.encoder.use_counts
         stored = DerivedOutputs.load(function.state_directory, function.version)
         self._known = Observation(outputs=stored)
@@ -84,6 +86,8 @@ class Needs:
         rules = TO_PRIVATE_HOSTS if is_for_trial else self.rules
         selection = Selection({}, {})
         for path in filter(os.path.isfile, map(self.program.path_for, names)):
+            if path.startswith(tuple(self.shared_paths)) and path not in self._in_arguments:
+                continue
             name = self.program.name_of(path)
             reasons = self._known.file_reasons.get(path, RequestedBy(0))
             if path in self._in_arguments or RETURNED_PATHS.is_from_hosts(path):

@@ -25,10 +25,12 @@ from pyboinc_simulator.answers.ignored_files import is_compared
 from pyboinc_simulator.campaign.copied_project import MAX_PROJECT_BYTES, MAX_PROJECT_FILES
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
+from pyboinc_simulator.campaign.watchdog import NoEnd
 from pyboinc_simulator.checks import portability
 from pyboinc_simulator.checks.causes import file_collisions, random_seeds
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.local_comparison import compare_with_local_run
+from pyboinc_simulator.checks.running.budget import OutOfTime
 from pyboinc_simulator.checks.running.experiments import (
     Experiments,
     NotObserved,
@@ -94,6 +96,34 @@ def require_jobs(experiments: Experiments) -> None:
             f"{program} made no job, so there is nothing to simulate. If it skips work whose "
             "results are in its directory, simulate it in a copy without them"
         )
+
+
+def find_lasting_files(experiments: Experiments) -> Finding | None:
+    """Return a finding if a program that writes outside its copy ends otherwise the second time.
+
+    No run can then be compared with the baseline, and each check would blame its own scenario.
+    """
+    baseline = experiments.baseline
+    if not baseline.files_outside or experiments.options.sample:
+        return None
+    try:
+        repeat = experiments.run(Scenario())
+    except (NoEnd, OutOfTime):
+        return None  # the checks report these themselves
+    if experiments.has_baseline_exit_code(repeat):
+        return None
+    first, second = (exit_text(run.last_exit.exit_code) for run in (baseline, repeat))
+    names = shorten_list(baseline.files_outside, _MAX_NAMES_SHOWN)
+    return Finding(
+        NAME,
+        Severity.ERROR,
+        f"without faults the program ends with {first}, and the second time with {second}",
+        evidence=(
+            f"the first run has written {names}, which no later run gets a fresh copy of",
+            *end_of_stderr(repeat.last_exit.stderr),
+        ),
+        fix="Simulate it with its files in its own directory, and remove those that it has written",
+    )
 
 
 def _advice(run: SimulatedRun) -> list[str]:

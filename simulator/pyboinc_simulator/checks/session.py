@@ -261,10 +261,10 @@ def run_checks(
     if not has_worked and (options.scenario is None or names != [baseline.NAME]):
         with _checking(report, baseline.NAME, experiments) as result:
             baseline.run(experiments, result)
-        for name in names:
-            reason = ["the program fails without faults"]
-            report.results.setdefault(name, CheckResult(name, not_checked=reason))
-        return report
+        return _without_other_checks(report, "the program fails without faults")
+    if baseline.NAME in names and (finding := baseline.find_lasting_files(experiments)):
+        report.results[baseline.NAME] = CheckResult(baseline.NAME, [finding])
+        return _without_other_checks(report, "the program cannot be repeated")
     if not options.sample:
         options.sameness.require_reflexive(experiments.baseline.answer)
     for done, name in enumerate(names):
@@ -292,6 +292,12 @@ def run_checks(
     if baseline.NAME not in options.ignore and (refusal := refused_write(campaign.scratch)):
         with _checking(report, baseline.NAME, experiments) as result:
             result.incomplete.append(f"a write was refused, so no check can compare it: {refusal}")
+    return report
+
+
+def _without_other_checks(report: CheckReport, reason: str) -> CheckReport:
+    for name in selected_checks(report.options):
+        report.results.setdefault(name, CheckResult(name, not_checked=[reason]))
     return report
 
 

@@ -68,3 +68,13 @@ def test_absolute_path_that_python_reads_is_a_warning(tmp_path):
     (finding,) = report["findings"]
     assert (code, finding["severity"]) == (0, "warning")
     assert str(path) in finding["cause"]
+
+
+def test_output_on_another_disk_that_breaks_a_second_run_is_the_only_finding(tmp_path):
+    (tmp_path / "disk").mkdir()
+    path = str(tmp_path / "disk/0.txt")
+    body = f"return number\nif __name__ == '__main__': open({path!r}, 'x').close()"
+    _, report = simulate(tmp_path / "job", body)
+    (finding,) = report["findings"]
+    assert finding["title"].endswith("exit code 0, and the second time with exit code 1")
+    assert path in finding["evidence"][0]

@@ -21,7 +21,6 @@ from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.comparison import TriedCalls
 from pyboinc.executor.remote.trials.launcher import TrialPair
 from pyboinc.executor.variable_pickler import encode_users_path
-from pyboinc.shipping.analysis.missed_files import with_directories
 from pyboinc.slave.calls.observers.shared_directories import PATH_ADVICE
 from pyboinc.slave.file_report import FileReport
 from pyboinc.slave.remedies import without_advice
@@ -105,8 +104,7 @@ def blocked_paths(function: RemoteFunction, trials: TrialPair) -> set[str]:
         if os.path.isabs(path) and encode_users_path(path, function.program.job_directory)
     }
     paths = {prefix for prefix in literals if any(path.startswith(prefix) for path in used)}
-    parents = with_directories(paths)  # os.makedirs() begins with those
-    return paths | {path for path in {*hidden} - parents if not path.startswith(tuple(paths))}
+    return paths | {path for path in hidden if not path.startswith(tuple(paths))}
 
 
 def _missing_variables(function: RemoteFunction, trials: TrialPair) -> Iterator[str]:

@@ -75,6 +75,7 @@ class TrialFindings:
             modules=tried.known.modules,
         )
         needs.add(known)
+        needs.shared_paths = tried.shared_paths
         needs.save_outputs()
         if tried.program.sends_compiled:
             function.late_files.add_compiled_files()

@@ -398,7 +398,7 @@ class TrialLauncher:
     """Whether a sandbox gets no more time than the local run, which has no result to compare."""
     visible_paths: Sequence[str] | None = field(default=None, init=False)
     """If set, sandboxes get a host's view of the files, with these exceptions."""
-    readable_paths: set[str] = field(default_factory=set, init=False)
+    readable_paths: Set[str] = field(default=frozenset(), init=False)
     """The user's paths that a sandbox may read, as hosts that share the disk would."""
     local_symptoms: set[str] = field(default_factory=set, init=False)
     """The identities of the symptoms that any local run has had."""

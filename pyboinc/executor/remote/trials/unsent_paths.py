@@ -66,20 +66,29 @@ class UnsentPaths:
 
         This rules out all hosts without the user's disk, so it is a trial's last resort.
         """
-        readable = self.comparer.launcher.readable_paths
-        paths: set[str] = set()
-        while comparison.problem:
-            blocked = blocked_paths(archive.function, comparison.trials)
-            if not (needed := set(filter(None, map(visible_part, blocked))) - readable):
-                return archive, comparison
-            paths |= blocked
-            readable |= needed
-            archive, comparison = attempt()
-        if paths and not self.comparer.hosts.are_simulated:
-            self.notes.append(_uses_paths(archive.function.name, sorted(paths)))
-            required = DerivedOutputs(required_paths=tuple(readable))
-            self.comparer.needs.add(Observation(outputs=required))
-        return archive, comparison
+        needs = self.comparer.needs
+        confirmed = needs.shared_paths
+        retried = archive, comparison
+        try:
+            while retried[1].problem:
+                blocked = blocked_paths(archive.function, retried[1].trials)
+                if blocked <= needs.shared_paths:
+                    return archive, comparison
+                self._share(needs.shared_paths | blocked)
+                retried = attempt()
+            added = sorted(needs.shared_paths - confirmed)
+            confirmed = needs.shared_paths
+        finally:
+            self._share(confirmed)
+        if added and not self.comparer.hosts.are_simulated:
+            self.notes.append(_uses_paths(archive.function.name, added))
+            required = DerivedOutputs(required_paths=self.comparer.launcher.readable_paths)
+            needs.add(Observation(outputs=required))
+        return retried
+
+    def _share(self, paths: frozenset[str]) -> None:
+        self.comparer.needs.shared_paths = paths
+        self.comparer.launcher.readable_paths = set(filter(None, map(visible_part, paths)))
 
     @contextmanager
     def _hosts_view(self, visible: Sequence[str] = ()) -> Iterator[None]:

@@ -53,5 +53,6 @@ def test_path_that_python_reads_is_listed_and_required_of_hosts(tmp_path):
         ran = run(workdir, "fit.py")
         assert ran.stdout == f"[{text!r}]\n"  # these hosts share the disk
         assert f"call() uses the path {path}, which hosts have only if they share" in ran.stderr
+        assert "../disk/survey.txt" not in ran.stderr
     (stored,) = (workdir / ".pyboinc").glob("*/outputs-*")
     assert f'"required_paths": ["{path.parent}"]' in stored.read_text()
