@@ -51,6 +51,7 @@ def _contents(needs: Needs, archive: str, attachments: Mapping[str, bytes]) -> s
         *(".".join(name) for name in manifest["package_settings"]),
         *(f"its own {name}" for name in manifest["imported_variables"] or ()),
         *options.shared_directories,
+        *options.shared_paths,
     }
     appended = options.headers.keys() & needs.outputs.appended_unobserved
     contents |= {f"to append to {name_of(name)}" for name in appended}

@@ -7,7 +7,7 @@ they take effect.  Every data file in an archive or a job goes through :meth:`Ne
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
@@ -48,8 +48,8 @@ class Needs:
         self.function = function
         self.program = function.program
         self.rules = rules
-        self.shared_paths: frozenset[str] = frozenset()
-        """How the absolute paths begin that calls read where they are, so that no copy is sent."""
+        self.shared_paths: Mapping[str, str] = {}
+        """The state of each prefix of files that calls read where they are.  No copy is sent."""
         self._in_arguments = function.encoder.use_counts
         stored = DerivedOutputs.load(function.state_directory, function.version)
         self._known = Observation(outputs=stored)

@@ -34,8 +34,10 @@ class JobOptions(NamedTuple):
     loggers: Mapping[str, Sequence[int]] = {}
     #: absolute paths that commands get untranslated, and that a host must therefore have
     shared_directories: Sequence[str] = ()
-    #: absolute paths without which a call cannot begin, because its C code opens them
+    #: absolute paths without which a call cannot begin, because it opens them where they are
     required_paths: Sequence[str] = ()
+    #: the state of those that its Python code reads; a change there outdates the job's results
+    shared_paths: Mapping[str, str] = {}
     #: for a private host, the directories in which its files need no pattern
     work_directories: Sequence[str] = ()
     #: the files in the job's input that may be an earlier run's outputs, rather than inputs

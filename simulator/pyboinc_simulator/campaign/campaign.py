@@ -33,7 +33,7 @@ from pyboinc.worker.isolated_validator import IsolatedValidator
 from pyboinc.worker.worker import Isolation
 from pyboinc_simulator.answers.compare import Answer
 from pyboinc_simulator.answers.files_written import Stamps, WrittenFile, files_written, read_stamps
-from pyboinc_simulator.campaign.copied_program import MasterProgram, ProgramCopy, copy_tree
+from pyboinc_simulator.campaign.copied_program import MasterProgram, WorkingCopy, copy_tree
 from pyboinc_simulator.campaign.copied_project import copy_project
 from pyboinc_simulator.campaign.masters.kill_points import KillPoint, downtime, kill_points_of
 from pyboinc_simulator.campaign.masters.local_workers import LocalWorkers
@@ -307,7 +307,7 @@ class Campaign:
         )
 
     @property
-    def _copy_of_run(self) -> ProgramCopy:
+    def _copy_of_run(self) -> WorkingCopy:
         return replace(self.pristine_copy, root=self._directory / "run")
 
     @property
@@ -344,7 +344,7 @@ class Campaign:
         return leftovers
 
     @contextmanager
-    def _copied_program(self, title: str, is_baseline: bool) -> Iterator[ProgramCopy]:
+    def _copied_program(self, title: str, is_baseline: bool) -> Iterator[WorkingCopy]:
         """Yield a fresh copy of the program, in which large files are hard links.
 
         The copy is deleted afterwards, except the baseline's, which :meth:`after_baseline` needs.

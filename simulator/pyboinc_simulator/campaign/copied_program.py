@@ -32,7 +32,7 @@ NameFilter = Callable[[str, Sequence[str]], list[str]]
 
 
 @dataclass(frozen=True)
-class ProgramCopy:
+class WorkingCopy:
     """A copy in *root*, where *place* is the relative path of the program's *original* directory.
 
     A copy of a project has every directory at its absolute path below *root*, and the program runs
@@ -97,7 +97,7 @@ class MasterProgram:
         """Return the total size of :meth:`files` in bytes."""
         return sum(status.st_size for _, status in self.files())
 
-    def copy_with_dependencies(self, target: Path) -> ProgramCopy:
+    def copy_with_dependencies(self, target: Path) -> WorkingCopy:
         """Copy the program's directory into *target*.
 
         Also copies the data files that the program names in the parent directory, and the
@@ -114,7 +114,7 @@ class MasterProgram:
             directory.parents[: len(packages)], (parent, *parent.parents), strict=False
         ):
             shutil.copy2(package / "__init__.py", copy)
-        return ProgramCopy(target, self.path.parent, Path(*packages, directory.name))
+        return WorkingCopy(target, self.path.parent, Path(*packages, directory.name))
 
     def copy_directory(self, target: Path) -> None:
         """Copy the program's directory to *target*, excluding PyBOINC's own files."""

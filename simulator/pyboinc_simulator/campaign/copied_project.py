@@ -18,7 +18,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.utils.introspection.user_code import is_shared_folder
 from pyboinc_simulator.campaign.copied_program import (
     NameFilter,
-    ProgramCopy,
+    WorkingCopy,
     copy_users_directory,
     files_in,
     names_not_copied,
@@ -40,7 +40,7 @@ def project_directories(program_directory: Path, current: Path) -> list[Path]:
     return sorted(path for path in own if own.isdisjoint(path.parents))
 
 
-def copy_project(program: Path, target: Path) -> ProgramCopy | None:
+def copy_project(program: Path, target: Path) -> WorkingCopy | None:
     """Copy the project of *program* into *target*, which is in the simulation's scratch directory.
 
     Return None if it is too large or unreadable, or if the program would gain nothing by it.
@@ -58,7 +58,7 @@ def copy_project(program: Path, target: Path) -> ProgramCopy | None:
             copy_users_directory(tree, target / _below_root(tree), left_out)
     except (OSError, ConfigurationError):
         return None
-    copy = ProgramCopy(target, program.parent, _below_root(directory), _below_root(current))
+    copy = WorkingCopy(target, program.parent, _below_root(directory), _below_root(current))
     copy.working_directory.mkdir(parents=True, exist_ok=True)  # a shared folder is left empty
     return copy if (copy.directory / program.name).exists() else None
 

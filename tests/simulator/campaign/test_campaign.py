@@ -29,7 +29,7 @@ import pytest
 from cli_apps import run_cli
 from computers import ISOLATION
 from masters import MASTER, Workdir
-from pyboinc_simulator.campaign.copied_program import MasterProgram, ProgramCopy, copy_tree
+from pyboinc_simulator.campaign.copied_program import MasterProgram, WorkingCopy, copy_tree
 from pyboinc_simulator.campaign.masters.kill_points import (
     MAX_DOWNTIME_SECONDS,
     StepCount,
@@ -255,7 +255,7 @@ def test_module_that_starts_threads_is_not_preloaded(
     server = ForkServer(1, ["with_threads"])
     program = "import sys; print('with_threads' in sys.modules, flush=True)"
     workdir = Workdir(tmp_path / "app", {"app_master.py": program})
-    copy = ProgramCopy(tmp_path, workdir.path, Path("app"))
+    copy = WorkingCopy(tmp_path, workdir.path, Path("app"))
     master = MasterProcess(MasterProgram(workdir / "app_master.py"), server, copy, MasterStart())
     assert master.wait(MasterReport()) == MasterExit(0, "False\n", "")
     server.close()

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from planted_bugs import make_program, simulate, write_program
 from pyboinc_simulator.answers.files_written import read_stamps
-from pyboinc_simulator.campaign.copied_program import ProgramCopy
+from pyboinc_simulator.campaign.copied_program import WorkingCopy
 from pyboinc_simulator.campaign.masters.master_leftovers import Leftover, find_leftovers, undo
 from pyboinc_simulator.probes.temporary_files import abandoned_files
 from quick_simulations import quick_simulations
@@ -114,7 +114,7 @@ def test_leftovers_are_undone_and_the_job_directory_stays(tmp_path: Path) -> Non
         (copy / name).mkdir(parents=True)
     (copy / "input").write_text("changed")
     (copy / "out/result").touch()
-    run, pristine = (ProgramCopy(path.parent, path, Path("app")) for path in (copy, original))
+    run, pristine = (WorkingCopy(path.parent, path, Path("app")) for path in (copy, original))
     leftovers = find_leftovers(run, stamps, pristine, tmp_path / "tmp")
     assert leftovers == {
         copy / "input": Leftover.CHANGED_FILE,

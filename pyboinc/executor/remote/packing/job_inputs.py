@@ -135,6 +135,7 @@ class JobInputs:
             headers=self._headers_for(calls),
             shared_directories=tuple(self.needs.outputs.shared_directories),
             required_paths=tuple(self.needs.outputs.required_paths),
+            shared_paths=self.needs.shared_paths,
             starts_program=requirements.starts_program
             or (requirements.trial.is_incomplete and self.has_quorum),
             is_trial_incomplete=requirements.trial.is_incomplete,

@@ -8,7 +8,7 @@ same name, that result would be lost.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
@@ -18,6 +18,7 @@ from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.program.remote_function import RemoteCall
+from pyboinc.executor.remote.shared_paths import state_of
 from pyboinc.executor.remote.trials.causes import blocked_paths
 from pyboinc.executor.remote.trials.comparison import CallComparer, CallComparison
 from pyboinc.executor.remote.trials.launcher import Trial
@@ -72,11 +73,11 @@ class UnsentPaths:
         try:
             while retried[1].problem:
                 blocked = blocked_paths(archive.function, retried[1].trials)
-                if blocked <= needs.shared_paths:
+                if blocked <= needs.shared_paths.keys():
                     return archive, comparison
-                self._share(needs.shared_paths | blocked)
+                self._share({**needs.shared_paths, **{path: state_of(path) for path in blocked}})
                 retried = attempt()
-            added = sorted(needs.shared_paths - confirmed)
+            added = sorted(needs.shared_paths.keys() - confirmed.keys())
             confirmed = needs.shared_paths
         finally:
             self._share(confirmed)
@@ -86,7 +87,7 @@ class UnsentPaths:
             needs.add(Observation(outputs=required))
         return retried
 
-    def _share(self, paths: frozenset[str]) -> None:
+    def _share(self, paths: Mapping[str, str]) -> None:
         self.comparer.needs.shared_paths = paths
         self.comparer.launcher.readable_paths = set(filter(None, map(visible_part, paths)))
 

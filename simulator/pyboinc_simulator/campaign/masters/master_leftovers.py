@@ -15,7 +15,7 @@ from pyboinc.jobs.jobdir.ownership import OUTCOME_DIRECTORIES, RESERVED_NAMES
 from pyboinc.jobs.jobdir.paths import STATE_DIRECTORY
 from pyboinc.utils.filesystem import rmtree
 from pyboinc_simulator.answers.files_written import Stamps, read_stamps
-from pyboinc_simulator.campaign.copied_program import ProgramCopy
+from pyboinc_simulator.campaign.copied_program import WorkingCopy
 
 _SQLITE_SUFFIXES = "-journal", "-wal", "-shm"
 
@@ -28,7 +28,7 @@ class Leftover(Enum):
 
 
 def find_leftovers(
-    copy: ProgramCopy, stamps_before: Stamps, pristine: ProgramCopy, temporary: Path
+    copy: WorkingCopy, stamps_before: Stamps, pristine: WorkingCopy, temporary: Path
 ) -> dict[Path, Leftover]:
     """Return the changes in *copy*, which was made from *pristine*, and in *temporary*."""
     stamps = read_stamps(copy.directory, copy.top)

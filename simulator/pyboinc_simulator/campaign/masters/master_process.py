@@ -24,7 +24,7 @@ from pyboinc.config.table import SETTINGS_BY_VARIABLE
 from pyboinc.errors import BackendError
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, open_channel
-from pyboinc_simulator.campaign.copied_program import MasterProgram, ProgramCopy
+from pyboinc_simulator.campaign.copied_program import MasterProgram, WorkingCopy
 from pyboinc_simulator.campaign.masters.master_report import MasterReport
 from pyboinc_simulator.campaign.masters.simulated_master import (
     STACK_SIGNAL,
@@ -120,7 +120,7 @@ class MasterProcess:
         self,
         program: MasterProgram,
         server: ForkServer,
-        copy: ProgramCopy,
+        copy: WorkingCopy,
         start: MasterStart,
         debugger: Sequence[int] | None = None,
     ) -> None:

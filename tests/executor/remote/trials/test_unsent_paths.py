@@ -44,15 +44,20 @@ def test_host_that_lacks_a_required_path_fails_the_call_before_it_begins(tmp_pat
 
 
 @pytest.mark.slow
-def test_path_that_python_reads_is_listed_and_required_of_hosts(tmp_path):
-    (tmp_path / "disk").mkdir()
-    path = tmp_path / "disk/survey.txt"
-    workdir = script(tmp_path / "job", f"return open({str(path)!r}).read()", arguments=[0])
-    for text in ("data", "newer data"):
-        path.write_text(text)
-        ran = run(workdir, "fit.py")
-        assert ran.stdout == f"[{text!r}]\n"  # these hosts share the disk
-        assert f"call() uses the path {path}, which hosts have only if they share" in ran.stderr
-        assert "../disk/survey.txt" not in ran.stderr
+def test_path_that_python_reads_is_required_of_hosts_and_watched_for_changes(tmp_path):
+    disk = tmp_path / "disk"
+    disk.mkdir()
+    for number in range(3):
+        (disk / f"{number}.txt").write_text("old")
+    workdir = script(tmp_path / "job", f"return open(f'{disk}/{{argument}}.txt').read()")
+    ran = run(workdir, "fit.py")
+    assert ran.stdout == "['old', 'old', 'old']\n"  # these hosts share the disk
+    assert f"call() uses the path {disk}/, which hosts have only if they share" in ran.stderr
+    assert "../disk" not in ran.stderr
     (stored,) = (workdir / ".pyboinc").glob("*/outputs-*")
-    assert f'"required_paths": ["{path.parent}"]' in stored.read_text()
+    assert f'"required_paths": ["{disk}/"]' in stored.read_text()
+    assert "3 from the cache" in run(workdir, "fit.py").stderr
+
+    (disk / "1.txt").write_text("newer")
+    assert run(workdir, "fit.py").stdout == "['old', 'newer', 'old']\n"
+    assert "3 from the cache" in run(workdir, "fit.py").stderr
