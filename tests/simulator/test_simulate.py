@@ -607,7 +607,10 @@ def test_program_without_pyboinc_master_is_rejected(workdir: Workdir) -> None:
     assert_exits(simulate(workdir), 2, "ended with exit code 0 and never called pyboinc_master")
 
 
-def test_program_without_jobs_is_rejected(workdir: Workdir) -> None:
+def test_program_without_jobs_is_rejected(
+    workdir: Workdir, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(workdir.path)  # from elsewhere, it would not find its result
     write_master(workdir, "import os\n")
     text = (workdir / "app_master.py").read_text()
     skips = text.replace(

@@ -118,7 +118,7 @@ class Campaign:
         if run.calls and run.has_worked:
             return run
         project = copy_project(self.program.path, self.scratch / "project")
-        if project is None:
+        if project is None or self._fails_only_on_hosts(run):
             return run
         first_copy = self.pristine_copy
         self.pristine_copy = project
@@ -127,6 +127,11 @@ class Campaign:
             return in_project
         self.pristine_copy = first_copy
         return run
+
+    def _fails_only_on_hosts(self, run: SimulatedRun) -> bool:
+        """Such a pool has all its files, and another working directory could only hide its bug."""
+        is_failed_pool = run.uses_executor and not run.has_worked
+        return is_failed_pool and self.run_locally(LocalWorkers.AS_REQUESTED).has_worked
 
     def _run_baseline(self) -> SimulatedRun:
         return self._run(
@@ -225,7 +230,7 @@ class Campaign:
                     kill_point=tuple(kill_points[kills]) if kills < len(kill_points) else None,
                     entropy=entropy,
                     temporary_directory=str(self._directory / "tmp"),
-                    temporary_link=self._temporary_link(),
+                    socket_directory=self._short_path.to(str(self._directory / "tmp")),
                     local_workers=local_workers,
                     # A pool's results may be held back this long, so that timeouts expire.
                     hold_seconds=self.baseline().seconds if is_slow else None,
@@ -314,17 +319,13 @@ class Campaign:
     def _stored_baseline(self) -> Path:
         return self._directory / f"baseline-{self.pristine_copy.root.name}"
 
-    def _temporary_link(self) -> str:
-        return self._short_path.to(str(self._directory / "tmp"))
-
     def as_original(self, text: str) -> str:
         """Return *text* with paths into the copy of the program changed to the user's own."""
         return self._copy_of_run.as_original(text)
 
     def _reported_name(self, path: Path) -> str:
-        for temporary in (self._directory / "tmp", self._temporary_link()):
-            if path.is_relative_to(temporary):
-                return f"{TEMPORARY_PREFIX}/{path.relative_to(temporary)}"
+        if path.is_relative_to(self._directory / "tmp"):
+            return f"{TEMPORARY_PREFIX}/{path.relative_to(self._directory / 'tmp')}"
         copy = self._copy_of_run
         is_in_copy = path.is_relative_to(copy.root)
         return os.path.relpath(path, copy.directory) if is_in_copy else str(path)

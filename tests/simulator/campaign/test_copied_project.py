@@ -21,7 +21,7 @@ pyboinc_return_output(pyboinc_get_input() ** 2)
 """
 
 MASTER = """
-import os, socket, sys, tempfile
+import multiprocessing, os, sys
 from pathlib import Path
 from pyboinc import pyboinc_call, pyboinc_master
 
@@ -156,11 +156,11 @@ def test_copy_has_neither_environments_nor_itself(project, monkeypatch):
     assert sorted(os.listdir(copy.working_directory)) == ["data", "results", "scripts"]
 
 
-def test_master_has_room_for_sockets_in_a_long_temporary_directory(simulate, tmp_path, monkeypatch):
+def test_master_can_start_a_manager_in_a_long_temporary_directory(simulate, tmp_path, monkeypatch):
     temporary = tmp_path / ("t" * MAX_SOCKET_PATH_BYTES)
     temporary.mkdir()
     monkeypatch.setenv("TMPDIR", str(temporary))
     monkeypatch.setattr(tempfile, "tempdir", None)
-    binds = "with socket.socket(socket.AF_UNIX) as server: server.bind(tempfile.mktemp())"
-    (link,), _ = baseline_of(simulate(f"count = 3\n{binds}", "print(tempfile.gettempdir())"))
-    assert not os.path.lexists(link)
+    manages = "count = 3; manager = multiprocessing.Manager()"
+    (address,), _ = baseline_of(simulate(manages, "print(manager.address)"))
+    assert not os.path.lexists(os.path.dirname(address))

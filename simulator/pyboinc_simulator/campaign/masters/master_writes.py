@@ -45,7 +45,7 @@ class MasterWrites:
     """Lists the writes below *root*.  Calls *die* with the step's name at the *kill_point*.
 
     Other files are the user's real ones, which a kill must not leave half-written.  *locate*
-    returns the user's running line, or "" if PyBOINC is at work.  *link* may lead into *root*.
+    returns the user's running line, or "" if PyBOINC is at work.
     """
 
     def __init__(
@@ -54,9 +54,8 @@ class MasterWrites:
         kill_point: KillPoint | None,
         locate: Callable[[], str],
         die: Callable[[str], None],
-        link: str = "",
     ) -> None:
-        self._roots = os.path.join(root, ""), os.path.join(link or root, "")
+        self._root = os.path.join(root, "")
         self._kill_point = kill_point
         self._locate = locate
         self._die = die
@@ -85,7 +84,7 @@ class MasterWrites:
 
     def _on_write(self, path: str, is_held_open: bool) -> None:
         # The writes of other threads and processes have no fixed order.
-        if (os.getpid(), get_ident()) != self._thread or not path.startswith(self._roots):
+        if (os.getpid(), get_ident()) != self._thread or not path.startswith(self._root):
             return
         if not (location := self._locate()):
             return

@@ -80,7 +80,7 @@ class MasterStart(NamedTuple):
     entropy: int = 0
     """The seed that replaces the system's randomness (see ``entropy.py``)."""
     temporary_directory: str | None = None
-    temporary_link: str = ""
+    socket_directory: str | None = None
     """A path to that directory that leaves room for the names of sockets."""
     local_workers: str = ""
     """A value of ``LocalWorkers`` if the master uses the emulator, without counting steps."""
@@ -121,10 +121,12 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     observer = MasterObserver(os.path.realpath(request.directory))
     scratch = Path(request.directory).parent
     if start.temporary_directory is not None:
-        os.environ["TMPDIR"] = start.temporary_link or start.temporary_directory
+        os.environ["TMPDIR"] = start.temporary_directory
         scratch = Path(start.temporary_directory).parent
         if "tempfile" in sys.modules:
             vars(sys.modules["tempfile"])["tempdir"] = None
+    if start.socket_directory != start.temporary_directory:
+        _move_sockets_of_multiprocessing(start.socket_directory)
     guard = WriteGuard(str(scratch), request.original)
     timeouts = ResultTimeouts(start.hold_seconds, observer.users_location)
     variables_log = scratch / f"changed-variables.{os.getpid()}"
@@ -148,8 +150,7 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     # Watching each SQL statement takes time, so only the runs that need the writes do it.
     if kill_point and (kill_point.is_at_write or kill_point == FIRST_RESULT):
         locate = observer.callers_location
-        link = start.temporary_link
-        observer.writes = MasterWrites(scratch, kill_point, locate, steps.die_before, link)
+        observer.writes = MasterWrites(scratch, kill_point, locate, steps.die_before)
     if start.local_workers:
         use_workers(LocalWorkers(start.local_workers), variables_log)
         observer.record_own_output()
@@ -189,6 +190,13 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     finally:
         sys.stdout.flush()
         steps.end()
+
+
+def _move_sockets_of_multiprocessing(directory: str | None) -> None:
+    """A link in TMPDIR would not do: pools would take temporary files for inputs of their calls."""
+    from multiprocessing import current_process
+
+    vars(current_process())["_config"]["tempdir"] = directory
 
 
 def _count_calls_as_steps() -> None:
