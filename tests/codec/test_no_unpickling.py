@@ -86,6 +86,10 @@ ALLOWED = {
         for name in names
     },
     ("pyboinc/slave/calls/worker_name.py", "multiprocessing.current_process"): "only renames it",
+    (
+        "simulator/pyboinc_simulator/campaign/masters/simulated_master.py",
+        "multiprocessing.current_process",
+    ): "only chooses the directory for its sockets",
     ("pyboinc/joblib_backend.py", "multiprocessing.get_context"): "only chooses a start method",
     **{
         (f"pyboinc/{file}.py", f"multiprocessing.{name}"): (

@@ -91,6 +91,7 @@ def test_program_runs_in_its_project_as_from_the_current_directory(
     assert not os.listdir(project / "results")
 
 
+@pytest.mark.slow
 def test_program_that_only_exits_with_an_error_is_tried_in_its_project(simulate):
     end = "print(count); sys.exit(not (ROOT / 'results').exists())"
     assert "in a copy of the project" in baseline_of(simulate("count = 3", end))[1]
@@ -102,6 +103,7 @@ def test_program_that_works_in_its_own_directory_stays_there(simulate):
     assert "project" not in exercised
 
 
+@pytest.mark.slow
 def test_restart_bug_is_found_in_another_directory_of_the_project(simulate):
     handler = "with open('results/rows', 'a') as file: print(output, file=file)"
     result = simulate(COUNT.format("'data'"), handler=handler, select="master-restart")
@@ -110,6 +112,7 @@ def test_restart_bug_is_found_in_another_directory_of_the_project(simulate):
     assert finding["location"] == "app_master.py:16"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "start",
     [COUNT.format("ROOT, 'data'"), "count = len(open('app_' + 'slave.py').read())"],
@@ -156,6 +159,7 @@ def test_copy_has_neither_environments_nor_itself(project, monkeypatch):
     assert sorted(os.listdir(copy.working_directory)) == ["data", "results", "scripts"]
 
 
+@pytest.mark.slow
 def test_master_can_start_a_manager_in_a_long_temporary_directory(simulate, tmp_path, monkeypatch):
     temporary = tmp_path / ("t" * MAX_SOCKET_PATH_BYTES)
     temporary.mkdir()
