@@ -33,7 +33,7 @@ from pyboinc.executor.remote.results.placement_summary import PlacementSummary
 from pyboinc.executor.remote.results.received_file import ReceivedFile
 from pyboinc.executor.remote.results.returned_files import ReturnedFiles
 from pyboinc.executor.remote.results.sent_jobs import SentJob
-from pyboinc.executor.remote.shared_paths import state_of
+from pyboinc.executor.remote.shared_paths import digest_of_stamps
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.backend_api import Job
 from pyboinc.master.batch import MasterBatch
@@ -58,7 +58,7 @@ class HostResults:
         self._current_programs: dict[str, NeededPrograms] = {}  # by archive
         self._changed_modules: dict[str, list[str]] = {}  # by archive
         self._changed_prefetched: dict[int, set[str]] = {}  # by sequence, of unfinished jobs
-        self._state_of = cache(state_of)
+        self._digest_of_stamps = cache(digest_of_stamps)
         self._has_told_of_unread_file = False
 
     @property
@@ -164,7 +164,7 @@ class HostResults:
         """Call this when new calls arrive, because the program may have added files for them."""
         self._reasons.clear()
         self._current_programs.clear()
-        self._state_of.cache_clear()
+        self._digest_of_stamps.cache_clear()
 
     def _find_reason(
         self, queue: CallQueue, sequence: int, call: PoolCall, is_finished: bool
@@ -189,7 +189,7 @@ class HostResults:
         if names := self._changed_modules[sent.archive]:
             return f"the package {names[0]} has changed: calls of {queue.name}() are recomputed"
         for path, state in sent.options.shared_paths.items():
-            if state != self._state_of(path):
+            if state != self._digest_of_stamps(path):
                 return f"{path} has changed: calls of {queue.name}() are recomputed"
         if self._may_have_left_wanted_files(sent):
             return (

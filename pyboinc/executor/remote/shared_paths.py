@@ -13,7 +13,7 @@ from pyboinc.slave.files_left import walk_files
 from pyboinc.slave.stamps import Stamp
 
 
-def state_of(prefix: str) -> str:
+def digest_of_stamps(prefix: str) -> str:
     """Return a digest of the names, sizes and dates of the files whose paths have *prefix*."""
     state = sha256()
     for match in sorted(glob.glob(f"{glob.escape(prefix)}*")):

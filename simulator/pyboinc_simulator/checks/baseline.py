@@ -98,7 +98,7 @@ def require_jobs(experiments: Experiments) -> None:
         )
 
 
-def find_lasting_files(experiments: Experiments) -> Finding | None:
+def find_unrepeatable_run(experiments: Experiments) -> Finding | None:
     """Return a finding if a program that writes outside its copy ends otherwise the second time.
 
     No run can then be compared with the baseline, and each check would blame its own scenario.

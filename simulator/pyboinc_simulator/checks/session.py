@@ -262,7 +262,9 @@ def run_checks(
         with _checking(report, baseline.NAME, experiments) as result:
             baseline.run(experiments, result)
         return _without_other_checks(report, "the program fails without faults")
-    if baseline.NAME in names and (finding := baseline.find_lasting_files(experiments)):
+    # This replaces the error that master-restart would report, and must not add one of its own.
+    repeats_program = {baseline.NAME, master_restart.NAME} <= set(names) and not options.scenario
+    if repeats_program and (finding := baseline.find_unrepeatable_run(experiments)):
         report.results[baseline.NAME] = CheckResult(baseline.NAME, [finding])
         return _without_other_checks(report, "the program cannot be repeated")
     if not options.sample:

@@ -6,6 +6,7 @@ import json
 
 import pytest
 from cli_apps import run_cli
+from planted_bugs import make_program, write_program
 from quick_simulations import quick_simulations
 
 pytestmark = pytest.mark.slow
@@ -78,3 +79,11 @@ def test_output_on_another_disk_that_breaks_a_second_run_is_the_only_finding(tmp
     (finding,) = report["findings"]
     assert finding["title"].endswith("exit code 0, and the second time with exit code 1")
     assert path in finding["evidence"][0]
+
+
+def test_master_that_cannot_run_twice_passes_checks_that_run_it_once(tmp_path):
+    end = f"open({str(tmp_path / 'done')!r}, 'x').close(); print(results)"
+    (tmp_path / "job").mkdir()
+    master = write_program(tmp_path / "job", make_program(end=end))
+    with quick_simulations():
+        assert run_cli("simulate", master, "--select=baseline,limits").exit_code == 0

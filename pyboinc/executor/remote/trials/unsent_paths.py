@@ -18,7 +18,7 @@ from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.program.remote_function import RemoteCall
-from pyboinc.executor.remote.shared_paths import state_of
+from pyboinc.executor.remote.shared_paths import digest_of_stamps
 from pyboinc.executor.remote.trials.causes import blocked_paths
 from pyboinc.executor.remote.trials.comparison import CallComparer, CallComparison
 from pyboinc.executor.remote.trials.launcher import Trial
@@ -75,7 +75,8 @@ class UnsentPaths:
                 blocked = blocked_paths(archive.function, retried[1].trials)
                 if blocked <= needs.shared_paths.keys():
                     return archive, comparison
-                self._share({**needs.shared_paths, **{path: state_of(path) for path in blocked}})
+                digests = {path: digest_of_stamps(path) for path in blocked}
+                self._share({**needs.shared_paths, **digests})
                 retried = attempt()
             added = sorted(needs.shared_paths.keys() - confirmed.keys())
             confirmed = needs.shared_paths
