@@ -40,6 +40,11 @@ def hide_users_files(kept: Iterable[str]) -> bool:
     return True
 
 
+def is_covered(path: str) -> bool:
+    """Whether the absolute *path* is the user's own, so that a host need not have it."""
+    return is_users_file(path) and not path.startswith(_INSTALLED_SOFTWARE)
+
+
 def _covered_directories() -> list[str]:
     with os.scandir("/") as entries:
         paths = [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
@@ -84,8 +89,11 @@ def suspects_in(texts: Iterable[str]) -> dict[str, str]:
     for text in texts:
         for match in _PATH_PATTERN.finditer(text, 0, _MAX_TEXT_LENGTH):
             path = os.path.normpath(match[0].rstrip("."))
-            is_covered = is_users_file(path) and not path.startswith(_INSTALLED_SOFTWARE)
-            if is_covered and len(suspects) < _MAX_SUSPECTS and (needed := visible_part(path)):
+            if (
+                is_covered(path)
+                and len(suspects) < _MAX_SUSPECTS
+                and (needed := visible_part(path))
+            ):
                 suspects.setdefault(path, needed)
     return suspects
 

@@ -11,6 +11,7 @@ held until its symptoms are judged, so that its files are not in the way of the 
 
 from __future__ import annotations
 
+import os
 import re
 import time
 from collections.abc import Callable, Iterable
@@ -34,8 +35,10 @@ from pyboinc.executor.remote.trials.symptom_trials import (
     unknown,
 )
 from pyboinc.jobs.backend_api import Attempt, Job
+from pyboinc.slave.calls.observers.absent_paths import MAX_ABSENT_PATHS
 from pyboinc.slave.calls.observers.symptoms import (
     ENDED,
+    LACKED_PATH,
     MAX_IN_CALL,
     PROGRAM_FAILED,
     RAISED,
@@ -43,6 +46,7 @@ from pyboinc.slave.calls.observers.symptoms import (
 )
 from pyboinc.slave.raised_calls import IMPORT_FAILED
 from pyboinc.utils.messages.formatting import Alert
+from pyboinc.worker.host_view import is_covered
 
 FAR_SOONER = 4
 """A call that ends so many times sooner on a host than in a trial may have given up."""
@@ -117,13 +121,14 @@ class HostOnlyFailures:
         reported = list(
             filter(None, map(Symptom.decode, returned.report.symptoms[: MAX_IN_CALL + 1]))
         )
+        seconds = longest_time(job.attempts) if job else None
         if returned.error is None:
-            return [symptom for symptom in reported if self._is_suspicious(returned, symptom)]
+            suspicious = (each for each in reported if self._is_suspicious(returned, each))
+            return [*_lacked_paths(returned, seconds), *suspicious]
         if isinstance(returned.error, REFUSALS):
             return []
         raised = [symptom for symptom in reported if symptom.kind == RAISED]
         # The hosts of a quorum report nothing that could vary.
-        seconds = longest_time(job.attempts) if job else None
         return raised[:1] or [Symptom(RAISED, type(returned.error).__name__, seconds=seconds)]
 
     def _is_suspicious(self, returned: ReturnedCall, symptom: Symptom) -> bool:
@@ -191,24 +196,29 @@ class HostOnlyFailures:
 
     def _act_on(self, case: _Case) -> None:
         recurrence, reason = self.known.verdicts[case.symptom.identity]
-        has_raised = case.symptom.kind == RAISED
+        kind = case.symptom.kind
+        has_raised = kind == RAISED
         doubt = ""
         if recurrence is Recurrence.HOST_ONLY:
             condition = [self.raised.are_overlooked] if has_raised else []
             note_unnoticed(case.returned.call.future, self._error_for(case), *condition)
-            if case.symptom.kind == ENDED:  # only the tried calls can show that symptom
+            if kind == ENDED:  # only the tried calls can show that symptom
                 doubt = notes.OTHERS_MAY_HAVE_GIVEN_UP
         elif recurrence is Recurrence.UNKNOWN:
-            doubt = notes.uncompared(self._describe(case), reason)
+            doubt = notes.uncompared(kind, self._describe(case), reason)
         if doubt and has_raised:  # exceptions are never reused
-            self.show(Alert(f"{self.function.name}() {notes.uncompared('has raised', reason)}"))
+            text = notes.uncompared(kind, "has raised", reason)
+            self.show(Alert(f"{self.function.name}() {text}"))
         elif doubt:
             for warning in self.comparer.reports.store(case.archive, {Doubt.SYMPTOM: doubt}):
                 self.show(warning)
 
     def _error_for(self, case: _Case) -> SlaveError:
         index = case.job.index if case.job else None
-        return SlaveError(notes.host_only_failure(self.function, self._describe(case), index))
+        description = self._describe(case)
+        return SlaveError(
+            notes.host_only_failure(self.function, case.symptom.kind, description, index)
+        )
 
     def _stop(self) -> None:
         if self._running:
@@ -218,6 +228,15 @@ class HostOnlyFailures:
     def cancel(self) -> None:
         self._stop()
         self._cases.clear()
+
+
+def _lacked_paths(returned: ReturnedCall, seconds: float | None) -> list[Symptom]:
+    """Return a symptom for each of the user's paths that the call's host has lacked."""
+    return [
+        Symptom(LACKED_PATH, os.path.dirname(path), details=path, seconds=seconds)
+        for path in returned.report.absent_paths[:MAX_ABSENT_PATHS]
+        if os.path.exists(path) and is_covered(path)
+    ]
 
 
 def longest_time(attempts: Iterable[Attempt]) -> float | None:

@@ -16,7 +16,14 @@ from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.backend_api import Hosts
 from pyboinc.master.reporting.next_command import directory_suffix
-from pyboinc.slave.calls.observers.symptoms import LOGGED_ERROR, PROGRAM_FAILED, RAISED, Symptom
+from pyboinc.slave.calls.observers.shared_directories import PATH_ADVICE
+from pyboinc.slave.calls.observers.symptoms import (
+    LACKED_PATH,
+    LOGGED_ERROR,
+    PROGRAM_FAILED,
+    RAISED,
+    Symptom,
+)
 from pyboinc.slave.calls.observers.unsent_files import PASS_PATH
 from pyboinc.slave.calls.observers.unsent_variables import COMMAND_LINE
 from pyboinc.slave.system_libraries import is_library
@@ -250,6 +257,8 @@ def symptom(found: Symptom, host: str, error: BaseException | None) -> str:
         text = f"has logged an error on {host}{place}"
     elif found.kind == PROGRAM_FAILED:
         text = f"has started a program that failed on {host}{place}: {found.details}"
+    elif found.kind == LACKED_PATH:
+        text = f"has looked for {found.details}, which {host} does not have"
     else:
         text = f"has ended after {span_text(found.seconds or 0)} on {host}, far sooner than here"
     return printable_line(text)
@@ -266,17 +275,28 @@ def trying_symptom(function: str, description: str) -> Detail:
     return Detail(f"running a call of {function}() here too, since it {description}")
 
 
-def host_only_failure(function: RemoteFunction, description: str, job: int | None) -> str:
+def host_only_failure(
+    function: RemoteFunction, kind: str, description: str, job: int | None
+) -> str:
+    text = f"a call of {function.name}() works on this computer, but it {description}"
+    if kind == LACKED_PATH:
+        return f"{text}; {_LACKED_PATH_ADVICE}"
+    if job is None:
+        return text
     suffix = directory_suffix(Path(function.program.job_directory))
-    command = f"; for what it has printed: pyboinc output {job}{suffix}" if job is not None else ""
-    return f"a call of {function.name}() works on this computer, but it {description}{command}"
+    return f"{text}; for what it has printed: pyboinc output {job}{suffix}"
 
 
-def uncompared(description: str, reason: str) -> str:
+def uncompared(kind: str, description: str, reason: str) -> str:
+    if kind == LACKED_PATH:
+        return f"{description}, so its results may be wrong; {_LACKED_PATH_ADVICE}"
     return (
         f"{description}, and is not known to do the same here, since {reason}; to check that, run "
         "the script without other computers"
     )
+
+
+_LACKED_PATH_ADVICE = f"to send such paths, {PATH_ADVICE}"
 
 
 OTHERS_MAY_HAVE_GIVEN_UP = (

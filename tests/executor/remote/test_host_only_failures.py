@@ -18,6 +18,7 @@ from served_masters import install_keys
 from served_pools import logged, run, stderr_messages
 
 from pyboinc.executor.remote.refusals import CallExceptions
+from pyboinc.slave.calls.observers.shared_directories import PATH_ADVICE
 from pyboinc.slave.calls.observers.symptoms import RAISED, Symptom
 
 SCRIPT = """
@@ -111,6 +112,47 @@ def test_call_that_hides_its_failure_on_a_host_is_found_out(tmp_path, body, symp
     body = f"Path(f'{{number}}.log').touch(); print(number)\n{body}"
     workdir = script(tmp_path, body, READS_RESULTS)
     assert f"{FAULT}{symptom}" in run(workdir, "fit.py", code=None).stderr
+
+
+def script_with_unshared_disk(tmp_path, body, **options):
+    """Its ``{disk}`` depends on the working directory, so only this computer has its file."""
+    (tmp_path / "disk").symlink_to("/proc/self/cwd/.disk")
+    workdir = script(
+        tmp_path / "job", body.format(disk=tmp_path / "disk"), READS_RESULTS, **options
+    )
+    (workdir / ".disk").mkdir()
+    (workdir / ".disk/gain.txt").write_text("2")
+    return workdir
+
+
+CATCHES_ERROR = "with suppress(OSError): return number and int(open('{disk}/gain.txt').read())"
+TESTS_FIRST = "return number and os.path.exists('{disk}/gain.txt')"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("body", [CATCHES_ERROR, TESTS_FIRST], ids=["catches", "tests first"])
+def test_call_that_does_without_an_absolute_path_on_a_host_is_found_out(tmp_path, body):
+    ran = run_to_exit(script_with_unshared_disk(tmp_path, body))
+    assert ran.returncode == 1, ran.stderr
+    assert f"{FAULT}has looked for {tmp_path}/disk/gain.txt, which host-" in ran.stderr
+    assert PATH_ADVICE in ran.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "is_compared"), [("gain.txt", True), ("nowhere.txt", False)])
+def test_optional_absolute_path_is_not_mentioned(tmp_path, name, is_compared):
+    workdir = script_with_unshared_disk(tmp_path, f"number and os.path.exists('{{disk}}/{name}')")
+    assert "has looked for" not in run(workdir, "fit.py").stderr
+    assert ("here too, since it has looked for" in logged(workdir)) == is_compared
+
+
+@pytest.mark.slow
+def test_absolute_path_is_named_with_advice_if_its_call_is_too_long_to_compare(tmp_path):
+    body = "if number and os.path.exists('{disk}/gain.txt'): time.sleep(600)"
+    tuning = "symptom_trials.MAX_SECONDS = 1; symptom_trials._SLOWDOWN = 1e9"
+    stderr = run(script_with_unshared_disk(tmp_path, body, tuning=tuning), "fit.py").stderr
+    assert f"call() has looked for {tmp_path}/disk/gain.txt" in stderr
+    assert PATH_ADVICE in stderr
 
 
 @pytest.mark.slow

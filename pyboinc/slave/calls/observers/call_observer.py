@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Iterable, Iterator, Mapping
 from pyboinc.slave.calls.files.outline import Outline
 from pyboinc.slave.calls.files.prefetched_files import PrefetchedFiles
 from pyboinc.slave.calls.job_options import JobOptions
+from pyboinc.slave.calls.observers.absent_paths import AbsentPaths
 from pyboinc.slave.calls.observers.commands import ParsedCommand, observe_commands
 from pyboinc.slave.calls.observers.file_writes import FileWrites
 from pyboinc.slave.calls.observers.missed_files import MissedFiles
@@ -55,6 +56,7 @@ class CallObserver:
         variables = attachments.get(UNSENT_VARIABLES_ATTACHMENT, b"")
         self._variables = UnsentVariables(variables, program.root)
         self._shared = SharedDirectories(options.shared_directories)
+        self._absent_paths = AbsentPaths(slot)
         listed = NeededPrograms.listed_in(program.archive).names
         self._missed_programs = MissedPrograms(slot, program.root, listed, options)
         self._packages = program.packages
@@ -65,6 +67,8 @@ class CallObserver:
         if self._program.is_resumed:
             self._placeholders.remove_leftovers()
         self.unsent.on_test = self.prefetched.on_test
+        if self._options.reports and not self._options.is_trial:
+            self.unsent.on_outside = self._absent_paths.on_lookup
         self.unsent.install()
         self.writes.install()
         self._variables.install()
@@ -164,6 +168,7 @@ class CallObserver:
             started_programs=sorted(self._programs),
             watched_programs=sorted(self._programs) if self._placeholders.covers_all_files else [],
             absent_programs=sorted(self._missed_programs.absent),
+            absent_paths=self._absent_paths.still_absent(),
             failed_queries=self._missed_programs.queries(),
             unset_variables=sorted(self._variables.read_by_libraries),
         )

@@ -24,6 +24,8 @@ LOGGED_ERROR = "logged"
 PROGRAM_FAILED = "program"
 ENDED = "ended"
 """The call has returned, which is a symptom only if it had run much longer in a trial."""
+LACKED_PATH = "path"
+"""The pool derives this one from ``absent_paths.py``: only it knows what the user has."""
 
 MAX_IN_CALL = 4
 _MAX_TEXT_LENGTH = 200
@@ -36,11 +38,12 @@ Stack = Sequence[Tuple[FrameType, int]]
 
 class Symptom(NamedTuple):
     kind: str
-    #: the class of the exception that was raised or was being handled; or a program and its status
+    #: the class of the exception that was raised or was being handled; a program and its status;
+    #: or the directory of a path
     name: str = ""
     #: the innermost line of the user's code, as in "fit.py, line 7"
     place: str = ""
-    #: the program that has failed, with its exit status
+    #: the program that has failed, with its exit status; or the path
     details: str = ""
     #: how long the job's initializer and calls had run when the call ended; None if unknown.
     #: Earlier calls may have filled a cache, so they count, unless a short time is the symptom.

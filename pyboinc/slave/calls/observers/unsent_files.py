@@ -113,6 +113,8 @@ class UnsentFiles:
         """Called with each path that Python code examines without opening it."""
         self.on_absent: Callable[[str], None] = lambda path: None
         """Called with each path that a call looks for in vain."""
+        self.on_outside: Callable[[str], None] = lambda path: None
+        """Called with each path outside *root* that a call looks for."""
         self.is_begun: Callable[[str], bool] = lambda path: False
         """Whether a call has looked for a file only to know whether it needs a header."""
         self.known_directories: Sequence[str] = ()
@@ -305,6 +307,8 @@ class UnsentFiles:
 
     def _on_lookup(self, path: str, creates: bool, writes: bool = False) -> None:
         if not path.startswith(self._root):
+            if self._is_in_call and not creates:
+                self.on_outside(path)
             return
         if self._is_in_call and self._placeholders and self._placeholders.is_at(path):
             if not (creates or writes) and self._was_listed(path):
