@@ -11,16 +11,19 @@ import pytest
 from masters import Workdir
 from served_pools import run
 
+from pyboinc.slave.calls.observers.shared_directories import PATH_ADVICE
+
 pytestmark = [pytest.mark.slow, pytest.mark.linux]
 
 SCRIPT = """
 import argparse, os, random, subprocess
+from contextlib import suppress
 from pathlib import Path
 from pyboinc import Pool
 
 class Opaque:
     def __reduce__(self):
-        return Opaque, ()
+        return Opaque, (), vars(self)
 
     def __repr__(self):
         return "'opaque'"
@@ -96,6 +99,18 @@ CASES = {
         "out.bin",
     ),
     "result that must be unpickled": Case("return Opaque()", {}, {"trust_results"}, "opaque"),
+    "quorum of pickles that vary": Case(
+        "result = Opaque(); result.pid = os.getpid(); return result",
+        {"PYBOINC_QUORUM": "2", "PYBOINC_TRUST_RESULTS": "1"},
+        {"quorum"},
+        "opaque",
+    ),
+    "program with a fallback": Case(
+        "with suppress(OSError): return subprocess.check_output(['seq', '1'])",
+        {},
+        {"programs"},
+        b"1\n",
+    ),
     "credential": Case(
         "return len(Path('login.ini').read_text())", {}, {"PYBOINC_ALLOW_CREDENTIALS"}, 32
     ),
@@ -119,3 +134,18 @@ def test_advice_works_when_it_is_pasted(tmp_path, case):
     assert followed.stdout == f"{[case.result]}\n"
     assert "give the pool" not in followed.stderr, followed.stderr
     assert (workdir / case.written).exists()
+
+
+def test_absolute_path_in_an_argument_of_its_own_is_sent(tmp_path):
+    path = tmp_path / "disk/gain.txt"
+    path.parent.mkdir()
+    path.write_text("2")
+    source = SCRIPT.format(body=f"return Path({str(path)!r}).read_text()", settings="")
+    workdir = Workdir(tmp_path / "job", {"fit.py": source})
+    assert PATH_ADVICE in run(workdir, "fit.py").stderr
+
+    source = source.replace(repr(str(path)), "argument").replace("[0]", f"[{str(path)!r}]")
+    (workdir / "fit.py").write_text(source)
+    followed = run(workdir, "fit.py")
+    assert followed.stdout == "['2']\n"
+    assert PATH_ADVICE not in followed.stderr
