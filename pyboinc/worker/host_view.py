@@ -89,11 +89,8 @@ def suspects_in(texts: Iterable[str]) -> dict[str, str]:
     for text in texts:
         for match in _PATH_PATTERN.finditer(text, 0, _MAX_TEXT_LENGTH):
             path = os.path.normpath(match[0].rstrip("."))
-            if (
-                is_covered(path)
-                and len(suspects) < _MAX_SUSPECTS
-                and (needed := visible_part(path))
-            ):
+            has_room = len(suspects) < _MAX_SUSPECTS
+            if has_room and is_covered(path) and (needed := visible_part(path)):
                 suspects.setdefault(path, needed)
     return suspects
 

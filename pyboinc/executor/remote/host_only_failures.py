@@ -1,7 +1,7 @@
 """Keeps a call that goes wrong only on hosts from passing quietly, whatever the cause.
 
 A host reports each call's symptoms (``slave/calls/observers/symptoms.py``).  For each kind, one
-call runs on this computer too (``trials/symptom_trials.py``).  If the symptom proves to be a
+or two calls run on this computer too (``trials/symptom_trials.py``).  If the symptom proves to be a
 *host-only* failure, the run says so and does not end with 0, and the next run computes such calls
 again.
 
@@ -22,6 +22,7 @@ from typing import NamedTuple
 from pyboinc.errors import JobsFailed, SlaveError
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.call_review import CallVerdict, ReturnedCall
+from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.refusals import REFUSALS, CallExceptions, note_unnoticed
 from pyboinc.executor.remote.results.doubts import Doubt
 from pyboinc.executor.remote.trials.background import BackgroundTask
@@ -64,7 +65,9 @@ class KnownSymptoms:
 
     shown: set[str] = field(default_factory=set)
     verdicts: dict[str, SymptomVerdict] = field(default_factory=dict)
-    local_runs: int = 0
+    first_alike: dict[str, RemoteCall] = field(default_factory=dict)
+    """A second call must confirm that one.  The first of ``range(n)`` often gives 0 in any case."""
+    tried: set[str] = field(default_factory=set)
 
 
 class _Case(NamedTuple):
@@ -105,7 +108,7 @@ class HostOnlyFailures:
                 self.known.verdicts.setdefault(symptom.identity, HARMLESS)
             if symptom.identity in self.known.verdicts:
                 self._act_on(case)
-            else:
+            elif self.known.first_alike.get(symptom.identity) is not returned.call:
                 self._cases.setdefault(symptom.identity, case)
                 verdict = verdict if symptom.kind == RAISED else CallVerdict.HOLD
         return verdict
@@ -181,15 +184,19 @@ class HostOnlyFailures:
         if case.symptom.identity in self.comparer.launcher.local_symptoms:
             return HARMLESS
         reason = reason_not_to_try(self.comparer, case.returned, case.symptom)
-        if reason or self.known.local_runs >= _MAX_TRIALS:
+        if reason or len(self.known.tried - {case.symptom.identity}) >= _MAX_TRIALS:
             return unknown(reason or "enough other calls have been tried")
-        self.known.local_runs += 1
+        self.known.tried.add(case.symptom.identity)
         self.show(notes.trying_symptom(self.function.name, self._describe(case)))
         return try_symptom(self.comparer, case.returned, case.symptom)
 
     def _record(self, case: _Case, verdict: SymptomVerdict) -> None:
-        del self._cases[case.symptom.identity]
-        self.known.verdicts[case.symptom.identity] = verdict
+        identity = case.symptom.identity
+        del self._cases[identity]
+        if verdict.recurrence is Recurrence.ALIKE and identity not in self.known.first_alike:
+            self.known.first_alike[identity] = case.returned.call
+            return
+        self.known.verdicts[identity] = verdict
         if verdict.recurrence is Recurrence.HOST_ONLY:
             self.show(Alert(str(self._error_for(case))))
         self._act_on(case)

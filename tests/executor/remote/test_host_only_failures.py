@@ -139,6 +139,13 @@ def test_call_that_does_without_an_absolute_path_on_a_host_is_found_out(tmp_path
 
 
 @pytest.mark.slow
+def test_one_call_with_the_same_outcome_does_not_clear_the_others(tmp_path):
+    body = "return number and (number - 1) * os.path.exists('{disk}/gain.txt')"
+    workdir = script_with_unshared_disk(tmp_path, body, numbers=(0, 1, 2))
+    assert f"{FAULT}has looked for" in run(workdir, "fit.py", code=None).stderr
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "is_compared"), [("gain.txt", True), ("nowhere.txt", False)])
 def test_optional_absolute_path_is_not_mentioned(tmp_path, name, is_compared):
     workdir = script_with_unshared_disk(tmp_path, f"number and os.path.exists('{{disk}}/{name}')")
@@ -149,8 +156,9 @@ def test_optional_absolute_path_is_not_mentioned(tmp_path, name, is_compared):
 @pytest.mark.slow
 def test_absolute_path_is_named_with_advice_if_its_call_is_too_long_to_compare(tmp_path):
     body = "if number and os.path.exists('{disk}/gain.txt'): time.sleep(600)"
-    tuning = "symptom_trials.MAX_SECONDS = 1; symptom_trials._SLOWDOWN = 1e9"
+    tuning = "symptom_trials.MIN_SECONDS = 1; symptom_trials._SLOWDOWN = 0.1"
     stderr = run(script_with_unshared_disk(tmp_path, body, tuning=tuning), "fit.py").stderr
+    assert FAULT not in stderr
     assert f"call() has looked for {tmp_path}/disk/gain.txt" in stderr
     assert PATH_ADVICE in stderr
 

@@ -7,10 +7,11 @@ On this computer, the call                                             The sympt
 =====================================================================  ============
 or another has had the same symptom, at the same line                  is harmless
 cannot run, or finds its own files of the host in its way              is unknown
+is still running, and the host's has only ended or lacked a path       is unknown
 is still running, after five times its time on the host                is host-only
-is still running, after less than that; or the host's has only ended   is unknown
+is still running, after less than that                                 is unknown
 has ended, and the host's has raised                                   is host-only
-has ended, and has left the same result, files and printed output      is harmless
+has ended, and has left the same result, files and printed output      is alike
 has ended otherwise                                                    is host-only
 =====================================================================  ============
 
@@ -30,7 +31,7 @@ from pyboinc.executor.remote.call_review import ReturnedCall
 from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.comparison import CallComparer
 from pyboinc.executor.remote.trials.launcher import OutOfMemory, Trial, TrialPair, time_limit
-from pyboinc.slave.calls.observers.symptoms import ENDED, RAISED, Symptom
+from pyboinc.slave.calls.observers.symptoms import ENDED, LACKED_PATH, RAISED, Symptom
 from pyboinc.slave.host_paths import restore
 from pyboinc.utils.messages.formatting import span_text
 
@@ -49,6 +50,8 @@ _ROUNDING = close_to(1e-5, 1e-9)
 
 class Recurrence(Enum):
     HARMLESS = auto()
+    ALIKE = auto()
+    """It has done no harm to this call."""
     HOST_ONLY = auto()
     UNKNOWN = auto()
 
@@ -60,6 +63,7 @@ class SymptomVerdict(NamedTuple):
 
 
 HARMLESS = SymptomVerdict(Recurrence.HARMLESS)
+_ALIKE = SymptomVerdict(Recurrence.ALIKE)
 _HOST_ONLY = SymptomVerdict(Recurrence.HOST_ONLY)
 
 
@@ -96,7 +100,7 @@ def try_symptom(comparer: CallComparer, returned: ReturnedCall, symptom: Symptom
             if _is_in_own_way(comparer, returned, local):
                 return unknown("its files are here already")
             if local.was_cut_short:
-                if seconds >= needed and symptom.kind != ENDED:
+                if seconds >= needed and symptom.kind not in (ENDED, LACKED_PATH):
                     return _HOST_ONLY
                 return unknown(f"it takes over {span_text(seconds)}")
             return _judge_ended(comparer, returned, symptom, local)
@@ -122,13 +126,13 @@ def _judge_ended(
     if symptom.kind == ENDED and local.seconds < _CERTAINLY_SOONER * (symptom.seconds or 0):
         return HARMLESS
     if not _has_left_otherwise(comparer, returned, local, local):
-        return HARMLESS
+        return _ALIKE
     again = comparer.run_for_symptom(returned.call, symptom.identity)
     if symptom.identity in again.symptoms:
         return HARMLESS
     if again.was_cut_short or not again.has_only_results:
         return unknown("it does not end in the same way each time")
-    return _HOST_ONLY if _has_left_otherwise(comparer, returned, local, again) else HARMLESS
+    return _HOST_ONLY if _has_left_otherwise(comparer, returned, local, again) else _ALIKE
 
 
 def _has_left_otherwise(
