@@ -21,7 +21,7 @@ from pyboinc.slave_detection import USERS_PATH
 from pyboinc.system import covers
 from pyboinc.utils.introspection.user_code import is_shared_folder, is_users_file
 
-_INSTALLED_SOFTWARE = ("/usr", "/var", "/run", "/opt", "/nix", "/gnu")
+_INSTALLED_SOFTWARE = ("/usr/", "/var/", "/run/", "/opt/", "/nix/", "/gnu/")
 """Programs may need anything here, although users can keep their own files here too."""
 
 _PATH_PATTERN = re.compile(r"""(?<![\w.~/}-])/[\w.][^\s"'`,;:|&<>(){}\[\]*?\\\0]{0,999}""")
@@ -40,16 +40,16 @@ def hide_users_files(kept: Iterable[str]) -> bool:
     return True
 
 
-def is_covered(path: str) -> bool:
+def is_users_own_path(path: str) -> bool:
     """Whether the absolute *path* is the user's own, so that a host need not have it."""
-    return is_users_file(path) and not path.startswith(_INSTALLED_SOFTWARE)
+    return is_users_file(path) and not f"{path}/".startswith(_INSTALLED_SOFTWARE)
 
 
 def _covered_directories() -> list[str]:
     with os.scandir("/") as entries:
         paths = [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
     paths += filter(os.path.isdir, ["/dev/shm"])
-    return [path for path in paths if is_users_file(path) and path not in _INSTALLED_SOFTWARE]
+    return list(filter(is_users_own_path, paths))
 
 
 def _software_directories() -> Iterator[str]:
@@ -90,7 +90,7 @@ def suspects_in(texts: Iterable[str]) -> dict[str, str]:
         for match in _PATH_PATTERN.finditer(text, 0, _MAX_TEXT_LENGTH):
             path = os.path.normpath(match[0].rstrip("."))
             has_room = len(suspects) < _MAX_SUSPECTS
-            if has_room and is_covered(path) and (needed := visible_part(path)):
+            if has_room and is_users_own_path(path) and (needed := visible_part(path)):
                 suspects.setdefault(path, needed)
     return suspects
 

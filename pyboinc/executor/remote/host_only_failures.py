@@ -47,7 +47,7 @@ from pyboinc.slave.calls.observers.symptoms import (
 )
 from pyboinc.slave.raised_calls import IMPORT_FAILED
 from pyboinc.utils.messages.formatting import Alert
-from pyboinc.worker.host_view import is_covered
+from pyboinc.worker.host_view import is_users_own_path
 
 FAR_SOONER = 4
 """A call that ends so many times sooner on a host than in a trial may have given up."""
@@ -242,7 +242,7 @@ def _lacked_paths(returned: ReturnedCall, seconds: float | None) -> list[Symptom
     return [
         Symptom(LACKED_PATH, os.path.dirname(path), details=path, seconds=seconds)
         for path in returned.report.absent_paths[:MAX_ABSENT_PATHS]
-        if os.path.exists(path) and is_covered(path)
+        if os.path.exists(path) and is_users_own_path(path)
     ]
 
 

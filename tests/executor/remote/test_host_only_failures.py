@@ -20,6 +20,7 @@ from served_pools import logged, run, stderr_messages
 from pyboinc.executor.remote.refusals import CallExceptions
 from pyboinc.slave.calls.observers.shared_directories import PATH_ADVICE
 from pyboinc.slave.calls.observers.symptoms import RAISED, Symptom
+from pyboinc.worker.host_view import is_users_own_path
 
 SCRIPT = """
 import logging, os, subprocess, sys, time
@@ -294,3 +295,11 @@ def test_exceptions_are_suspicious_if_they_are_ignored_or_all_calls_raise(
 def test_malformed_symptom_of_a_host_is_ignored(text):
     assert Symptom.decode(text) is None
     assert Symptom.decode(Symptom(RAISED, seconds=0.5).encode()) == Symptom(RAISED, seconds=0.5)
+
+
+@pytest.mark.parametrize(
+    ("path", "is_own"),
+    [("/runs/a.txt", True), ("/variants", True), ("/run/a.txt", False), ("/var", False)],
+)
+def test_only_whole_names_count_as_directories_of_the_system(path, is_own):
+    assert is_users_own_path(path) is is_own
