@@ -51,7 +51,12 @@ from pyboinc.master.submitter import Submitter
 from pyboinc.shipping.archive import large_files
 from pyboinc.shipping.archive.credential_guard import CredentialGuard
 from pyboinc.utils.filesystem.disk import crash_point
-from pyboinc.utils.messages.formatting import Remark, exit_on_broken_pipe, printable_line
+from pyboinc.utils.messages.formatting import (
+    HostRequirement,
+    Remark,
+    exit_on_broken_pipe,
+    printable_line,
+)
 from pyboinc.utils.messages.log import log, start_log
 
 OUTCOMES_PER_COMMIT = 64
@@ -437,9 +442,11 @@ class MasterBatch:
     def warn_once(self, note: str) -> None:
         """Show *note*, which points to a likely mistake, unless it has been shown before.
 
-        The simulator listens for the audit event, and reports the note as a finding.  A ``Remark``
-        only informs, so it raises no event.
+        The simulator listens for the audit events, and reports a warning as a finding.  A
+        ``Remark`` only informs, so the simulator hears of it only if it is a ``HostRequirement``.
         """
+        if isinstance(note, HostRequirement):
+            sys.audit("pyboinc.requirement", str(note))
         if note not in self._notes_shown and not isinstance(note, Remark):
             sys.audit("pyboinc.warning", str(note))  # marshal refuses a subclass, such as Alert
         self.show_note_once(note)

@@ -1,7 +1,8 @@
 """Finds the user's files that a slave uses from outside the job directory.
 
 These *outside files* are data files, or modules of the user's own libraries.  They are not sent, so
-hosts won't have them, and the user gets a warning when the slave is packed.
+hosts won't have them, and the user is told so when the slave is packed.  A library can be installed
+on hosts like any package, so only a data file counts as a likely mistake.
 
 In local runs the files do exist and affect the results.  So the slave's archive records their
 digests, though never their contents, and a change to one of them changes the archive.  If there are
@@ -24,6 +25,7 @@ from pyboinc.shipping.analysis.program_modules import ProgramModules
 from pyboinc.shipping.analysis.send_policy import is_secret, problem_with_input_name
 from pyboinc.slave.files import OUTSIDE_DIRECTORY
 from pyboinc.utils.introspection.user_code import is_users_file
+from pyboinc.utils.messages.formatting import HostRequirement
 
 _MAX_NOTES = 3
 
@@ -32,7 +34,7 @@ _VOLATILE_SUFFIXES = (".db", ".sqlite", ".sqlite3", ".lock", ".pid")
 
 
 def find_outside_files(slave: ProgramFiles) -> tuple[dict[str, bytes], list[str]]:
-    """Return the files to add to *slave*'s archive, and the warnings for the user.
+    """Return the files to add to *slave*'s archive, and the notes for the user.
 
     There is one such file for each outside file, and it contains that file's digest.
     """
@@ -41,7 +43,7 @@ def find_outside_files(slave: ProgramFiles) -> tuple[dict[str, bytes], list[str]
     seen_modules: set[str] = set()  # libraries may import each other
     modules = _new_outside_modules(slave.modules, seen_modules)
     members = _digest_members(_files_used(slave, modules, seen_modules))
-    return members, _warnings(slave.name, slave.data.files_read_outside(), modules)
+    return members, _notes(slave.name, slave.data.files_read_outside(), modules)
 
 
 def _location(module_file: Path) -> Path:
@@ -148,18 +150,21 @@ def _digest_members(files: Mapping[str, Path]) -> dict[str, bytes]:
     return members
 
 
-def _warnings(slave: str, data: Mapping[str, Path], modules: Mapping[str, Path]) -> list[str]:
+def _notes(slave: str, data: Mapping[str, Path], modules: Mapping[str, Path]) -> list[str]:
     notes = [
         f"{slave} names {name}, which no volunteer has: put it, or a copy, beside the slave, and"
         f" refer to it as {path.name}"
         for name, path in data.items()
     ]
     notes += [
-        f"{slave} imports {path}, which volunteers have only if it is installed there: put it,"
-        " or a copy, beside the slave, unless you use a lab, which gets it from this computer"
+        HostRequirement(
+            f"{slave} imports {path}, which volunteers have only if it is installed there: put it,"
+            " or a copy, beside the slave, unless you use a lab, which gets it from this computer"
+        )
         for path in sorted(map(_location, modules.values()))
     ]
     if len(notes) > _MAX_NOTES:
         count = f"{len(notes) - _MAX_NOTES}" if len(notes) <= MAX_FILES_COMPARED else "many"
-        notes[_MAX_NOTES:] = [f"{slave} uses {count} more outside the job directory"]
+        rest = f"{slave} uses {count} more outside the job directory"
+        notes[_MAX_NOTES:] = [rest if len(data) > _MAX_NOTES else HostRequirement(rest)]
     return notes

@@ -43,6 +43,12 @@ class Remark(str):
     __slots__ = ()
 
 
+class HostRequirement(Remark):
+    """A remark about what hosts must have installed, which a simulation shows as a note."""
+
+    __slots__ = ()
+
+
 class Detail(Remark):
     """A remark about PyBOINC's ordinary work, which only the log and ``--verbose`` show."""
 

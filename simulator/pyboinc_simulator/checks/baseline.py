@@ -169,8 +169,10 @@ def run(experiments: Experiments, result: CheckResult) -> None:
 
 def report_warnings(experiments: Experiments, result: CheckResult) -> None:
     """Report what a real run would warn about."""
-    for warning in experiments.baseline.last_exit.report.warnings:
+    report = experiments.baseline.last_exit.report
+    for warning in report.warnings:
         result.add(_finding_for_warning(experiments, warning))
+    result.notes += map(experiments.campaign.as_original, report.requirements)
     _note_files_left(experiments, result)
     with experiments.budget.suspended():
         random_seeds.check_shared_seed(JobExperiments(experiments), result)

@@ -28,6 +28,7 @@ import shutil
 import sys
 import time
 from collections.abc import Callable, Iterator
+from importlib.util import find_spec
 from typing import Any
 
 from pyboinc import file_events, process_hooks
@@ -153,10 +154,20 @@ def _own_paths(order: ProbeOrder) -> list[str]:
     return [order.slot, directory, order.home, order.temporary_directory, *large]
 
 
+def _library_paths(order: ProbeOrder) -> Iterator[str]:
+    """Yield the paths of the user's libraries, which count as installed packages.
+
+    ``pip install -e`` may reach them by a finder of its own, so they need not be on ``sys.path``.
+    """
+    for spec in filter(None, map(find_spec, order.libraries)):
+        yield from spec.submodule_search_locations or filter(None, [spec.origin])
+
+
 def enter_hosts_view(order: ProbeOrder) -> bool:
     """Imitate the trait ONLY_SENT_FILES; return False if this system cannot.  Call this first."""
     probe_directory = os.path.dirname(order.observations_file)
-    return hide_users_files([probe_directory, *_own_paths(order), *(order.only_files or ())])
+    kept = probe_directory, *_own_paths(order), *_library_paths(order)
+    return hide_users_files([*kept, *(order.only_files or ())])
 
 
 def watch_commands(observer: Observer) -> None:
@@ -171,9 +182,9 @@ def watch_commands(observer: Observer) -> None:
 
 def _hide_users_files(observer: Observer) -> None:
     """Make the user's files appear missing, unless they were sent with the job."""
-    # Everything on sys.path stays visible: modules that are installed in place, as by `pip install
-    # -e`, count as installed packages.
-    visible = [*_own_paths(observer.order), *filter(None, sys.path)]
+    # A finder tries a module's name with several suffixes.
+    libraries = (path.removesuffix(".py") for path in _library_paths(observer.order))
+    visible = [*_own_paths(observer.order), *libraries, *filter(None, sys.path)]
 
     def on_path(path: str, creates: bool) -> None:
         is_ancestor = any(

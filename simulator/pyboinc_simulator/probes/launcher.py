@@ -15,12 +15,13 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from pathlib import Path
+from pathlib import Path, PurePosixPath
+from zipfile import ZipFile
 
 from pyboinc.errors import PyboincError, RejectedResult
 from pyboinc.slave import FILES_DIRECTORY, INPUT, OUTPUT
 from pyboinc.slave.cores import variables_for
-from pyboinc.slave.files import unpack
+from pyboinc.slave.files import OUTSIDE_DIRECTORY, unpack
 from pyboinc.slave.gpus import DEVICES_VARIABLE
 from pyboinc.slave.job_environment import EMULATED_TEMPORARY_DIRECTORY
 from pyboinc.utils.filesystem import disk
@@ -161,6 +162,7 @@ class ProbedJob:
             slave=self.slave,
             max_output=self.max_output,
             users_directory=self.users_directory,
+            libraries=_libraries_in(self.archive),
             traits=probe.traits,
             host_cores=probe.host_cores,
             only_lines=probe.only_lines,
@@ -214,6 +216,18 @@ class ProbedJob:
             self.on_poll()
             time.sleep(_POLL_SECONDS)
         return process.returncode
+
+
+def _libraries_in(archive: str) -> tuple[str, ...]:
+    """Return the outside modules of which *archive* holds digests (``outside_files.py``)."""
+    with ZipFile(archive) as opened:
+        members = [PurePosixPath(name) for name in opened.namelist() if name.endswith(".py")]
+    names = {
+        member.with_suffix("").parts[1]
+        for member in members
+        if member.parts[0] == OUTSIDE_DIRECTORY
+    }
+    return tuple(sorted(filter(str.isidentifier, names)))
 
 
 def _with_relative_frames(result: ProbeResult, slot: Path) -> ProbeResult:

@@ -251,6 +251,8 @@ class ProbeOrder(NamedTuple):
     max_output: int
     users_directory: str
     """The directory of the user's original program."""
+    libraries: tuple[str, ...]
+    """The user's top-level modules that the slave imports from outside that directory."""
     traits: tuple[str, ...]
     host_cores: int
     only_lines: tuple[str, ...] | None

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import json
+import os
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -178,3 +182,40 @@ def test_absolute_path_is_named_only_if_a_subprocess_needs_it(tmp_path: Path, co
     findings = findings_of(tmp_path, make_program(f"output = {code}".replace("PATH", str(path))))
     cause = f"it uses {path}, which hosts have only if they share your disk"
     assert [finding["cause"] for finding in findings] == [cause] * ("cat" in code)
+
+
+EDITABLE_FINDER = """\
+import sys
+from importlib.machinery import PathFinder
+
+class Finder:
+    def find_spec(name, path=None, target=None):
+        return PathFinder.find_spec(name, [{root!r}]) if name == "plant" else None
+
+sys.meta_path.append(Finder)
+"""
+
+
+@pytest.mark.slow
+def test_slave_that_imports_an_editable_package_passes_with_a_note(tmp_path: Path) -> None:
+    """As for a flat layout, the package is reached by a finder, and is not on ``sys.path``."""
+    package = tmp_path / "plant"
+    site = tmp_path / "site"
+    for directory in package, site:
+        directory.mkdir()
+    (package / "__init__.py").write_text("PRICE = 3")
+    (site / "sitecustomize.py").write_text(EDITABLE_FINDER.format(root=str(tmp_path)))
+    program = write_program(tmp_path, make_program("import plant\noutput = number * plant.PRICE"))
+    flags = "--select=baseline,portability", "--strict", "--json"
+
+    finished = subprocess.run(
+        [sys.executable, "-m", "pyboinc", "simulate", program, *flags],
+        env=os.environ | {"PYTHONPATH": str(site)},
+        capture_output=True,
+        check=True,
+    )
+
+    report = json.loads(finished.stdout)
+    (note,) = report["notes"]
+    assert f"imports {package}, which volunteers have only if it is installed there" in note
+    assert "changes without your files" not in str(report["checks"])

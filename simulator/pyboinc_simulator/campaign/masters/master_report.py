@@ -33,7 +33,13 @@ from pyboinc_simulator.probes.observer import describe_error
 
 _PACKAGE = os.path.dirname(pyboinc.__file__) + os.sep
 
-_OWN_EVENTS = "pyboinc.warning", "pyboinc.collision", "pyboinc.handler", "pyboinc.returned"
+_OWN_EVENTS = (
+    "pyboinc.warning",
+    "pyboinc.requirement",
+    "pyboinc.collision",
+    "pyboinc.handler",
+    "pyboinc.returned",
+)
 
 
 class FileUse(NamedTuple):
@@ -106,6 +112,8 @@ class MasterReport(NamedTuple):
     """The locations that found a call unfinished, whose result the program then never read."""
     own_output: str = ""
     """In a local run, what the user's code has printed in the master, and not in a worker."""
+    requirements: Sequence[str] = ()
+    """The notes about what hosts must have installed."""
 
 
 class _EmptyInput(io.RawIOBase):
@@ -134,6 +142,7 @@ class MasterObserver:
         self._returned: set[str] = set()
         self._returned_and_read: set[str] = set()
         self._warnings: list[str] = []
+        self._requirements: set[str] = set()
         self._collisions: dict[str, str] = {}
         self._handler = ""
         self._progress_bytes = 0
@@ -166,6 +175,8 @@ class MasterObserver:
             self._on_file_event(file_event)
         elif event == "pyboinc.warning":
             self._warnings.append(arguments[0])
+        elif event == "pyboinc.requirement":
+            self._requirements.add(arguments[0])
         elif event == "pyboinc.collision":
             warning, name = arguments
             self._collisions[warning] = name
@@ -287,6 +298,7 @@ class MasterObserver:
             directory_makers=sorted(self._directory_makers),
             unfinished_polls=sorted(set(timeouts.unfinished_polls.values())),
             own_output="".join(self._own_output),
+            requirements=sorted(self._requirements),
         )
 
 
