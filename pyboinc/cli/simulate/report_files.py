@@ -25,7 +25,8 @@ class ReportFiles:
 
     def __init__(self, program: Path, flags: dict[str, Any]) -> None:
         self._program = program
-        self._command = shell_quote("pyboinc", *sys.argv[1:])
+        self._words = ["pyboinc", *sys.argv[1:]]
+        self._has_seed = flags["seed"] is not None
         paths = {f"--{name.replace('_', '-')}": flags[name] for name in _FLAG_NAMES}
         self._paths: dict[str, Path] = {flag: path for flag, path in paths.items() if path}
 
@@ -55,7 +56,7 @@ class ReportFiles:
         trace = (line for run in runs if run for line in run.trace)
         renderers = {
             "--junit-xml": lambda: report_junit.render(report),
-            "--report": lambda: report_page.render(report, self._command),
+            "--report": lambda: report_page.render(report, self._command(report.options.seed)),
             "--trace": lambda: "".join(f"{printable_line(line)}\n" for line in trace),
         }
         for flag, path in self._paths.items():
@@ -71,9 +72,17 @@ class ReportFiles:
     def _error_texts(self, message: str) -> dict[str, str]:
         return {
             "--junit-xml": report_junit.render_error(self._program, message),
-            "--report": report_page.render_error(self._program, message, self._command),
+            "--report": report_page.render_error(self._program, message, self._command()),
             "--trace": "",
         }
+
+    def _command(self, seed: int | None = None) -> str:
+        """Return the command that is running, with the *seed* if that was not on it."""
+        words = list(self._words)
+        if seed is not None and not self._has_seed:
+            end = words.index("--") if "--" in words else len(words)
+            words[end:end] = "--seed", str(seed)
+        return shell_quote(*words)
 
 
 def _is_stream(path: Path) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from dataclasses import replace
 from html.parser import HTMLParser
@@ -185,6 +186,15 @@ def test_files_are_written_for_the_default_program(workdir: Workdir) -> None:
     xml = (workdir / "checks.xml").read_text()
     assert outcomes_by_case(xml) == {"baseline": [], "determinism": ["skipped"]}
     assert "passed: 0 errors" in (workdir / "checks.html").read_text()
+
+
+def test_page_repeats_the_command_with_the_seed_that_was_drawn(
+    workdir: Workdir, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    words = ["simulate", "app_master.py", "--report=checks.html", "--json", "--select=baseline"]
+    monkeypatch.setattr("sys.argv", ["pyboinc", *words, "--", "small"])
+    seed = json.loads(run_cli(*words, "--", "small").stdout)["seed"]
+    assert f"--select=baseline --seed {seed} -- small<" in (workdir / "checks.html").read_text()
 
 
 def test_files_are_written_when_the_program_fails(workdir: Workdir) -> None:
