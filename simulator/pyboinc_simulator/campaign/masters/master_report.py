@@ -11,7 +11,6 @@ such as writing a file.  The simulation can kill the master before any step (see
 
 from __future__ import annotations
 
-import dis
 import io
 import os
 import sys
@@ -27,6 +26,10 @@ from pyboinc.executor.exceptions import SlaveTraceback
 from pyboinc.file_events import FileEvent
 from pyboinc.jobs.jobdir.paths import is_in_state_directory
 from pyboinc.utils.introspection.user_code import is_users_file
+from pyboinc_simulator.campaign.masters.deliberate_stops import (
+    deliberate_stop_in,
+    was_raised_by_user,
+)
 from pyboinc_simulator.campaign.masters.master_writes import MasterWrites
 from pyboinc_simulator.campaign.masters.result_timeouts import ResultTimeouts
 from pyboinc_simulator.probes.observer import describe_error
@@ -114,6 +117,8 @@ class MasterReport(NamedTuple):
     """In a local run, what the user's code has printed in the master, and not in a worker."""
     requirements: Sequence[str] = ()
     """The notes about what hosts must have installed."""
+    deliberate_stop: str = ""
+    """The location at which the program has chosen to end with an error."""
 
 
 class _EmptyInput(io.RawIOBase):
@@ -151,6 +156,7 @@ class MasterObserver:
         self.writes: MasterWrites | None = None
         """If set, this is told of every file event."""
         self._crash: Crash | None = None
+        self._deliberate_stop = ""
         self._error = ""
         self._own_output: list[str] = []
         self._stdin = _EmptyInput()
@@ -256,11 +262,21 @@ class MasterObserver:
         if self._preparation_bytes is None:
             self._preparation_bytes = _bytes_printed(default=0)
 
-    def note_crash(self, error: BaseException) -> None:
+    def note_failure(self, exit_: SystemExit) -> None:
+        """Record why the program ends with an exit code other than 0."""
+        if stop := deliberate_stop_in(exit_):
+            self._deliberate_stop = self._location_of(stop)
+        if exit_.__context__ is not None:
+            self._note_crash(exit_.__context__)
+
+    def _location_of(self, error: BaseException) -> str:
         frames = list(traceback.walk_tb(error.__traceback__))
         locations = [self._location(frame.f_code.co_filename, line) for frame, line in frames]
-        is_deliberate = isinstance(error, PyboincError) or _was_raised_by_user(error)
-        location = next(filter(None, reversed(locations)), "")
+        return next(filter(None, reversed(locations)), "")
+
+    def _note_crash(self, error: BaseException) -> None:
+        is_deliberate = isinstance(error, PyboincError) or was_raised_by_user(error)
+        location = self._location_of(error)
         call_traceback = str(error.__cause__) if isinstance(error.__cause__, SlaveTraceback) else ""
         self._crash = Crash(type(error).__name__, location, is_deliberate, call_traceback)
 
@@ -299,6 +315,7 @@ class MasterObserver:
             unfinished_polls=sorted(set(timeouts.unfinished_polls.values())),
             own_output="".join(self._own_output),
             requirements=sorted(self._requirements),
+            deliberate_stop=self._deliberate_stop,
         )
 
 
@@ -315,13 +332,3 @@ def _is_seekable(descriptor: int) -> bool:
     except OSError:  # the program has redirected it
         return False
     return True
-
-
-def _was_raised_by_user(error: BaseException) -> bool:
-    """Whether a ``raise`` or ``assert`` statement of the user's is the origin of *error*."""
-    trace = error.__traceback__
-    while trace is not None and trace.tb_next is not None:
-        trace = trace.tb_next
-    if trace is None or not is_users_file(trace.tb_frame.f_code.co_filename):
-        return False
-    return dis.opname[trace.tb_frame.f_code.co_code[trace.tb_lasti]] == "RAISE_VARARGS"

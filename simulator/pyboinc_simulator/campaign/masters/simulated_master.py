@@ -184,8 +184,8 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
         if executor_sessions := sys.modules.get("pyboinc.executor.dispatch.session"):
             executor_sessions.finish_all()  # Python would also wait for their threads at exit
     except SystemExit as exit_:
-        if exit_.code and exit_.__context__ is not None:
-            observer.note_crash(exit_.__context__)
+        if exit_.code:
+            observer.note_failure(exit_)
         raise
     finally:
         sys.stdout.flush()
