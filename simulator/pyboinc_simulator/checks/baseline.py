@@ -122,7 +122,6 @@ def find_unrepeatable_run(experiments: Experiments) -> Finding | None:
             f"the first run has written {names}, which no later run gets a fresh copy of",
             *end_of_stderr(repeat.last_exit.stderr),
         ),
-        fix="Simulate it with its files in its own directory, and remove those that it has written",
     )
 
 
@@ -149,11 +148,10 @@ def run(experiments: Experiments, result: CheckResult) -> None:
         result.not_checked.append(f"{names}: logs and pictures may differ between runs")
     elif baseline.files_outside:
         evidence = (f"it writes {shorten_list(baseline.files_outside, _MAX_NAMES_SHOWN)}",)
-        fix = "Print the answer too, or write it to a relative path"
-        result.add(Finding(NAME, Severity.WARNING, _ANSWER_OUTSIDE, evidence=evidence, fix=fix))
+        cause = "only what it prints, or writes by a relative path, is a part of its answer"
+        result.add(Finding(NAME, Severity.WARNING, _ANSWER_OUTSIDE, evidence=evidence, cause=cause))
     else:
-        fix = "Print the answer, or write it to a file"
-        result.add(Finding(NAME, Severity.WARNING, NO_ANSWER, fix=fix))
+        result.add(Finding(NAME, Severity.WARNING, NO_ANSWER))
     if baseline.last_exit.report.reads_stdin:
         result.not_checked.append(_STDIN_ADVICE)
     if outside := shorten_list(baseline.files_outside, _MAX_NAMES_SHOWN):
@@ -188,7 +186,6 @@ def _finding_for_warning(experiments: Experiments, warning: str) -> Finding:
         f"two calls have returned {name}, and one file has replaced the other",
         evidence=file_collisions.describe_writers(JobExperiments(experiments), name),
         cause=file_collisions.cause_for(name),
-        fix=file_collisions.FIX,
     )
 
 
@@ -257,13 +254,10 @@ def _failed_job(experiments: Experiments, job: int | None = None) -> Finding | N
     # The master may have stopped before it received all failures, so count the slaves' exits too.
     count = max(len(baseline.failures), len(jobs.calls) - len(jobs.succeeded()))
     evidence = end_of_stderr(failure.stderr or failure.cause)
-    fix = "Fix the slave for this input, or give it what it lacks; else do not submit the job"
+    fix = ""
     # The job has an output, so it failed because the validator refused that.
     if jobs.exit_of(job).output_file is not None:
         evidence = (*(f"  {line}" for line in lines_of_output(jobs.output_of(job))[:3]), *evidence)
-        fix = "If this output is right, let validate in app_types.py accept it; else fix the slave"
-    elif jobs.exit_of(job).reached_limit:
-        fix = "Raise the limit, or let the job use less"
     title = (
         f"{count} of {pluralize(len(baseline.calls), 'job')} fail{'s' * (count == 1)} on every host"
     )
@@ -375,16 +369,13 @@ def _uncompared_answer(experiments: Experiments, masked: tuple[str, ...]) -> Fin
                     f"job {job} draws from a random generator that gets no seed; with a fixed one, "
                     "its result is the same in every run"
                 ),
-                fix=(
-                    "Pass a seed in each job's input, and see that it reaches the generator; or "
-                    "set a tolerance under [simulate] if the answer may vary"
-                ),
+                fix="Pass a seed in each job's input, and see that it reaches the generator",
             )
     return replace(
         finding,
-        evidence=(*finding.evidence, "nothing else was seen to depend on the jobs' results"),
-        fix=(
-            "If this is the answer, make it repeatable, as with a seed, or say in [simulate] how "
-            "much it may vary; otherwise print this to stderr"
+        evidence=(
+            *finding.evidence,
+            "nothing else was seen to depend on the jobs' results",
+            "stderr is never compared, and a `tolerance` under [simulate] lets an answer vary",
         ),
     )

@@ -255,10 +255,12 @@ def _require_faults(report: CheckReport) -> CheckResult:
     is_requested = not options.settings.fault_plan(options.seed).is_fault_free
     runs = [verdict.run for verdict in report.verdicts]
     if is_requested and runs and not any(run.faults or run.kill_steps for run in runs):
-        title = "no fault struck, so the requested faults were not tested"
-        fix = 'Raise failure_rate, or script the fault: scenario="job 0 meets the fault crash"'
+        title = (
+            "no fault struck, so the requested faults were not tested; raise failure_rate, or "
+            'script the fault: scenario="job 0 meets the fault crash"'
+        )
         flags = tuple(report.verdicts[0].case.flags())
-        result.add(Finding(faults.NAME, Severity.WARNING, title, fix=fix, flags=flags))
+        result.add(Finding(faults.NAME, Severity.WARNING, title, flags=flags))
     return result
 
 

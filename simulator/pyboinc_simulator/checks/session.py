@@ -372,8 +372,8 @@ def _internal_error_finding(check: str, title: str, message: str) -> Finding:
         Severity.WARNING,
         title,
         evidence=(message,),
-        cause="an error in PyBOINC's own code, which says nothing about your program",
-        fix="Report it to PyBOINC's developers, with the line above",
+        cause="an error in PyBOINC's own code, which says nothing about your program; please "
+        "report it to PyBOINC's developers, with the line above",
         is_internal=True,
     )
 

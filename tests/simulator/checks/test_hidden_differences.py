@@ -528,9 +528,9 @@ def test_warning_about_a_printed_duration_ends_when_it_goes_to_stderr(
     """The simulator warns if the value that varies from run to run may be the real answer.
 
     It suspects that here, because the rest of what is printed, a ratio, stays the same when it
-    scales all outputs.  The finding advises printing the varying value, a duration, to stderr.
+    scales all outputs.  The finding points to stderr, where the varying value, a duration, belongs.
     """
     end = f'print(results[1] / results[2]); print("took", time.time() % 1, "s", file=sys.{stream})'
     master = write_program(tmp_path, make_program("output = number + 1.0", jobs=4, end=end))
     findings = simulate(master, "--select=baseline,order")["findings"]
-    assert ["print this to stderr" in finding["fix"] for finding in findings] == [True] * count
+    assert ["stderr is never" in finding["evidence"][-1] for finding in findings] == [True] * count
