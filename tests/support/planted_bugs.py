@@ -445,7 +445,7 @@ BUGS = {
     ),
     "failure shifts labels": Bug(
         "failed-job",
-        "warning",
+        "error",
         make_program(
             "output = number / 7",
             jobs=5,

@@ -6,7 +6,7 @@ few minutes, it is given a *fast clock*, a fake one that runs far ahead, so that
 
 A tolerance that the user has declared may hide the error of one job.  Such an error, a *bias*, is
 therefore also tried in many jobs together, by an event of the kind ``ALIKE``.
-``checkpoint_causes.py`` explains the findings.
+``checkpoint_causes.py`` explains the findings, and ``hash_seeds.py`` those of a new hash seed.
 
 The ``evidence`` of a comparison is the text that shows a failure or a changed output; it is empty
 if there was neither.
@@ -24,6 +24,7 @@ from dataclasses import replace
 from pyboinc.utils.messages.formatting import pluralize, shorten_list
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.checks import first_checkpoints
+from pyboinc_simulator.checks.causes import hash_seeds
 from pyboinc_simulator.checks.causes.checkpoint_causes import ResumeExplanation, explain
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.running.experiments import Experiments
@@ -225,6 +226,9 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     compared = compare_probe(jobs, job, probe)
     if not compared.evidence and not (compared.varying_lines and scenario.find(Kind.ALIKE)):
         return None
+    is_hash_seed = hash_seeds.is_cause(jobs, job, probe, compared)
+    if is_hash_seed and not hash_seeds.needs_resume(jobs, scenario, compared):
+        return None
     finding = _judge(experiments, scenario, compared)
     if finding is None:
         return None
@@ -232,6 +236,8 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     location = line_at_fault(compared.result.stderr) or (kill.location if kill else "")
     if finding.is_advisory:
         return replace(finding, location=location, cause=_STARTS_AGAIN)
+    if is_hash_seed:
+        return replace(finding, location=location, cause=hash_seeds.CAUSE, fix=hash_seeds.FIX)
     explanation = ResumeExplanation()
     with experiments.explaining():
         explanation = explain(jobs, job, probe, compared)
@@ -259,6 +265,7 @@ def _accumulates(jobs: JobExperiments, scenario: Scenario, compared: ComparedPro
         return False
     job = jobs.job_of(scenario)
     probe = scenario.probe_of(job) or Probe()
+    probe = probe._replace(keeps_hash_seed=True)
     twice = probe._replace(interruptions=(*probe.interruptions, probe.interruptions[-1]))
     if jobs.failure_of(job, jobs.probe(job, twice)):
         return True

@@ -11,6 +11,7 @@ import time
 from pyboinc.utils.messages.formatting import pluralize
 from pyboinc_simulator.answers.returned_files import differing_files, returned_files
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
+from pyboinc_simulator.checks.causes import hash_seeds
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.running.experiments import Experiments, NotObserved
 from pyboinc_simulator.checks.running.job_experiments import (
@@ -31,7 +32,7 @@ _CAUSES: dict[tuple[str, ...], tuple[str, str]] = {
             "they agree if Python's hash seed is fixed, so the job depends on hash() of a string, "
             "or on the order of a set"
         ),
-        "Sort the set; seed a generator with the string itself, or with hashlib",
+        hash_seeds.FIX,
     ),
     (Trait.FIXED_RANDOM,): (
         (
@@ -42,7 +43,7 @@ _CAUSES: dict[tuple[str, ...], tuple[str, str]] = {
     ),
     (Trait.FAST_CLOCK,): (
         "they agree if the clock is fixed, so the output depends on a time or a duration",
-        "Keep times out of seeds and outputs, or let compare in app_types.py ignore that field",
+        "Keep times and durations out of seeds, outputs and returned files",
     ),
 }
 """The cause and the fix to report, by the traits with which two probes of the job agree.
@@ -52,9 +53,9 @@ times in both probes.  Both also have the same hash seed, unlike the runs that d
 they agree without any trait, the hash seed is the cause.
 """
 
-_FIX_FOR_FILES = (
-    "A quorum needs the same bytes in {}, whatever compare says. Keep time stamps, durations and "
-    "host names out of returned files, as with gzip's mtime=0, or take those files out of outputs"
+_RULE_FOR_FILES = (
+    "a quorum needs the same bytes in {}, whatever compare says, so a time stamp such as gzip's "
+    "mtime counts too"
 )
 
 _NOT_THE_CAUSE = "runs with a fixed hash seed, fixed random numbers or a fixed clock show no cause"
@@ -88,11 +89,8 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     with experiments.explaining():
         location, cause, fix = _explain(jobs, job, in_files=bool(names))
         evidence += () if cause else (_NOT_THE_CAUSE,)
-    # The other fixes hold for files too, but the one for the clock relies on `compare`.
-    if names and (cause, fix) == _CAUSES[Trait.FAST_CLOCK,]:
-        fix = _FIX_FOR_FILES.format(names)
-    elif names and not cause:
-        evidence += (_FIX_FOR_FILES.format(names),)
+    if names:
+        evidence += (_RULE_FOR_FILES.format(names),)
     title = (
         f"two hosts do not agree on a job, so its quorum of {jobs.calls[job].limits.quorum} is not "
         "reached"

@@ -2,7 +2,7 @@
 
 A program may stop, compute the result in another way, or continue without it and report that.  All
 of these pass, unless the answer shows that the program has handled the missing result wrongly
-(``miscounted_failures.py``).
+(``miscounted_failures.py``).  That is an error if the results of other jobs change.
 """
 
 from __future__ import annotations
@@ -16,17 +16,11 @@ from pyboinc_simulator.answers.lines import shape_of, words_of
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
 from pyboinc_simulator.campaign.watchdog import NoEnd
-from pyboinc_simulator.checks.causes.miscounted_failures import find_miscount
+from pyboinc_simulator.checks.causes.miscounted_failures import find_miscount, find_shifted_rows
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.running.experiments import Experiments, require_observed
 
 NAME = "failed-job"
-
-_FIX = "Let JobsFailed stop the program, compute the job locally, or leave it out and say so"
-_FIX_FOR_POOLS = (
-    "Ask for every call's result, with get() or result(), and let its exception stop the program; "
-    "or leave the call out and say so"
-)
 
 
 def run(experiments: Experiments, result: CheckResult) -> None:
@@ -48,11 +42,15 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     for job in dict.fromkeys(chosen):
         scenario = Scenario.of(Event(Kind.FAILS, job))
         finding = examine(experiments, scenario)
-        result.add(finding)
         result.exercised.append(f"job {job} fails for good")
-        # Go on to the early job only if nothing was found, and the program continues after a
-        # failure.
-        if finding is not None or not experiments.has_baseline_exit_code(experiments.run(scenario)):
+        if finding is not None and finding.severity is Severity.ERROR:
+            result.findings[:] = [finding]
+            return
+        if not result.findings:
+            result.add(finding)
+        # The early job moves more results, so try it if the program continues after a failure.
+        run = experiments.finished_run(scenario)
+        if run is None or not experiments.has_baseline_exit_code(run):
             return
 
 
@@ -67,6 +65,8 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
                 return None
         elif _mentions_failure(experiments.baseline, run):
             return find_miscount(NAME, experiments, scenario, run)
+        elif shifted := find_shifted_rows(NAME, experiments, scenario, run):
+            return shifted
     compared = experiments.attempt(scenario)
     if not experiments.check_values_differ(compared):
         return None
@@ -88,7 +88,6 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         compared.location,
         cause="the program ends normally without that job's result, and prints or writes neither a "
         "new message nor a count of failed jobs",
-        fix=_FIX_FOR_POOLS if experiments.baseline.uses_executor else _FIX,
     )
 
 

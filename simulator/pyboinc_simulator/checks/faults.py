@@ -329,12 +329,10 @@ def _finding_for(
         compared = experiments.attempt(scenario)
         if failed := scenario.find(Kind.FAILS):
             cause = f"job {failed[0].job} failed for good: {run.failures[failed[0].job or 0].cause}"
-            fix = "Allow more errors (max_errors) or more time (delay_bound)"
             run_finding = replace(run_finding, root_check=failed_job.NAME)
         else:
             cause = "a wrong output was accepted: no quorum, validate or compare has stopped it"
-            fix = "Use a quorum of 2 or more for every job, with a compare that is strict enough"
-        run_finding = replace(run_finding, cause=cause, fix=fix)
+        run_finding = replace(run_finding, cause=cause)
         if not is_small:
             return run_finding
         flags = ("--scenario", str(scenario))

@@ -16,7 +16,7 @@ class Severity(StrEnum):
     """How serious a finding is.  By default, only errors make the command fail."""
 
     ERROR = "error"
-    """The answer changes or the run breaks, in a situation that is certain to occur."""
+    """The answer changes or the run crashes, in a situation that is certain to occur."""
     WARNING = "warning"
     """The behaviour may be intended, or occurs only on some hosts."""
 
@@ -28,7 +28,9 @@ class Finding:
     * *scenario* is the smallest scenario that shows the problem, if one is needed.
     * *evidence* holds the lines that show how the answer differs, or the error message.
     * *location* is ``file:line`` in the user's code, if that is known.
-    * *cause* and *fix* are empty unless experiments have confirmed them.
+    * *cause* is empty unless experiments have confirmed it.
+    * *fix* is empty unless the problem was gone in a run that differed by just that change, made or
+      imitated.  For a limit, the measurement stands for that run.  A confirmed cause is not enough.
     * *flags* are the command-line flags that repeat the finding.  By default they select the check
       and the scenario.
     * *is_advisory* marks a finding that never fails the command.
@@ -73,7 +75,11 @@ class Finding:
 
     def with_consequence(self, other: Finding) -> Finding:
         """Return this finding with *other* beneath it, and as severe as that."""
-        merged = replace(self, consequences=(*self.consequences, other))
+        merged = replace(
+            self,
+            consequences=(*self.consequences, other),
+            is_advisory=self.is_advisory and other.is_advisory,
+        )
         if self.severity is Severity.WARNING and other.severity is Severity.ERROR:
             return replace(merged, severity=Severity.ERROR, flags=other.repeat_flags)
         return merged

@@ -40,9 +40,7 @@ def check_checkpoints(
                 "a long GPU job saves no checkpoint",
                 evidence=(f"{jobs.describe(job)}, takes {span_text(seconds[job])} {source}",),
                 cause="a BOINC client ends a GPU job whenever it suspends it, and this one then "
-                "starts from its beginning",
-                fix="Call pyboinc_save_checkpoint() every few minutes, and continue from "
-                "pyboinc_load_checkpoint(); or make the jobs shorter",
+                "starts from its beginning, as it never calls pyboinc_save_checkpoint()",
             )
         )
 

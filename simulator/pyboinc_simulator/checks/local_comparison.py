@@ -183,7 +183,7 @@ def _explain_by_files(
                 f"its calls write {names}, which stay on the hosts; if the program is given these "
                 "files, its answer is right"
             )
-            fix = "Name the files in the setting outputs, or return the data and save it here"
+            fix = "Name the files in the setting outputs"
             return replace(finding, cause=cause, fix=fix)
     for job in range(min(len(experiments.baseline.calls), _MAX_JOBS_SEARCHED)):
         if missed := portability.find_missed_file(experiments, job):

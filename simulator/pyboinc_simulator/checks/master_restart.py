@@ -2,7 +2,8 @@
 
 The master is killed midway, at its end, before its first result, and at some of the writes with
 which it prepares its own files (``campaign/masters/master_writes.py``).
-``master_restart_causes.py`` explains a changed answer.
+``master_restart_causes.py`` explains a changed answer.  A restarted master that stops on purpose,
+with a message and an exit code, gives no wrong answer, so that finding is advisory.
 
 ``experiments.attempt(scenario)`` simulates a run, and compares its answer with the baseline's.  The
 ``change`` that it finds is a ``ChangeKind``, which is 0 for none, and greater if it is more
@@ -32,6 +33,9 @@ from pyboinc_simulator.checks.running.experiments import ComparedRun, Experiment
 NAME = "master-restart"
 
 _MAX_WRITE_KILLS = 6
+
+_STOPS_ON_PURPOSE = "the program stops on purpose when it is restarted"
+_ONLY_ADVICE = "no answer is wrong, so this passes --strict; but an interrupted run cannot resume"
 
 
 def run(experiments: Experiments, result: CheckResult) -> None:
@@ -99,9 +103,24 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         earliest = Scenario.of(Event(Kind.KILLED, number=1))
         may_shrink = scenario != experiments.options.scenario
         if may_shrink and experiments.still_shows(earliest, compared.change):
-            scenario = earliest
-            compared = experiments.attempt(earliest)
+            simpler = experiments.attempt(earliest)
+            if _deliberate_stop(simpler) == _deliberate_stop(compared):
+                scenario = earliest
+                compared = simpler
         location, cause, fix = explain(experiments, scenario, compared)
+    if stop := _deliberate_stop(compared):
+        # It has no fix, which could only defeat the author's guard.
+        evidence = (*compared.evidence, _ONLY_ADVICE)
+        return Finding(
+            NAME,
+            Severity.WARNING,
+            _STOPS_ON_PURPOSE,
+            scenario,
+            evidence,
+            stop,
+            cause,
+            is_advisory=True,
+        )
     title = f"{compared.effect} when the master is restarted"
     severity = (
         Severity.WARNING if _only_changes_event_logs(experiments, compared) else compared.severity
@@ -110,6 +129,15 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     if scenario.find(*WRITE_KILL_KINDS) and compared.run is not None:
         return weigh_kill_at_write(finding, writes_of(compared.run), bool(compared.breakage))
     return finding
+
+
+def _deliberate_stop(compared: ComparedRun) -> str:
+    """Return the line at which the restarted master has stopped, if it did so loudly."""
+    if compared.run is None or not compared.breakage:
+        return ""
+    last = compared.run.last_exit
+    has_said_why = bool(last.stderr.strip() or last.stdout.strip())
+    return last.report.deliberate_stop if last.exit_code > 0 and has_said_why else ""
 
 
 def weigh_kill_at_write(finding: Finding, writes: Sequence[MasterWrite], breaks: bool) -> Finding:

@@ -34,7 +34,6 @@ _FIX = "Store each result under its job (job.index, job.input or its future), an
 _FIX_FOR_POOLS = (
     "Wait for all results, and collect them with map, or from the futures in the order of submit"
 )
-_FIX_FOR_NEW_JOBS = "; make new jobs only from such complete rounds, or from a single result alone"
 
 _SKIPS_RESULTS = (
     "this line finds a call unfinished, and the program goes on without ever reading its result; "
@@ -137,9 +136,7 @@ def _explain(experiments: Experiments, finding: Finding, compared: ComparedRun) 
     if name := min(culprits, default=None):
         evidence = (*file_collisions.describe_writers(jobs, name), *finding.evidence)
         cause = file_collisions.cause_for(name)
-        return replace(
-            finding, evidence=evidence, location="", cause=cause, fix=file_collisions.FIX
-        )
+        return replace(finding, evidence=evidence, location="", cause=cause)
     # A C library may have read such a file unseen, so both ways are possible.
     unchanged = set(compared.comparison.compared) - changed
     if name := min(shared.keys() - unchanged, default=None):
@@ -151,10 +148,12 @@ def _explain(experiments: Experiments, finding: Finding, compared: ComparedRun) 
             finding = replace(finding, evidence=(*finding.evidence, _HINT_ON_SEARCHES))
         return replace(finding, location=location, cause=_SKIPS_RESULTS, fix=_FIX_FOR_SKIPPING)
     remarks = _describe_other_jobs(experiments, compared.run)
-    fix = _fix(experiments, has_other_jobs=bool(remarks))
     if not remarks and _has_used_other_results(experiments, compared.run):
         remarks = (_HINT_ON_SEARCHES,)
-    return replace(finding, evidence=(*finding.evidence, *remarks), cause=_CAUSE, fix=fix)
+    if remarks:  # the order also steers the program, so sorting its results may not be enough
+        return replace(finding, evidence=(*finding.evidence, *remarks), cause=_CAUSE)
+    fix = _FIX_FOR_POOLS if experiments.baseline.uses_executor else _FIX
+    return replace(finding, cause=_CAUSE, fix=fix)
 
 
 def _line_that_skips_results(experiments: Experiments, run: SimulatedRun | None) -> str:
@@ -162,11 +161,6 @@ def _line_that_skips_results(experiments: Experiments, run: SimulatedRun | None)
     if run is None or experiments.baseline.last_exit.report.unfinished_polls:
         return ""
     return next(iter(run.last_exit.report.unfinished_polls), "")
-
-
-def _fix(experiments: Experiments, has_other_jobs: bool) -> str:
-    fix = _FIX_FOR_POOLS if experiments.baseline.uses_executor else _FIX
-    return fix + _FIX_FOR_NEW_JOBS if has_other_jobs else fix
 
 
 def _has_used_other_results(experiments: Experiments, run: SimulatedRun | None) -> bool:
@@ -233,5 +227,4 @@ def _report_other_jobs(
         return None
     title = "the jobs change with the order of the results, so the answer may too"
     cause = "what the program submits depends on the order in which results arrive"
-    fix = _fix(experiments, has_other_jobs=True)
-    return Finding(NAME, Severity.WARNING, title, scenario, evidence, compared.location, cause, fix)
+    return Finding(NAME, Severity.WARNING, title, scenario, evidence, compared.location, cause)

@@ -82,7 +82,6 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         title = "a job's output depends on the time at which it starts"
         evidence = _difference_by_start(jobs, job)
         cause = "it reads the clock, first with {}, and its output changes with the starting time"
-        fix = "Keep the time out of the computation; take a seed from the job's input"
     else:
         title = "a job's output depends on how fast the clock runs"
         evidence = _difference_by_speed(jobs, job, _traits_against_randomness(jobs, job))
@@ -95,7 +94,6 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
             "it reads the clock, first with {}, and behaves differently if hours pass between "
             "readings, as they may on a slow or suspended host"
         )
-        fix = "Limit the job's work by a number of steps, and not by time"
     if not evidence:
         return None
     result = jobs.probe(job, _FAST)
@@ -108,7 +106,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     if reading is None:
         return None
     cause = cause.format(reading.subject)
-    return Finding(NAME, Severity.WARNING, title, scenario, evidence, reading.location, cause, fix)
+    return Finding(NAME, Severity.WARNING, title, scenario, evidence, reading.location, cause)
 
 
 def _expired_timeout(experiments: Experiments, scenario: Scenario) -> Finding | None:

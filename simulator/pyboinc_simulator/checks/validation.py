@@ -162,11 +162,10 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         f"{rule} accepts {'NaN' if is_nan else 'an output that is far off'}, and {compared.effect}"
     )
     cause = ""
-    fix = ""
     with experiments.explaining():
         if events := scenario.find(Kind.NAN, Kind.FAR_OFF):
-            cause, fix = _explain(experiments, rule, events[0])
-    return Finding(NAME, Severity.WARNING, title, scenario, compared.evidence, location, cause, fix)
+            cause = _explain(experiments, rule, events[0])
+    return Finding(NAME, Severity.WARNING, title, scenario, compared.evidence, location, cause)
 
 
 def _location_of(experiments: Experiments, rule: str) -> str:
@@ -198,31 +197,21 @@ def _one_sided_compare(experiments: Experiments, scenario: Scenario) -> Finding 
                 scenario,
                 (f"compare(right, wrong) is {right_first}, compare(wrong, right) {wrong_first}",),
                 _location_of(experiments, "compare"),
-                cause="compare depends on which output is its first argument",
-                fix="Treat both outputs alike, as abs(a - b) does; either may arrive first",
+                cause="compare depends on which output comes first, and either may",
             )
     return None
 
 
-def _explain(experiments: Experiments, rule: str, event: Event) -> tuple[str, str]:
-    """Return why *rule* accepts the wrong number of *event*, and the fix."""
+def _explain(experiments: Experiments, rule: str, event: Event) -> str:
+    """Return why *rule* accepts the wrong number of *event*."""
     name = event.name
     if _accepts_any_value(
         experiments, JobExperiments(experiments).job_of(Scenario.of(event)), name
     ):
-        return (
-            f"{rule} accepts even {_HUGE:g} and {-_HUGE:g} as {name}",
-            f"Let {rule} check every number that the answer uses",
-        )
+        return f"{rule} accepts even {_HUGE:g} and {-_HUGE:g} as {name}"
     if event.kind is Kind.NAN:
-        return (
-            f"{rule} rejects a huge {name}, but not NaN, with which every comparison is false",
-            "Test for what is right, as in `return low <= x <= high`, or call math.isfinite",
-        )
-    return (
-        f"{rule} rejects a huge {name}, but accepts one that is 50 % off",
-        "Use a relative tolerance, as close_to(relative=1e-9) does",
-    )
+        return f"{rule} rejects a huge {name}, but not NaN, with which every comparison is false"
+    return f"{rule} rejects a huge {name}, but accepts one that is 50 % off"
 
 
 def _accepts_any_value(experiments: Experiments, job: int, name: str) -> bool:

@@ -196,7 +196,8 @@ def _hide_users_files(observer: Observer) -> None:
         if creates and os.path.isdir(parent) and is_shared_folder(parent):
             visible.append(path)  # the job creates a scratch file in a directory such as /tmp
         elif observer.location() and not (os.path.isdir(path) and is_shared_folder(path)):
-            observer.refuse(Trait.NO_FILES, path, _no_such_file(path))
+            details = {"fix": ""} if creates else None  # sending a file would not bring it back
+            observer.refuse(Trait.NO_FILES, path, _no_such_file(path), details)
 
     before_file_access(observer, on_path)
 

@@ -39,7 +39,10 @@ from pyboinc_simulator.probes.probe import (
 )
 
 HASH_SEED = 1
-"""The PYTHONHASHSEED of a simulation's slaves; it is fixed, so that runs can be repeated."""
+"""The PYTHONHASHSEED of a simulation's slaves; it is fixed, so that runs can be repeated.
+
+Each resume adds 1, because a host starts a new interpreter, which draws its own.
+"""
 
 _MAX_STDERR_BYTES = 1 << 16
 _POLL_SECONDS = 0.01
@@ -121,9 +124,12 @@ class ProbedJob:
         unpack(self.archive, self.archive.removesuffix(".zip"))
         observations: list[tuple[ProbeObservation, ...]] = []
         clock_readings = 0
+        hash_seed = HASH_SEED + (probe.hash_seed_shift if Trait.HASH_SEED in probe.traits else 0)
         for interruption in (*probe.interruptions, None):
             (slot / OUTPUT).unlink(missing_ok=True)
-            exit_code = self._run_process(probe, interruption, slot, host, clock_readings)
+            exit_code = self._run_process(
+                probe, interruption, slot, host, clock_readings, hash_seed
+            )
             observations.append(_take_observations(directory / "observations"))
             kill = next((step for step in observations[-1] if step.kind == SlaveStep.KILLED), None)
             if kill is None or not self.is_resumed:
@@ -131,6 +137,7 @@ class ProbedJob:
             # A fake clock advances each time it is read, so the next process needs this to continue
             # it.
             clock_readings = int(kill.details[CLOCK_READINGS])
+            hash_seed += not probe.keeps_hash_seed
         output = None
         if exit_code == 0:
             with suppress(FileNotFoundError, RejectedResult):
@@ -149,6 +156,7 @@ class ProbedJob:
         slot: Path,
         host: Path | None,
         clock_readings: int,
+        hash_seed: int,
     ) -> int | None:
         home = slot / FILES_DIRECTORY
         temporary = slot / EMULATED_TEMPORARY_DIRECTORY
@@ -177,7 +185,6 @@ class ProbedJob:
             pause_marker=str(slot.with_name("paused")) if self.meanwhile else None,
             repair=probe.repair,
         )
-        hash_seed = HASH_SEED + (probe.hash_seed_shift if Trait.HASH_SEED in probe.traits else 0)
         environment = {**self.environment, "PYTHONHASHSEED": str(hash_seed)}
         environment |= variables_for(self.cores)
         if Trait.BLAS_KERNEL in probe.traits:

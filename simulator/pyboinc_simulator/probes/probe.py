@@ -205,6 +205,8 @@ class Probe(NamedTuple):
     other_job: OtherJob | None = None
     hash_seed_shift: int = 1
     """With the trait HASH_SEED, this is added to the usual PYTHONHASHSEED."""
+    keeps_hash_seed: bool = False
+    """Whether a resumed process has the hash seed of the killed one, which no host ensures."""
     repair: JobRepair | None = None
     host_cores: int = OTHER_CORES
     """With the trait CORES, the host has this many."""

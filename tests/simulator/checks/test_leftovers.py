@@ -21,11 +21,16 @@ database.execute("create table row (value)")"""
 
 MASTERS = {
     "directory": ('os.makedirs("out/week")', "out/week", "exist_ok=True"),
-    "subprocess": ('assert not os.system("ln -s nowhere lock")', "lock", "Remove lock with"),
+    "full directory": ('os.mkdir("out")\nopen("out/rows", "a").close()', "out", ""),
+    "subprocess": (
+        'subprocess.check_call("ln -s nowhere lock", shell=True)',
+        "lock",
+        "Remove lock with",
+    ),
     "database": (CREATES_A_TABLE, "rows.db", "Remove rows.db with"),
-    "guard": ('assert not os.path.exists("out")\nos.mkdir("out")', "out", "shutil.rmtree"),
+    "guard": ('assert not os.path.exists("out")\nos.mkdir("out")', "out", ""),
 }
-"""The first lines of a master, the leftover to blame, and a part of the fix."""
+"""The first lines of a master, the leftover to blame, and a part of the fix, if it has one."""
 
 LOOP = """\
 {}
@@ -46,12 +51,12 @@ open(".lock", "w").write("1")
 output = os.remove(".lock")"""
 
 JOBS = {
-    "table": (INSERTS_ROWS, "after checkpoint 2", "left: rows.db;", "if not exists"),
+    "table": (INSERTS_ROWS, "after checkpoint 2", "left: rows.db;", ""),
     "rows": (
         INSERTS_ROWS.replace("create table", "create table if not exists"),
         "before checkpoint 2",
         "outlasts the kill (it writes rows.db)",
-        "insert or replace",
+        "put its files back",
     ),
     "lock": (READS_ITS_LOCK, "after hidden write 1", "left: .lock;", "when the job starts"),
     "frame": (
@@ -131,10 +136,11 @@ def test_leftovers_are_undone_and_the_job_directory_stays(tmp_path: Path) -> Non
 @pytest.mark.parametrize("name", sweep_only_except(MASTERS, "directory", "subprocess"))
 def test_leftover_of_a_master_is_blamed(tmp_path: Path, name: str) -> None:
     start, leftover, fix = MASTERS[name]
-    files = make_program(before=f'open("harmless", "w").close()\n{start}')
+    files = make_program(before=f'import subprocess; open("harmless", "w").close()\n{start}')
     (finding,) = findings_of(tmp_path, files, "master-restart", "the master is killed at its end")
     assert f"changes to {leftover} are undone, the answer is right" in finding["cause"]
     assert fix in finding["fix"]
+    assert bool(fix) == bool(finding["fix"])
 
 
 @pytest.mark.slow
@@ -145,6 +151,7 @@ def test_leftover_of_a_job_is_blamed(tmp_path: Path, name: str) -> None:
     (finding,) = findings_of(tmp_path, make_program(slave), "checkpoint", scenario)
     assert cause in finding["cause"]
     assert fix in finding["fix"]
+    assert bool(fix) == bool(finding["fix"])
 
 
 @pytest.mark.slow
@@ -153,7 +160,7 @@ def test_sample_does_not_claim_that_a_leftover_is_dispensable(tmp_path: Path) ->
     with quick_simulations():
         (finding,) = simulate(program, "--select=checkpoint", "--sample=1")["findings"]
     assert "its next checkpoints are right" in finding["cause"]
-    assert "unless it holds results" in finding["fix"]
+    assert finding["fix"] == ""
 
 
 @pytest.mark.slow
@@ -166,3 +173,15 @@ def test_returned_temporary_file_matters_only_if_the_answer_changes(
     findings = findings_of(tmp_path, files, "checkpoint", "job 0 is resumed after write 1")
     assert len(findings) == counts_files
     assert all("before it renames out/" in finding["cause"] for finding in findings)
+
+
+@pytest.mark.slow
+def test_deliberate_stop_after_a_restart_passes_strict_without_a_fix(tmp_path: Path) -> None:
+    guard = 'if os.path.exists("rates"): raise SystemExit("already sampled")'
+    files = make_program(before=guard, end='print(results, file=open("rates", "w"))')
+    with quick_simulations():
+        report = simulate(write_program(tmp_path, files), "--select=master-restart", "--strict")
+    (finding,) = report["findings"]
+    line = files["app_master.py"].splitlines().index(guard) + 1
+    assert (report["passed"], finding["fix"]) == (True, "")
+    assert finding["location"] == f"app_master.py:{line}"

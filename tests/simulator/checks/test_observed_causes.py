@@ -95,7 +95,7 @@ def test_failure_that_nobody_asks_for_is_not_said_to_be_caught(tmp_path):
     )
     (finding,) = simulate_pool(tmp_path, "failed-job", "return number", *main)["findings"]
     assert "catches" not in finding["cause"]
-    assert "get()" in finding["fix"]
+    assert finding["fix"] == ""
 
 
 def test_line_that_passes_over_an_unfinished_call_is_named(tmp_path):
@@ -115,3 +115,22 @@ def test_compare_is_not_credited_with_what_validate_rejects(tmp_path):
     files = make_program("output = number / 8", types, more="quorum=2")
     (finding,) = simulate(write_program(tmp_path, files), "--select=validation")["findings"]
     assert finding["cause"].startswith("compare accepts even")
+
+
+@pytest.mark.parametrize(
+    ("rows", "severity"),
+    [
+        ("zip('abcd', map(results.get, sorted(results)))", "error"),
+        ("enumerate(map(results.get, sorted(results)))", "warning"),
+        ("zip(['best', 'second', 'third', 'last'], sorted(results.values())[::-1])", "warning"),
+    ],
+    ids=["labels", "row numbers", "ranking"],
+)
+def test_results_that_move_are_an_error_only_beside_labels_of_jobs(tmp_path, rows, severity):
+    """The failure is silent, and only that of the early job moves more than one result."""
+    end = f"for label, value in {rows}: print(label, value)"
+    slave = "output = 1 / (10 + number) + (number == 2)"
+    files = make_program(slave, jobs=4, more="lambda failure: None", end=end)
+    (finding,) = simulate(write_program(tmp_path, files), "--select=failed-job")["findings"]
+    assert finding["severity"] == severity
+    assert ("placeholder" in finding["fix"]) == (severity == "error")

@@ -44,13 +44,15 @@ def test_requested_kernel_suits_the_processor(
     [
         ([2.5, 0.0], [2.5, 3e-16], "close_to(relative=1e-9, absolute=1e-9)"),
         (1 + 1j, 1 + 1.000000000001j, "close_to(relative=1e-9)"),
-        (10**12, 10**12 + 1, "quorum=1"),
+        (10**12, 10**12 + 1, ""),
     ],
 )
 def test_suggested_tolerance_is_one_that_close_to_accepts(
     expected: object, actual: object, fix: str
 ) -> None:
-    assert fix in advice_on_last_bits(codec.encode(expected), codec.encode(actual)).fix
+    advice = advice_on_last_bits(codec.encode(expected), codec.encode(actual))
+    assert fix in advice.fix
+    assert bool(fix) == bool(advice.fix)
 
 
 def kernel_matters_on_this_computer() -> bool:

@@ -102,11 +102,11 @@ def test_reopened_temporary_file_is_blamed_and_a_harmless_contact_is_not(tmp_pat
     assert "NamedTemporaryFile" in finding["cause"]
 
 
-@pytest.mark.parametrize(
-    ("actual", "fix"), [(1 + 1e-15, "=1e-9"), (1 + 1e-7, "=1e-5"), (1.5, "the same bits")]
-)
+@pytest.mark.parametrize(("actual", "fix"), [(1 + 1e-15, "=1e-9"), (1 + 1e-7, "=1e-5"), (1.5, "")])
 def test_tolerance_is_suggested_only_if_it_covers_the_difference(actual: float, fix: str) -> None:
-    assert fix in advice_on_last_bits(dumps(1.0), dumps(actual)).fix
+    advice = advice_on_last_bits(dumps(1.0), dumps(actual))
+    assert fix in advice.fix
+    assert bool(fix) == bool(advice.fix)
 
 
 USERS_FILES = {"template/a": "a\n", "template/b": "b\n", "notes": "x", "work/result": "stale"}
@@ -181,7 +181,8 @@ def test_absolute_path_is_named_only_if_a_subprocess_needs_it(tmp_path: Path, co
     path.write_text("data")
     findings = findings_of(tmp_path, make_program(f"output = {code}".replace("PATH", str(path))))
     cause = f"it uses {path}, which hosts have only if they share your disk"
-    assert [finding["cause"] for finding in findings] == [cause] * ("cat" in code)
+    found = [(finding["severity"], finding["cause"]) for finding in findings]
+    assert found == [("warning", cause)] * ("cat" in code)
 
 
 EDITABLE_FINDER = """\

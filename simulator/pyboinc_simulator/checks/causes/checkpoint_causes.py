@@ -1,8 +1,8 @@
 """Explains to the user why a resumed job goes wrong, for the check *checkpoint*.
 
 Each possible cause has a method that tests it with further probes, which move the kill or make a
-*repair* (``probes/repairs.py``).  The method returns the cause and the fix if the job's output is
-then right, and None otherwise.
+*repair* (``probes/repairs.py``).  The method returns the cause if the job's output is then right,
+and None otherwise.  A fix only puts that repair into words.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import NamedTuple, TypeVar
 from pyboinc.utils.messages.formatting import shorten_list
 from pyboinc_simulator.answers.lines import ChangeKind, compare_lines
 from pyboinc_simulator.checks.causes import leftover_fixes
-from pyboinc_simulator.checks.causes.checkpoint_losses import PUT_FILES_BACK, describe, name_of
+from pyboinc_simulator.checks.causes.checkpoint_losses import cause_of, fix_for, name_of
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments, line_at_fault
 from pyboinc_simulator.checks.running.shrink import shrink
 from pyboinc_simulator.checks.running.varying_outputs import (
@@ -47,7 +47,7 @@ _MAX_SUSPECTS = 12
 
 
 class ResumeExplanation(NamedTuple):
-    """A confirmed *cause* with its *fix*, or else *observations* that say where to look."""
+    """A confirmed *cause*, a *fix* if the repair was one, and *observations* on where to look."""
 
     cause: str = ""
     fix: str = ""
@@ -102,7 +102,8 @@ class _CauseSearch:
     ) -> None:
         self._jobs = jobs
         self._job = job
-        self._probe = probe
+        # With another hash seed, equal sets would look different, and no repair might be enough.
+        self._probe = probe._replace(keeps_hash_seed=True)
         self._compared = compared
         self._kill = compared.result.observed(SlaveStep.KILLED)[-1]
         self._killed = compared.result.processes[0]
@@ -139,7 +140,7 @@ class _CauseSearch:
         return ResumeExplanation(
             f"opening {kill.subject} for writing ({kill.location}) empties it, and the resumed job "
             "finds it so; if the job is killed just before that, its output is right",
-            "Use pyboinc_save_checkpoint, or write to another name and then call os.replace",
+            "Write to another name, and then call os.replace",
         )
 
     def _outlasts_job(self, name: str) -> bool:
@@ -195,9 +196,20 @@ class _CauseSearch:
         with_one = ([*lost, loss] for loss in altered[:_MAX_NAMES_SHOWN])
         for suspects in lost, lost + altered, *with_one:
             if losses := _necessary(suspects, self._is_right_without):
-                cause, fix = describe(losses, self._survey)
-                return ResumeExplanation(cause, fix, is_lost_state=True)
+                return ResumeExplanation(
+                    cause_of(losses, self._survey),
+                    fix_for(losses, self._writes, self._at_save.loop),
+                    tuple(self._other_resets(losses)),
+                    is_lost_state=True,
+                )
         return None
+
+    def _other_resets(self, losses: Sequence[ProbeObservation]) -> Iterator[str]:
+        """These made no difference at this kill, but may at another, as a maximum so far does."""
+        if others := [
+            step for step in self.observed_at_resume(StateLoss.RESET) if step not in losses
+        ]:
+            yield f"also lost, but without effect this time: {', '.join(map(name_of, others))}"
 
     def wrong_position(self) -> ResumeExplanation | None:
         """Detect a main loop that continues one step too early or too late."""
@@ -238,7 +250,7 @@ class _CauseSearch:
         return ResumeExplanation(
             f"what the job does after a checkpoint outlasts the kill (it writes {names}); if it is "
             "killed right at the checkpoint, its output is right",
-            leftover_fixes.REUSE_FILES if unseen else PUT_FILES_BACK,
+            "When the job resumes, put its files back as they were at the checkpoint",
         )
 
     def leftovers(self) -> ResumeExplanation | None:
@@ -251,15 +263,12 @@ class _CauseSearch:
         shown = shorten_list(names, _MAX_NAMES_SHOWN)
         fix = f"Remove {shown} with {call} when the job starts"
         if self._jobs.was_stopped_early(self._job):  # it may need these files at its end
-            return ResumeExplanation(
-                _describe_leftovers(names, "its next checkpoints are right"),
-                f"{fix}, unless it holds results. In that case: {leftover_fixes.REUSE_FILES}",
-            )
+            return ResumeExplanation(_describe_leftovers(names, "its next checkpoints are right"))
         if self._can_always_remove(names):
             return ResumeExplanation(cause, fix)
         if not self._saved:
             return ResumeExplanation(cause, f"{fix} without a checkpoint")
-        return ResumeExplanation(cause, "Let each step first remove the files that it will create")
+        return ResumeExplanation(cause)
 
     def _can_always_remove(self, names: list[str]) -> bool:
         """Whether the job does not need these files after its last checkpoint either."""
@@ -276,15 +285,7 @@ class _CauseSearch:
         if not names:
             return None
         effect = "it gets past this failure, but does not return the right output"
-        keep = (
-            f"Remove and create {names[0]} if there is no checkpoint, and else use the existing "
-            f"one. {PUT_FILES_BACK}"
-        )
-        is_unseen = all(name in self._left_files and name not in self._written for name in names)
-        return ResumeExplanation(
-            _describe_leftovers(names, effect),
-            leftover_fixes.REUSE_FILES if is_unseen else keep,
-        )
+        return ResumeExplanation(_describe_leftovers(names, effect))
 
     def _gets_further_without(self, names: list[str]) -> bool:
         result = self._run_with(JobRepair(removed=tuple(names)))
@@ -356,8 +357,7 @@ class _CauseSearch:
         return ResumeExplanation(
             f"a resumed job saves a wrong checkpoint{f' ({variables})' if variables else ''}; "
             f"from checkpoint {saved} of an undisturbed job, the output is right",
-            "Let a resumed job save the same values as an undisturbed one: count positions and "
-            "totals from the start of the job, not from the resume",
+            "Let a resumed job save the same values as an undisturbed one",
         )
 
     def observations(self) -> Iterator[str]:

@@ -1,6 +1,7 @@
 """Words the cause and the fix for variables and files that a resumed job has lost.
 
-A *loss* is an observed ``StateLoss``.  ``checkpoint_causes.py`` confirms the losses.
+A *loss* is an observed ``StateLoss``.  ``checkpoint_causes.py`` confirms the losses, by putting
+them back when the resumed job reaches its main loop.
 """
 
 from __future__ import annotations
@@ -8,37 +9,64 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
 
-from pyboinc_simulator.probes.probe import VARIABLE_LOSSES, ProbeObservation, StateLoss
+from pyboinc_simulator.probes.probe import FILE_LOSSES, VARIABLE_LOSSES, ProbeObservation, StateLoss
 
-PUT_FILES_BACK = "When the job resumes, put its files back as they were at the checkpoint"
+_Observations = Sequence[ProbeObservation]
 
 
 def name_of(loss: ProbeObservation) -> str:
     return f"`{loss.subject}`" if loss.kind in VARIABLE_LOSSES else loss.subject
 
 
-def describe(
-    losses: Sequence[ProbeObservation], resumed: Sequence[ProbeObservation]
-) -> tuple[str, str]:
-    """Return the cause and the fix.  *resumed* has all observations of the resumed process."""
-    causes, fixes = zip(*_describe_each(losses, resumed), strict=True)
+def cause_of(losses: _Observations, resumed: _Observations) -> str:
+    """Return the cause.  *resumed* has all observations of the resumed process."""
+    causes = "; ".join(_describe_each(losses, resumed))
     pronoun = "it is" if len(losses) == 1 else "they are"
-    cause = f"{'; '.join(causes)}; if {pronoun} put back as at the checkpoint, the output is right"
-    fix = ". ".join(dict.fromkeys(fixes))
-    # These made no difference at this kill, but may at another one, as a maximum so far does.
-    if others := [step for step in resumed if step.kind == StateLoss.RESET and step not in losses]:
-        fix += f". If the output can depend on {', '.join(map(name_of, others))}, save that too"
-    return cause, fix
+    return f"{causes}; if {pronoun} put back as at the checkpoint, the output is right"
 
 
-def _describe_each(
-    losses: Sequence[ProbeObservation], resumed: Sequence[ProbeObservation]
-) -> Iterator[tuple[str, str]]:
-    if names := ", ".join(name_of(loss) for loss in losses if loss.kind == StateLoss.RESET):
-        yield (
-            f"the resumed job loses {names}",
-            f"Add {names} to what the job saves, and to what it restores before its loop",
+def fix_for(losses: _Observations, writes: _Observations, loop: str) -> str:
+    """Return the change that puts all *losses* back before *loop*; "" if none is known to.
+
+    *writes* are those of the killed process.  A variable that comes back altered may well be saved,
+    and be changed again on the way to the loop, as a generator is by a second shuffle.
+    """
+    if any(loss.kind == StateLoss.ALTERED and not loss.details["missing"] for loss in losses):
+        return ""
+    growing = [loss for loss in losses if loss.kind in FILE_LOSSES and _only_grows(loss, writes)]
+    fixes = [
+        f"Flush {loss.subject} before each checkpoint, and save its size in the checkpoint. On a "
+        'resume, call os.truncate with that size, open the file with "a", and write no header; '
+        'open it with "w" only if there is no checkpoint'
+        for loss in growing
+    ]
+    if others := [loss for loss in losses if loss not in growing]:
+        names = ", ".join(map(_what_to_save, others))
+        pronoun = "it" if len(others) == 1 else "them"
+        fixes.append(
+            f"Save {names} in the checkpoint, and restore {pronoun} just before the resumed job "
+            f"first reaches the loop at {loop}"
         )
+    return ". ".join(fixes)
+
+
+def _only_grows(loss: ProbeObservation, writes: _Observations) -> bool:
+    """Whether the job only adds to the file, so that cutting it short is to put it back."""
+    modes = [step.details["mode"] for step in writes if step.subject == loss.subject]
+    return modes[:1] in (["truncate"], ["append"]) and set(modes[1:]) <= {"append"}
+
+
+def _what_to_save(loss: ProbeObservation) -> str:
+    if loss.kind in FILE_LOSSES:
+        return f"the content of {name_of(loss)}"
+    if missing := loss.details["missing"]:
+        return f"the whole of {name_of(loss)} (with parts such as `{missing}`)"
+    return name_of(loss)
+
+
+def _describe_each(losses: _Observations, resumed: _Observations) -> Iterator[str]:
+    if names := ", ".join(name_of(loss) for loss in losses if loss.kind == StateLoss.RESET):
+        yield f"the resumed job loses {names}"
     for loss in losses:
         if loss.kind == StateLoss.ALTERED:
             yield _describe_altered(loss)
@@ -46,39 +74,22 @@ def _describe_each(
             yield _describe_file(loss, resumed)
 
 
-def _describe_altered(loss: ProbeObservation) -> tuple[str, str]:
+def _describe_altered(loss: ProbeObservation) -> str:
     name = name_of(loss)
     saved = loss.details["saved"]
     resumed = loss.details["resumed"]
-    cause = f"{name} has another value after the resume"
     if saved and resumed and saved != resumed:
-        cause = f"{name} was {saved} at the checkpoint, and is {resumed} after the resume"
-    if missing := loss.details["missing"]:
-        return cause, (
-            f"Save the whole of {name}, and assign what was saved to {name} when the job resumes, "
-            f"so that parts such as `{missing}` come back too"
-        )
-    return cause, (
-        f"Pass {name} unconverted to pyboinc_save_checkpoint, with the rest of the job's state, "
-        "and restore it unchanged"
-    )
+        return f"{name} was {saved} at the checkpoint, and is {resumed} after the resume"
+    return f"{name} has another value after the resume"
 
 
-def _describe_file(loss: ProbeObservation, resumed: Sequence[ProbeObservation]) -> tuple[str, str]:
+def _describe_file(loss: ProbeObservation, resumed: _Observations) -> str:
     name = loss.subject
-    fix = (
-        f"Flush {name} before each checkpoint, and save its size in the checkpoint. On a resume, "
-        'call os.truncate with that size, open the file with "a", and write no header; '
-        'open it with "w" only if there is no checkpoint'
-    )
     for step in takewhile(lambda step: step != loss, resumed):
         if step.subject == name and step.details.get("mode") == "truncate":
-            return f"the resumed job truncates {name} when it opens it ({step.location})", fix
+            return f"the resumed job truncates {name} when it opens it ({step.location})"
     if loss.kind == StateLoss.UNFLUSHED:
-        return f"a part of {name} was still in a buffer at the checkpoint", fix
+        return f"a part of {name} was still in a buffer at the checkpoint"
     if loss.kind == StateLoss.GROWN:
-        return f"{name} has grown since the checkpoint from which the job continues", fix
-    return (
-        f"{name} has changed since the checkpoint from which the job continues",
-        f"Save the content of {name} in the checkpoint. {PUT_FILES_BACK}",
-    )
+        return f"{name} has grown since the checkpoint from which the job continues"
+    return f"{name} has changed since the checkpoint from which the job continues"

@@ -12,8 +12,6 @@ from zlib import crc32
 from pyboinc_simulator.answers.returned_files import returned_files
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments
 
-FIX = "Give each call its own file name, made from all that distinguishes its input from the others"
-
 
 def cause_for(name: str) -> str:
     return f"several calls write {name}, so its content depends on which result arrives last"

@@ -7,12 +7,6 @@ ACCEPT_DIRECTORIES = (
     "dirs_exist_ok=True"
 )
 
-REUSE_FILES = (
-    'Create only what is missing, and overwrite the rest: in SQLite with "create table if not '
-    'exists" and "insert or replace" on a primary key, in HDF5 with require_group and '
-    "require_dataset. Commit or close the file before each checkpoint"
-)
-
 
 def removing_call(is_directory: bool) -> str:
     """Return a call that removes a leftover, and also works at the first start."""

@@ -63,17 +63,20 @@ class _LeftoverSearch:
             return RestartExplanation(
                 location,
                 f"the restarted master keeps what the killed one has written: {_show(blamed)}",
-                "If these files are results, name them after their jobs; else remove them at the "
-                "start",
             )
         if self._is_preparation_unfinished():
             return self._explain_preparation(blamed)
         if any(map(self._is_appended_again, blamed)):
+            # Recreating a file would lose what it held before the run, which undoing has kept.
+            is_new = Leftover.CHANGED_FILE not in map(self._run.leftovers.get, blamed)
+            recreate = (
+                "Recreate the file when the program starts, or write it once after all results"
+            )
             return RestartExplanation(
                 location,
                 f"a restarted master {self._what_is_repeated()}, and appends to what the killed "
                 f"master has written; {self._confirmation(blamed)}",
-                "Recreate the file when the program starts, or write it once after all results",
+                recreate if is_new else self._fix(blamed),
             )
         return RestartExplanation(
             location,
@@ -164,12 +167,18 @@ class _LeftoverSearch:
                 return (
                     f"Change files like {names} only after all results, or undo that at the start"
                 )
-            return f"Leave files like {names} unchanged, or recreate them when the program starts"
+            return f"When the program starts, put files like {names} back as they were at first"
         last = self._run.last_exit
         if last.crash and last.crash.kind == FileExistsError.__name__:
             makes_directory = last.crash.location in last.report.directory_makers
             if kinds == {Leftover.NEW_DIRECTORY} and makes_directory:
-                return leftover_fixes.ACCEPT_DIRECTORIES
+                # Removing a directory confirms that accepting it helps only if it was empty.
+                inside = tuple(f"{name}/" for name in blamed)
+                has_files = any(
+                    name.startswith(inside) and kind is not Leftover.NEW_DIRECTORY
+                    for name, kind in self._run.leftovers.items()
+                )
+                return "" if has_files else leftover_fixes.ACCEPT_DIRECTORIES
         if self._has_siblings(blamed):
             names += " and the other files of that kind"
         call = leftover_fixes.removing_call(Leftover.NEW_DIRECTORY in kinds)

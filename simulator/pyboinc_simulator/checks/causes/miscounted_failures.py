@@ -33,6 +33,7 @@ _MAX_LINES = 10_000
 _MAX_WORDS = 50  # of a row
 _MAX_NUMBERS = 200
 _MAX_JOBS = 200
+_MIN_SHIFTED_ROWS = 2
 _MIN_DIGITS = 2  # Non-zero digits.  Numbers with fewer are often equal by chance.
 _FLOAT32_ERROR = 1e-6
 _SHARE_TOLERANCE = 0.25  # jobs of equal size contribute only about the same
@@ -57,25 +58,60 @@ def find_miscount(
         cause = (
             f"without that result it submits {len(run.calls)} jobs instead of {len(baseline.calls)}"
         )
-        fix = "Count a failed job as finished where the program decides whether to submit more"
-    elif _has_shifted_rows(baseline.answer, run.answer):
-        title = "a job that fails for good moves other jobs' results to the wrong rows"
-        cause = "values of the fault-free answer now stand beside the labels of other rows"
-        fix = "Store each result with its input, and take the labels from there"
+    elif shifted := find_shifted_rows(check, experiments, scenario, run):
+        return shifted
     elif _counts_as_zero(experiments, scenario, run):
         title = "a job that fails for good has the same effect as a result of zero"
         cause = "the answer has the same numbers as when that job returns zeros"
-        fix = (
-            "Stop, or compute the job locally; a mean may instead count only the results that came"
-        )
     else:
         return None
-    compared = experiments.judge(replace(run, answer=without_remarks(run.answer, baseline.answer)))
+    finding = Finding(check, Severity.WARNING, title, scenario, cause=cause)
+    return _with_evidence(experiments, run, finding)
+
+
+def find_shifted_rows(
+    check: str, experiments: Experiments, scenario: Scenario, run: SimulatedRun
+) -> Finding | None:
+    """Return a finding of *check* if the failure has moved other jobs' results to other rows.
+
+    That is an error if the rows have labels that belong to jobs.  It may be intended if they are
+    only numbered, or are ordered by their values, which shows when the job returns zeros instead.
+    """
+    baseline = experiments.baseline
+    labels = _labels_of_moved_values(baseline.answer, run.answer)
+    if len(labels) < _MIN_SHIFTED_ROWS:
+        return None
+    title = "a job that fails for good moves other jobs' results to the wrong rows"
+    cause = "values of the fault-free answer now stand beside the labels of other rows"
+    finding = _with_evidence(
+        experiments, run, Finding(check, Severity.WARNING, title, scenario, cause=cause)
+    )
+    if finding is None or _are_row_numbers(labels, len(baseline.calls)):
+        return finding
+    zeros = experiments.attempt(_with_zeros(scenario))
+    if zeros.run is None or zeros.breakage:
+        return replace(finding, severity=Severity.ERROR)
+    if _labels_of_moved_values(baseline.answer, zeros.run.answer):
+        return finding
+    return replace(
+        finding,
+        severity=Severity.ERROR,
+        cause=f"{cause}; if that job returns zeros instead, the other values stay in their rows",
+        fix="Keep a placeholder in the position of a failed job's result",
+    )
+
+
+def _with_evidence(experiments: Experiments, run: SimulatedRun, finding: Finding) -> Finding | None:
+    """Return *finding* with the values that differ in *run*; None if none does."""
+    answer = without_remarks(run.answer, experiments.baseline.answer)
+    compared = experiments.judge(replace(run, answer=answer))
     if not experiments.check_values_differ(compared):
         return None
-    return Finding(
-        check, Severity.WARNING, title, scenario, compared.evidence, compared.location, cause, fix
-    )
+    return replace(finding, evidence=compared.evidence, location=compared.location)
+
+
+def _with_zeros(scenario: Scenario) -> Scenario:
+    return Scenario.of(*(Event(Kind.ZEROS, job) for job in scenario.jobs))
 
 
 def without_remarks(answer: Answer, baseline: Answer) -> Answer:
@@ -110,12 +146,12 @@ def _has_stopped_submitting(baseline: SimulatedRun, run: SimulatedRun) -> bool:
     return has_answer and 2 * len(run.calls) <= len(baseline.calls)
 
 
-def _has_shifted_rows(expected: Answer, actual: Answer) -> bool:
-    """Whether rows of *actual* join the beginning of one expected row to the end of another.
+def _labels_of_moved_values(expected: Answer, actual: Answer) -> list[_Row]:
+    """Return the heads of the rows of *actual* that join one expected row to the end of another.
 
     For example, the rows "a 1.25", "b 2.75" and "c 3.14" become "a 2.75" and "b 3.14" if the
     program zips its labels with the results that are left.  A row is split at each position into a
-    *head* and a *tail*.  It takes two joined rows to count.
+    *head* and a *tail*.
     """
     old, new = (
         {tuple(words_of(line)[:_MAX_WORDS]) for line in _lines(answer)}
@@ -140,15 +176,23 @@ def _has_shifted_rows(expected: Answer, actual: Answer) -> bool:
             and len(own_words[1]) > 1
         )
 
-    def is_joined(row: _Row) -> bool:
-        return any(
-            heads[head] == tails[tail] == 1
+    def joined_heads(row: _Row) -> Iterator[_Row]:
+        return (
+            head
+            for head, tail in _splits(row)
+            if heads[head] == tails[tail] == 1
             and _has_enough_digits(" ".join(tail))
             and not is_rank(head, tail)
-            for head, tail in _splits(row)
         )
 
-    return sum(map(is_joined, new - old)) > 1
+    return [head for row in sorted(new - old) if (head := max(joined_heads(row), default=()))]
+
+
+def _are_row_numbers(labels: list[_Row], jobs: int) -> bool:
+    """Whether the *labels* differ only in numbers that could count the results of the *jobs*."""
+    own_words = set().union(*labels) - set(labels[0]).intersection(*labels)
+    numbers = [word.strip(".#[]()") for word in own_words]
+    return all(number.isdecimal() and int(number) <= jobs for number in numbers)
 
 
 def _splits(row: _Row) -> Iterator[tuple[_Row, _Row]]:
@@ -166,7 +210,7 @@ def _counts_as_zero(experiments: Experiments, scenario: Scenario, run: Simulated
     a sum or a maximum over the remaining jobs does that too, and is a correct answer.  So these two
     are not reported, provided that the user learns of the failure without reading a log file.
     """
-    zeros = Scenario.of(*(Event(Kind.ZEROS, job) for job in scenario.jobs))
+    zeros = _with_zeros(scenario)
     with suppress(NoEnd):
         expected = _floats(experiments.baseline)
         zeroed = _floats(experiments.run(zeros))

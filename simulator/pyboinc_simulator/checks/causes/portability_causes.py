@@ -15,6 +15,7 @@ from pyboinc.codec.agreement import close_to
 from pyboinc.utils.messages.formatting import shorten_list
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.lines import words_of
+from pyboinc_simulator.checks.causes import hash_seeds
 from pyboinc_simulator.checks.findings import Finding
 from pyboinc_simulator.checks.running.job_experiments import (
     JobExperiments,
@@ -40,7 +41,7 @@ class _TraitAdvice(NamedTuple):
     """What to report if a trait changes a job.  ``{}`` in *cause* stands for what the job used."""
 
     cause: str
-    fix: str
+    fix: str = ""
 
 
 _ADVICE: dict[str, _TraitAdvice] = {
@@ -49,21 +50,20 @@ _ADVICE: dict[str, _TraitAdvice] = {
         "Put the data into the input, or name the file in include and open it by a relative path",
     ),
     Trait.NO_NETWORK: _TraitAdvice(
-        "it connects to {}, which a volunteer's computer may be unable to reach",
-        "Fetch the data in the master, and put it into the input",
+        "it connects to {}, which a volunteer's computer may be unable to reach"
     ),
     Trait.NO_PROGRAMS: _TraitAdvice(
         "it starts {}, which a volunteer's computer may be unable to run",
-        "Do that step in Python, send the program with include, or name it with programs",
+        "Send the program with include, or name it with programs",
     ),
     Trait.ENCODING: _TraitAdvice(
         "it opens {} without an encoding, so the host's default is used; here that was cp1252",
         'Give encoding="utf-8" to the function that opens the file',
     ),
-    Trait.WINDOWS: _TraitAdvice("{}", ""),  # each contact has its own cause and fix
+    Trait.WINDOWS: _TraitAdvice("{}"),  # each contact has its own cause and fix
     Trait.HASH_SEED: _TraitAdvice(
         "it depends on hash() of a string or on the order of a set, which differ between hosts",
-        "Use zlib.crc32 or hashlib in place of hash(), and sort sets",
+        hash_seeds.FIX,
     ),
     Trait.TIME_ZONE: _TraitAdvice(
         "it converts times with the host's own time zone",
@@ -75,8 +75,7 @@ _ADVICE: dict[str, _TraitAdvice] = {
     ),
     Trait.CORES: _TraitAdvice(
         f"it depends on {{}}, which differs between hosts; here that gave {OTHER_CORES} cores",
-        "Import pyboinc_cores from pyboinc and call that, as it is the same on every host; divide "
-        "the work so that no remainder is left out",
+        "Import pyboinc_cores from pyboinc and call that, as it is the same on every host",
     ),
 }
 
@@ -105,7 +104,7 @@ def explain(jobs: JobExperiments, job: int, probe: Probe, trait: str, finding: F
     cause = advice.cause.format(as_original(_names_of(contacts)))
     location, *others = _lines_of(contacts)
     more = f"; see also {shorten_list(others, _MAX_SUBJECTS_SHOWN)}" if others else ""
-    return replace(finding, location=location, cause=cause, fix=fixes.pop() + more)
+    return replace(finding, location=location, cause=cause + more, fix=fixes.pop())
 
 
 def _contacts_at_fault(
@@ -151,24 +150,17 @@ def _advice_on_kernel(jobs: JobExperiments, job: int, probe: Probe) -> _TraitAdv
         outputs,
         "its linear algebra rounds differently on other processors (here with the BLAS kernel "
         f"{kernels_in(jobs.probe(job, probe))} instead of {usual_kernels(jobs, job)})",
-        "If a matrix is nearly singular, regularize it or give a cut-off, as in "
-        "numpy.linalg.pinv(a, 1e-6); if the job returns eigenvectors, normalize their signs",
     )
 
 
 def advice_on_last_bits(expected: bytes, actual: bytes) -> _TraitAdvice:
     """Return the advice for two outputs that differ because math functions round differently."""
     return _advice_on_rounding(
-        [(expected, actual)],
-        "it calls {}, whose last bit differs between systems",
-        "Compute these functions with + - * / and sqrt alone, which give the same bits on every "
-        "system",
+        [(expected, actual)], "it calls {}, whose last bit differs between systems"
     )
 
 
-def _advice_on_rounding(
-    outputs: Sequence[tuple[bytes, bytes]], cause: str, fix_if_amplified: str
-) -> _TraitAdvice:
+def _advice_on_rounding(outputs: Sequence[tuple[bytes, bytes]], cause: str) -> _TraitAdvice:
     """Return the advice for pairs of *outputs* that differ because of the *cause*."""
     sufficient = [
         arguments
@@ -176,15 +168,10 @@ def _advice_on_rounding(
         if all(compare(_values_in(expected), _values_in(actual)) for expected, actual in outputs)
     ]
     if not sufficient:
-        return _TraitAdvice(
-            f"{cause}, and the job amplifies that far beyond a rounding error",
-            f"{fix_if_amplified}; or set quorum=1, and check outputs with validate",
-        )
+        return _TraitAdvice(f"{cause}, and the job amplifies that far beyond a rounding error")
     if files := names_of_differing_files(*outputs[0]):
         return _TraitAdvice(
-            f"{cause}, and changes {files}",
-            "A quorum needs the same bytes in files, whatever compare says; round the numbers "
-            "before you write them, or return them as values and let compare allow for that",
+            f"{cause}, and changes {files}, whose bytes must be the same whatever compare says"
         )
     return _TraitAdvice(
         f"{cause}, and compare does not allow for that",

@@ -63,10 +63,6 @@ def check_shared_seed(jobs: JobExperiments, result: CheckResult) -> None:
         ),
         location=lines[-1],
         cause=f"jobs with different inputs use the same seed at {where}",
-        fix=(
-            "If they are to be independent, add the job's number from its input to the seed, as in "
-            "default_rng([seed, number]) or Random(seed + number)"
-        ),
     )
     result.add(finding)
 

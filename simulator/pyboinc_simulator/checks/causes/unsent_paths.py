@@ -58,8 +58,7 @@ def examine(jobs: JobExperiments, scenario: Scenario, check: str) -> Finding | N
     effect = "fails" if compared.has_failed else "returns another output"
     return Finding(
         check,
-        # Hosts may share the disk, but not those of a user who asks for this very check.
-        Severity.ERROR if experiments.options.select else Severity.WARNING,
+        Severity.WARNING,  # hosts may share the disk
         f"a job {effect} on a host with {Trait.ONLY_SENT_FILES}",
         scenario,
         compared.evidence,

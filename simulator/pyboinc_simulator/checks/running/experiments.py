@@ -325,6 +325,10 @@ class Experiments:
             self.after_runs(self._runs[key])
         return self._runs[key]
 
+    def finished_run(self, scenario: Scenario) -> SimulatedRun | None:
+        """Return the earlier run of *scenario*; None if there was none, or it did not end."""
+        return self._runs.get((scenario, frozenset()))
+
     def after_runs(self, *runs: SimulatedRun) -> None:
         """Record that *runs* have finished, and collect PyBOINC's own errors in observing them."""
         for run in runs:

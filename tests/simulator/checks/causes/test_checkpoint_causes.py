@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 from imitated_campaign import Job, check_in_process
 from planted_bugs import make_program, simulate, write_program
+from pyboinc_simulator.checks.causes.checkpoint_losses import fix_for
+from pyboinc_simulator.probes.probe import ProbeObservation, SlaveStep, StateLoss
 from quick_simulations import quick_simulations
 from variants import sweep_only_except
 
@@ -88,8 +90,70 @@ def test_cause_is_confirmed_by_a_repair(tmp_path: Path, name: str) -> None:
     report = simulate(write_program(tmp_path, make_program(slave)), "--select=checkpoint")
     (finding,) = report["findings"]
     assert cause in finding["cause"]
-    assert finding["fix"]
+    assert bool(finding["fix"]) == (name != "rounded")  # the repair does not show what alters it
     assert "`saved" not in finding["cause"] + finding["fix"]
+
+
+@pytest.mark.parametrize(
+    ("modes", "start"),
+    [
+        (["truncate"], "Flush state"),
+        (["truncate", "append", "append"], "Flush state"),
+        (["truncate", "rename"], "Save the content of state"),
+        (["truncate", "truncate"], "Save the content of state"),
+        (["open"], "Save the content of state"),
+    ],
+)
+def test_truncating_is_advised_only_for_a_file_that_only_grows(
+    modes: list[str], start: str
+) -> None:
+    writes = [ProbeObservation(SlaveStep.WRITE, "state", "", {"mode": mode}) for mode in modes]
+    loss = ProbeObservation(StateLoss.REWRITTEN, "state", "", {})
+    assert fix_for([loss], writes, "app_slave.py:9").startswith(start)
+
+
+def test_variable_that_comes_back_altered_gets_no_fix() -> None:
+    reset = ProbeObservation(StateLoss.RESET, "best", "", {"missing": ""})
+    altered = ProbeObservation(StateLoss.ALTERED, "rng", "", {"missing": ""})
+    assert fix_for([reset], [], "app_slave.py:9").startswith("Save `best`")
+    assert fix_for([reset, altered], [], "app_slave.py:9") == ""
+
+
+COUNTS_WORDS = """\
+words = list(set("abcdefgh"))
+first, saved = pyboinc_load_checkpoint() or (0, {start})
+for step in range(first, 2):
+    {step}
+    pyboinc_save_checkpoint((step + 1, saved))
+output = {output}"""
+
+USES_OF_A_SET = {
+    "saved by position": COUNTS_WORDS.format(
+        start="[0] * 8",
+        step="saved = [count + ord(word) for word, count in zip(words, saved)]",
+        output="list(zip(words, saved))",
+    ),
+    "order that the master ignores": COUNTS_WORDS.format(
+        start="[]", step="saved += [(word, step) for word in words]", output="saved"
+    ),
+    "order that matters without a kill": COUNTS_WORDS.format(
+        start="[]", step="saved += [''.join(words)]", output="saved"
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("_shared_processes")
+@pytest.mark.parametrize("name", USES_OF_A_SET)
+def test_new_hash_seed_is_a_bug_only_if_the_resume_changes_the_answer(
+    tmp_path: Path, name: str
+) -> None:
+    files = make_program(USES_OF_A_SET[name], end="print(sorted(results[1]))")
+    scenario = "--scenario=job 0 is resumed after checkpoint 1"
+    report = simulate(write_program(tmp_path, files), "--select=checkpoint", scenario)
+    found = [(each["severity"], "hash seed" in each["cause"]) for each in report["findings"]]
+    assert found == [("error", True)] * (name == "saved by position")
+    assert report["complete"]
 
 
 def test_unconfirmed_suspicion_is_only_an_observation(tmp_path: Path) -> None:
