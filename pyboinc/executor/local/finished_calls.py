@@ -17,6 +17,9 @@ the log there, and confirms N in the file ``JOB.last``.
 A call log is a series of pickles.  Each is the fields of a ``CallRecord`` as a tuple, or a ``bool``
 that says whether the worker's variables have changed since the previous one.  Only the user can
 write to ``.pyboinc``, so the pickles are as trustworthy as the key that signs a job's output.
+
+A header with its length and checksum precedes each pickle, because NFS may show zeros in a file
+that another computer is still writing.  The logs of earlier releases have no headers.
 """
 
 from __future__ import annotations
@@ -25,11 +28,14 @@ import io
 import os
 import pickle
 import re
+import struct
 import time
+import zlib
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import Any, BinaryIO
 
 from pyboinc.executor.program_calls import CallRecord
 from pyboinc.jobs.jobdir.paths import CALL_LOGS_DIRECTORY
@@ -39,6 +45,9 @@ _STOP_SUFFIX = ".stop"
 _LAST_SUFFIX = ".last"
 _LOG_NAME_PATTERN = re.compile(r"[0-9]+_[0-9]+_[0-9]+\.[0-9]+")
 """The directory also has requests to stop, and files of other programs, such as macOS's Finder."""
+
+_HEADER = struct.Struct("<cQI")  # the mark, and the pickle's length and CRC-32
+_MARK = b"R"
 
 _CALL_TIME_PER_CHECK_TIME = 100
 """The worker's variables are compared once the calls have taken this many times as long as that."""
@@ -106,7 +115,9 @@ class CallLogWriter:
 
     def _write(self, entry: tuple[object, ...] | bool) -> None:
         if self._file is not None:
-            self._file.write(pickle.dumps(entry))
+            data = pickle.dumps(entry)
+            self._file.write(_HEADER.pack(_MARK, len(data), zlib.crc32(data)))
+            self._file.write(data)
             self._file.flush()
 
 
@@ -145,16 +156,32 @@ class CallLogReader:
 
     def _read_entries(self) -> list[CallRecord | bool]:
         entries: list[CallRecord | bool] = []
-        start = self._offset
-        # The last entry may be incomplete.
-        with suppress(OSError, EOFError, pickle.UnpicklingError), self._path.open("rb") as file:
-            file.seek(start)
-            data = io.BytesIO(file.read())
-            while True:
-                entry = pickle.load(data)
+        with suppress(OSError), self._path.open("rb") as file:
+            load = _load_without_headers if file.read(1) == pickle.PROTO else _load_checked
+            file.seek(self._offset)
+            for entry in load(file):
                 entries.append(entry if isinstance(entry, bool) else CallRecord(*entry))
-                self._offset = start + data.tell()
+                self._offset = file.tell()
         return entries
+
+
+def _load_checked(file: BinaryIO) -> Iterator[Any]:
+    """Yield the entries before the first that is incomplete or damaged, which may yet heal."""
+    file_size = os.fstat(file.fileno()).st_size
+    while len(header := file.read(_HEADER.size)) == _HEADER.size:
+        mark, length, checksum = _HEADER.unpack(header)
+        if mark != _MARK or not 0 < length <= file_size - file.tell():
+            return
+        data = file.read(length)
+        if zlib.crc32(data) != checksum:
+            return
+        yield pickle.loads(data)
+
+
+def _load_without_headers(file: BinaryIO) -> Iterator[Any]:
+    with suppress(EOFError, pickle.UnpicklingError):  # the last entry may be incomplete
+        while True:
+            yield pickle.load(file)
 
 
 class CallLogs:

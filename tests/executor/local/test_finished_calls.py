@@ -6,6 +6,7 @@ The calls are fast, so the pool puts many into one job.  One call blocks until a
 from __future__ import annotations
 
 import math
+import pickle
 import sys
 from collections import Counter
 from pathlib import Path
@@ -147,6 +148,33 @@ def test_incomplete_record_is_read_once_it_is_complete(tmp_path: Path) -> None:
         path.write_bytes(data[:size])
         read += reader.read_new()
     assert read == records
+
+
+def test_record_with_zeros_is_read_only_once_they_are_gone(tmp_path: Path) -> None:
+    path = Path(CallLogs(tmp_path).path_for("1_7_0", 99))
+    writer = CallLogWriter(str(path), lambda: None)
+    for value in b"ab":
+        writer.append(CallRecord("plain", bytes([value]) * 100))
+    records = writer.finish(None)
+    data = path.read_bytes()
+    for start in range(len(data)):
+        path.write_bytes(data[:start] + bytes(20) + data[start + 20 :])
+        reader = CallLogReader(path)
+        early = reader.read_new()
+        path.write_bytes(data)
+        assert early + reader.read_new() == records
+
+
+def test_log_of_an_earlier_release_is_read(tmp_path: Path) -> None:
+    records = [CallRecord("plain", number) for number in range(3)]
+    entries = tuple(records[0]), False, tuple(records[1]), tuple(records[2])
+    data = b"".join(map(pickle.dumps, entries))
+    path = tmp_path / "1_7_0.99"
+    path.write_bytes(data[:-5])
+    reader = CallLogReader(path)
+    assert reader.read_new() == records[:2]
+    path.write_bytes(data)
+    assert reader.read_new() == records[2:]
 
 
 @pytest.mark.parametrize("name", [".DS_Store", "._1_7_0.99", "1_7_0.99~", "1_7.stop", "notes"])
