@@ -26,8 +26,13 @@ class VersionHeader(NamedTuple):
         return cls(*version.partition("\n")[0].split(" ")[: len(cls._fields)])
 
 
+def dependencies_in(version: str) -> dict[str, str]:
+    """Return the hash of each dependency, by name."""
+    lines = (line.rpartition(" ") for line in version.splitlines()[1:])
+    return {name: value for name, _, value in lines}
+
+
 def changed_dependencies(old_version: str, new_version: str) -> list[str]:
     """Return the names of the dependencies that are new or different in *new_version*."""
-    old_lines = set(old_version.splitlines()[1:])
-    new_lines = new_version.splitlines()[1:]
-    return [line.rpartition(" ")[0] for line in new_lines if line not in old_lines]
+    old = dependencies_in(old_version)
+    return [name for name, value in dependencies_in(new_version).items() if old.get(name) != value]

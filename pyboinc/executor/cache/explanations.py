@@ -15,6 +15,7 @@ from pyboinc.executor.program_calls import PoolCall
 from pyboinc.jobs.jobdir.archive_store import write_if_changed
 from pyboinc.jobs.jobdir.paths import PARTS_DIRECTORY
 from pyboinc.reuse.keys.function_keys import display_name
+from pyboinc.reuse.keys.object_keys import OWN_PART
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.introspection.user_code import users_file
 from pyboinc.utils.messages.formatting import shorten_list
@@ -52,9 +53,10 @@ class CacheMissExplainer:
                 "(to cache its calls, pass and return plain values)"
             )
         # Several functions may have one name: the most similar one is taken to be this one.
-        last_versions = self._earlier.stored.last_function_versions(function.local_archive.slave)
+        last_versions = self._earlier.stored.last_function_versions(function.name)
         changes = [changed_dependencies(last, function.version) for last in last_versions]
         changed = min(changes, key=len, default=None) or self._changed_arguments
+        changed = [name for name in changed if name != OWN_PART]  # it is never the cause
         is_unedited = (
             bool(users_file(sys.modules["__main__"]))  # edits in a notebook are not known
             and _program_of(function.version) in map(_program_of, last_versions)

@@ -186,16 +186,22 @@ class StoredJobs:
         names = {job.bundle: None for job in self}
         return [read_archive(self.directory.bundle_path(name)) for name in names]
 
-    def last_function_versions(self, script_name: str) -> list[str]:
+    def last_function_versions(self, name: str) -> list[str]:
         """Return the versions that one function had in the last run, one for each archive.
 
-        *script_name* is the name of the slave that a pool has generated for the function.  If the
-        last run did not call the function, return the version of its newest job.
+        If the last run did not call the function *name*, return the version of its newest job.
         """
-        jobs = [job for job in self if job.slave == script_name]
+        jobs = [job for job in self if self._is_of_function(job, name)]
         last = [job for job in jobs if job.sequence in self.last_run] or jobs[-1:]
         names = {job.bundle: None for job in last}
         return [read_archive(self.directory.bundle_path(name)).version for name in names]
+
+    def _is_of_function(self, job: SpooledCall, name: str) -> bool:
+        if JobKind.of(job.slave) is JobKind.LOCAL_CALLS:
+            return job.slave == JobKind.LOCAL_CALLS.slave_name(name)
+        # The slave for hosts is named SCRIPT.FUNCTION, and both parts may have dots.
+        is_possible = job.slave.endswith(JobKind.REMOTE_CALLS.slave_name(f".{name}"))
+        return is_possible and self.archive_of(job).manifest.get("name") == name
 
     def count_results_without_keys(self) -> int:
         """Count the results that cannot be looked up, because an old release stored no keys."""

@@ -28,6 +28,7 @@ from pyboinc.errors import EncodeError
 from pyboinc.executor.exceptions import append_advice
 from pyboinc.executor.local.constant_arguments import ConstantArguments, argument_label, by_name
 from pyboinc.executor.local.dependency_hashes import find_dependencies
+from pyboinc.executor.local.release_hashes import PACKAGE_FILE_PREFIX, release_hash
 from pyboinc.executor.local.shared_arguments import CallObjects, SharedArguments
 from pyboinc.executor.local.shared_generators import SharedGenerators
 from pyboinc.executor.local.variable_watch import VariableWatch
@@ -41,7 +42,7 @@ from pyboinc.executor.pickles import (
 from pyboinc.executor.program_calls import Arguments, PoolCall, is_plain, split_callable
 from pyboinc.executor.value_store import LARGE_VALUE_BYTES, ValueStore
 from pyboinc.reuse.keys.hashing import digest, text_of
-from pyboinc.reuse.keys.object_keys import Dependencies
+from pyboinc.reuse.keys.object_keys import OWN_PART, Dependencies
 from pyboinc.reuse.keys.package_versions import hash_of_package
 from pyboinc.slave.call_format import KEY_BYTES
 from pyboinc.slave.random_generators import captured_generators, generators_in
@@ -88,6 +89,7 @@ class CallPickler:
     ) -> None:
         self._values = values
         self._package_hashes: dict[str, bytes] = {}
+        self._own_hash = b""
         self._variables = VariableWatch(function, dependencies)
         self.has_shared_memory = False
         """Whether the function, or an argument of any call so far, contains shared memory."""
@@ -230,8 +232,12 @@ class CallPickler:
         A call may write its result to shared memory.  A cached result would not repeat that write,
         so such a call must never match an earlier one.
         """
-        for package in dependencies.packages:
+        for package in dependencies.packages - {"pyboinc"}:
             dependencies.keys[f"package {package}"] = self._stable_package_hash(package)
+        if OWN_PART in dependencies.keys:
+            state_directory = Path(self._values.directory).parent
+            self._own_hash = self._own_hash or release_hash(state_directory, dependencies)
+            dependencies.keys[OWN_PART] = self._own_hash
         key = dependencies.key()
         self.has_shared_memory |= dependencies.special.has_shared_memory
         return digest(key, os.urandom(KEY_BYTES)) if dependencies.special.has_shared_memory else key
@@ -245,9 +251,8 @@ class CallPickler:
         named after the portable hash.  Later runs read it from there.
         """
         if package not in self._package_hashes:
-            path = Path(
-                self._values.directory, f"package-{hash_of_package(package, portable=True).hex()}"
-            )
+            portable = hash_of_package(package, portable=True)
+            path = Path(self._values.directory, PACKAGE_FILE_PREFIX + portable.hex())
             if not path.exists():
                 disk.make_directory(path.parent)
                 disk.publish(path, hash_of_package(package))

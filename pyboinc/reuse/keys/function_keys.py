@@ -13,7 +13,7 @@ from collections.abc import Callable
 from types import MethodType
 from typing import Any
 
-from pyboinc.reuse.keys.object_keys import Dependencies, key_of
+from pyboinc.reuse.keys.object_keys import OWN_PART, Dependencies, key_of
 from pyboinc.reuse.variables.process_settings import settings_of
 from pyboinc.slave.random_streams import Streams
 
@@ -69,7 +69,7 @@ def hash_function(function: Callable[..., object]) -> tuple[dict[str, str], bool
     it.
     """
     dependencies = function_dependencies(function)
-    dependencies.keys.pop("package pyboinc", None)  # upgrading PyBOINC must not invalidate results
+    dependencies.keys.pop(OWN_PART, None)  # stored records lack it
     hashes: dict[str, str] = defaultdict(str)
     # Several parts may have the same display name, so their hashes are concatenated.
     for part, part_hash in sorted(dependencies.keys.items()):

@@ -50,6 +50,10 @@ AUTOMATIC_ATTRIBUTES = frozenset({"__dict__", "__weakref__", "__doc__", "__modul
 CLOCK_READING_KEY = digest(b"a time")
 """The hash of any value that was read from a clock, if the search ignores those."""
 
+OWN_PART = "package pyboinc"
+OWN_HASH = digest(b"any release")
+"""The part that is PyBOINC itself has this fixed hash, so that an upgrade changes no key."""
+
 _IGNORED_CLASS_ATTRIBUTES = AUTOMATIC_ATTRIBUTES | {
     "__annotations__",
     "__annotations_cache__",
@@ -254,7 +258,8 @@ class Dependencies:
             self.modules.add(package)
             if package in sys.modules and package not in sys.stdlib_module_names:
                 self.packages.add(package)
-                self.keys[f"package {package}"] = hash_of_package(package)
+                is_own = package == "pyboinc"
+                self.keys[f"package {package}"] = OWN_HASH if is_own else hash_of_package(package)
             if not is_function or imported_attribute(module, item.__qualname__) is item:
                 return f"{module}:{getattr(item, '__qualname__', '')}"
         if isinstance(item, types.ModuleType):

@@ -449,3 +449,23 @@ def test_call_runs_in_a_process_that_is_named_like_a_worker(tmp_path):
     body = "import multiprocessing as mp; p = mp.current_process(); return p.name, p._identity"
     ran = run(script(tmp_path, body, arguments="range(2)"), "fit.py")
     assert ran.stdout == f"{[('ForkPoolWorker-1', (1,))] * 2}\n"
+
+
+@pytest.mark.slow
+def test_run_on_hosts_says_why_it_recomputes(tmp_path):
+    source = """
+from pyboinc import Pool
+RATE = 2
+
+def scale(number):
+    return RATE * number
+
+if __name__ == "__main__":
+    with Pool(skip_trial=True) as pool:
+        print(pool.map(scale, [1]))
+"""
+    workdir = Workdir(tmp_path, {"fit.py": source})
+    run(workdir, "fit.py")
+    (workdir / "fit.py").write_text(source.replace("= 2", "= 3"))
+    ran = run(workdir, "fit.py")
+    assert "scale() is recomputed: since the last run RATE changed" in ran.stderr

@@ -1,0 +1,74 @@
+"""Keeps the keys of the calls that earlier releases have stored, if those calls use PyBOINC.
+
+A function that saves checkpoints refers to the package ``pyboinc``.  Earlier releases put the hash
+of their own installation into its key, as for any other package.  A job directory keeps using that
+hash, so that its results and checkpoints are still found.  A new one uses ``OWN_HASH``.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+from zipfile import BadZipFile, ZipFile
+
+from pyboinc.executor.function_version import VersionHeader, dependencies_in
+from pyboinc.jobs.jobdir.paths import ARCHIVES_DIRECTORY, PARTS_DIRECTORY
+from pyboinc.reuse.keys.object_keys import OWN_HASH, OWN_PART, Dependencies
+from pyboinc.reuse.keys.package_versions import hash_of_package, is_installed_package
+from pyboinc.slave.calls import FUNCTION_VERSION_FILE
+from pyboinc.utils.filesystem import disk
+
+PACKAGE_FILE_PREFIX = "package-"
+"""Begins the name of a part that has a package's hash; see ``CallPickler``."""
+
+
+def release_hash(state_directory: Path, dependencies: Dependencies) -> bytes:
+    """Return the hash that stands for PyBOINC among the *dependencies* of a function or a call.
+
+    Several releases may have stored results, so a function takes the hash that gives it a digest
+    which is stored already.
+    """
+    stored = _stored_hashes(state_directory)
+    for candidate in dict.fromkeys(stored.values()):
+        dependencies.keys[OWN_PART] = candidate
+        if dependencies.key().hex() in stored:
+            return candidate
+    path = state_directory / PARTS_DIRECTORY / "release"
+    if not path.exists():
+        disk.make_directory(path.parent)
+        newest = next(iter(stored.values()), None) or _unclaimed_hash(path.parent)
+        disk.publish(path, newest or OWN_HASH)
+    return path.read_bytes()
+
+
+@cache  # the archives that this process adds have no further hashes
+def _stored_hashes(state_directory: Path) -> dict[str, bytes]:
+    """Return PyBOINC's hash in each stored function that has one, by its digest, newest first."""
+    hashes: dict[str, bytes] = {}
+    for path in _newest_first(state_directory / ARCHIVES_DIRECTORY, "*.zip"):
+        with suppress(OSError, KeyError, BadZipFile), ZipFile(path) as archive:
+            version = archive.read(FUNCTION_VERSION_FILE).decode()
+            own = bytes.fromhex(dependencies_in(version)[OWN_PART])
+            hashes.setdefault(VersionHeader.of(version).function_digest, own)
+    return hashes
+
+
+def _unclaimed_hash(parts: Path) -> bytes | None:
+    """Return the newest saved hash that is not that of another package.
+
+    No archive lists what only arguments refer to.  Another package's hash would do no harm.
+    """
+    saved = _newest_first(parts, f"{PACKAGE_FILE_PREFIX}*")
+    others = filter(is_installed_package, list(sys.modules)) if saved else ()
+    claimed = {PACKAGE_FILE_PREFIX + hash_of_package(name, portable=True).hex() for name in others}
+    return next((path.read_bytes() for path in saved if path.name not in claimed), None)
+
+
+def _newest_first(directory: Path, pattern: str) -> list[Path]:
+    times = {}
+    for path in directory.glob(pattern):
+        with suppress(FileNotFoundError):
+            times[path] = path.stat().st_mtime_ns
+    return sorted(times, key=times.__getitem__, reverse=True)
