@@ -24,7 +24,15 @@ from subprocess import CompletedProcess
 
 import pytest
 from masters import Workdir
-from released_data import BEFORE_FILES, COMMITS, FIRST, LATER, WITH_LABS, WITH_THREE_POOLS
+from released_data import (
+    BEFORE_FILES,
+    COMMITS,
+    FIRST,
+    LATER,
+    WITH_CHECKPOINTS,
+    WITH_LABS,
+    WITH_THREE_POOLS,
+)
 from released_directory import Released
 from served_masters import serve, stop
 
@@ -217,6 +225,17 @@ def test_results_of_a_finished_pool_are_verified(commit: str, pool: str, tmp_pat
 @pytest.mark.unmeasured
 def test_finished_joblib_calls_are_not_recomputed(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "joblib", tmp_path)
+    assert code_and_stdout(released.run_pool()) == (0, released.printed())
+
+
+@pytest.mark.parametrize("commit", WITH_CHECKPOINTS)
+@pytest.mark.parametrize("name", ["pool_checkpoints", "pool_checkpoints_on_hosts"])
+@pytest.mark.usefixtures("trusted_cache")
+@pytest.mark.unmeasured
+def test_pool_that_saves_checkpoints_is_not_recomputed(
+    commit: str, name: str, tmp_path: Path
+) -> None:
+    released = Released(commit, name, tmp_path)
     assert code_and_stdout(released.run_pool()) == (0, released.printed())
 
 

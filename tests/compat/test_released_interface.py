@@ -24,7 +24,16 @@ from cli_apps import python, run_cli
 from click.core import ParameterSource
 from pyboinc_simulator.checks.registry import read_names
 from released.read_interface import PLAN, simulated_keys, structure
-from released_data import COMMITS, FIRST, WITH_FILES, WITH_LABS, incompatibilities, recorded, unpack
+from released_data import (
+    COMMITS,
+    FIRST,
+    WITH_FILES,
+    WITH_LABS,
+    WITH_SSH,
+    incompatibilities,
+    recorded,
+    unpack,
+)
 from source import ROOT, SUPPORT
 
 from pyboinc import config, errors, load_results
@@ -37,6 +46,10 @@ THIRD_PARTY_BACKEND = SUPPORT / "released/programs/backend"
 
 SETTINGS = {
     "backend": "theirs",
+    "ssh_cores": "2",
+    "slurm_address": "login.example.org",
+    "run_in_place": "true",
+    "debian_mirror": "https://mirror.example.org/debian/",
     "project_dir": "project",
     "app": "other",
     "batch_user": "ada@example.org",
@@ -69,6 +82,10 @@ SETTINGS = {
     "include": "table.csv,*.txt",
     "outputs": "*.csv,plots/",
     "programs": "sh,cat",
+    "optional_programs": "nvidia-smi",
+    "minimal_files": "true",
+    "minimal_packages": "true",
+    "keep_generators": "true",
     "public_hosts": "true",
     "trust_results": "true",
     "skip_trial": "true",
@@ -92,16 +109,21 @@ SETTINGS = {
 LAB = "lab"
 """This setting selects a backend, so it conflicts with ``backend`` and is tested separately."""
 
+LOGINS = {"ssh": "ws1", "slurm": "-c 2"}
+"""So do these, which are given with a value."""
+
 COMMAND_VALUES = {
     "url": "https://lab.example.org/",
     "--add-account": "ada@example.org",
     "--apps": "/",
     "--conda-channel": "https://conda.example.org/forge",
+    "--debian-mirror": "https://mirror.example.org/debian",
     "--hours": "19-7",
     "--output-limit": "1000000",
     "--passphrase-file": __file__,
     "--platform": "x86_64-pc-linux-gnu",
     "--project": "/",
+    "host --project": "https://boinc.example.org/",
     "--public-key": __file__,
     "--public-url": "https://lab.example.org/",
     "--serve": "127.0.0.1:0",
@@ -130,7 +152,8 @@ def has_settings_of_its_own(commit: str) -> bool:
 def settings(request: pytest.FixtureRequest) -> Any:
     """The settings of a release that can be given together."""
     recording = recorded(request.param, "interface.json")
-    return {name: item for name, item in recording["settings"].items() if name != LAB}
+    separate = {LAB, *LOGINS}
+    return {name: item for name, item in recording["settings"].items() if name not in separate}
 
 
 # ---------------------------------------------------------------- settings, and a backend
@@ -223,12 +246,30 @@ def test_lab_setting_chooses_the_lab(commit: str, tmp_path: Path) -> None:
     assert [item.lab for item in loaded] == [True] * 4
 
 
+@pytest.mark.parametrize("commit", WITH_SSH)
+@pytest.mark.parametrize(("name", "value"), LOGINS.items())
+def test_login_setting_chooses_its_backend(
+    commit: str, name: str, value: str, tmp_path: Path
+) -> None:
+    setting = recorded(commit, "interface.json")["settings"][name]
+    (variable,) = setting["variables"]
+    loaded = [
+        config.load(tmp_path, argv=[f"{setting['flag']}={value}"], environ={}),
+        config.load(tmp_path, arguments={name: value}, environ={}),
+        config.load(tmp_path, environ={variable: value}),
+    ]
+    (tmp_path / "pyboinc.toml").write_text(f'{name} = "{value}"\n')
+    loaded.append(config.load(tmp_path, environ={}))
+    assert [(item.backend, bool(getattr(item, name))) for item in loaded] == [("ssh", True)] * 4
+
+
 # ---------------------------------------------------------------- commands
 
 
 def test_commands_accept_their_flags(interface: Any, tmp_path: Path) -> None:
     for name, parameters in (interface["verbs"] | interface.get("subcommands", {})).items():
-        flags = [flag for item in parameters if not item["argument"] for flag in spell_flag(item)]
+        options = (item for item in parameters if not item["argument"])
+        flags = [flag for item in options for flag in spell_flag(name, item)]
         arguments = [item["names"][0] for item in parameters if item["argument"]]
         places = [COMMAND_VALUES.get(item, str(tmp_path)) for item in arguments]
         verb, _, subcommand = name.partition(" ")
@@ -245,9 +286,10 @@ def test_commands_accept_their_flags(interface: Any, tmp_path: Path) -> None:
         assert {sources[spelling] for spelling in wanted} == {ParameterSource.COMMANDLINE}, name
 
 
-def spell_flag(parameter: Mapping[str, Any]) -> Iterable[str]:
+def spell_flag(command: str, parameter: Mapping[str, Any]) -> Iterable[str]:
     """Return a flag of a command in each of its spellings, with a value if it takes one."""
-    value = COMMAND_VALUES.get(parameter["names"][0], "1")
+    flag = parameter["names"][0]
+    value = COMMAND_VALUES.get(f"{command} {flag}") or COMMAND_VALUES.get(flag, "1")
     return [name if parameter["is_flag"] else f"{name}={value}" for name in parameter["names"]]
 
 

@@ -104,7 +104,7 @@ class ReleasedLab:
         self.office_password: str = held["office_password"]
         self.project_url: str = held["project"]
         tasks = {name: Task(**task) for name, task in held["client"].pop("tasks").items()}
-        self.batch_url = next(iter(tasks.values())).files["in"].partition("download/")[0]
+        self.batch_url = next(iter(tasks.values())).files["slave.zip"].partition("download/")[0]
         post = Address(self.project_url, ()).post
         self.client = FakeClient(post=post, cpus=2, tasks=tasks, **held["client"])
         # The status is 503 while the batch is being opened.
@@ -127,8 +127,9 @@ def lab(commit: str, tmp_path: Path) -> Iterator[ReleasedLab]:
 def test_unfinished_batch_finishes(lab: ReleasedLab) -> None:
     held = {task.sequence for task in lab.client.tasks.values()}
     for name, task in lab.client.tasks.items():
-        number = codec.decode(send("GET", task.files["in"], {}).body, codec.Registry({}))
-        lab.client.finish(name, square(number))
+        if url := task.files.get("in"):  # otherwise the client has it in the command line
+            assert codec.decode(send("GET", url, {}).body, codec.Registry({})) == task.sequence
+        lab.client.finish(name, square(task.sequence))
     lab.client.ask(seconds=0.0)
     assert lab.client.reports == []
 

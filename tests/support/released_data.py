@@ -44,6 +44,9 @@ WITH_GPUS = _releases_with("gpus_killed")
 WITH_VALUES = _releases_with("pool_values")
 """The releases that had large values, pickled results, and labs that bring conda packages."""
 
+WITH_CHECKPOINTS = _releases_with("pool_checkpoints")
+"""The releases of which a pool that saves checkpoints is recorded."""
+
 BEFORE_FILES = [commit for commit in COMMITS if commit not in WITH_FILES]
 
 MADE_IN = b"/tmp/pyboinc-released/work"
@@ -119,3 +122,7 @@ def incompatibilities(earlier: Any, now: Any, path: str = "") -> list[str]:
             else []
         )
     return [] if earlier == now else [f"{path}: {now}, was {earlier}"]
+
+
+WITH_SSH = [commit for commit in COMMITS if "ssh" in recorded(commit, "interface.json")["settings"]]
+"""The releases that had ``--ssh`` and ``--slurm``."""

@@ -52,14 +52,15 @@ def client_values(client: Any, project_url: str) -> dict[str, str]:
     """Return the placeholders that a ``FakeClient`` with at least one task can fill in."""
     task = next(iter(client.tasks.values()))
     client.seqno += 1
-    return {
+    # Since 924a661a, a large host gets a small input in the job's command line.
+    download = {"input": task.files["in"]} if "in" in task.files else {}
+    return download | {
         "project": project_url,
         # In a lab that is one project, each batch has a path of its own for its page and files.
-        "batch": task.files["in"].partition("download/")[0],
+        "batch": task.files["slave.zip"].partition("download/")[0],
         "account_key": client.key,
         "scheduler_request": client.request(seconds=0.0).decode(),
         "archive": task.files["slave.zip"],
-        "input": task.files["in"],
         "output_name": task.output,
     }
 

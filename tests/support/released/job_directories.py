@@ -80,6 +80,15 @@ def make(data: Path) -> None:
         return  # f9a1ada7
     done_twice(data, begin_pool("pool_values", "pool_values"), "measure.py")
     killed_pool(data, begin_pool("pool_values_killed", "pool_values"))
+    checkpointing_pools(data)
+
+
+def checkpointing_pools(data: Path) -> None:
+    """A finished pool whose calls save checkpoints, computed here and on hosts."""
+    done_twice(data, begin_pool("pool_checkpoints", "pool_checkpoints"), "measure.py")
+    place = begin_pool("pool_checkpoints_on_hosts", "pool_checkpoints")
+    (place / "pyboinc.toml").write_text('serve = "127.0.0.1:0"\n')
+    done_twice(data, place, "measure.py")
 
 
 def finished(data: Path) -> None:

@@ -26,7 +26,7 @@ from labs import HERE, MASTER, PYBOINC, WORK, python, running, running_lab, wait
 from fake_client import FakeClient, Task
 from hostile_outputs import output_with
 from masters import Workdir
-from released.http_answers import answer_to, file_values, send
+from released.http_answers import file_values, send
 from served_masters import address_of
 
 from pyboinc import codec
@@ -92,7 +92,7 @@ def unfinished_lab(log: Path) -> list[dict[str, Any]]:
     with running_lab(shutil.copytree(lab, WORK / "copy of lab_files", symlinks=True)):
         values = file_values(client, computer.works_for, key)
         wait_until(lambda: send("GET", values["batch"], {}).status != 503)
-        return [each | {"answer": answer_to(each, values)} for each in FILE_REQUESTS]
+        return labs.with_answers(FILE_REQUESTS, values)
 
 
 def served_project() -> list[dict[str, Any]]:
@@ -106,7 +106,7 @@ def served_project() -> list[dict[str, Any]]:
         finish_one(client)
         wait_until(lambda: client.ask() and client.tasks and list(job.glob("*/1_0.out")))
         values = file_values(client, address.url, client.key)
-        return [each | {"answer": answer_to(each, values)} for each in FILE_REQUESTS]
+        return labs.with_answers(FILE_REQUESTS, values)
 
 
 def program(path: Path) -> Path:

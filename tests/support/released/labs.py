@@ -35,6 +35,7 @@ sys.path[:0] = [str(TESTS)]
 
 from fake_client import FakeClient  # noqa: E402  the release's own
 from lab_site import REQUEST, OfficeComputer  # noqa: E402
+from make import sends_environment  # noqa: E402
 from masters import Workdir  # noqa: E402
 from served_masters import Address, address_of, square  # noqa: E402
 
@@ -169,6 +170,8 @@ def prepare_environment() -> None:
     os.environ["PYTHONPATH"] = str(hooks)
     os.environ["XDG_CONFIG_HOME"] = str(WORK / "home")
     os.environ["UV_PYTHON_INSTALL_MIRROR"] = str(WORK / "no mirror")  # computers use their own
+    if sends_environment():  # the recording would have all of the recorder's packages
+        os.environ["PYBOINC_MINIMAL_PACKAGES"] = "1"
 
 
 def unfinished_lab(place: Path) -> list[dict[str, Any]]:
@@ -200,7 +203,13 @@ def unfinished_lab(place: Path) -> list[dict[str, Any]]:
         values = client_values(client, computer.works_for) | keys
         values |= lab_values(computer.lab.url, keys["administrator"])
         values["manager_request"] = manager_request(computer.password)
-        return [each | {"answer": answer_to(each, values)} for each in LAB_REQUESTS]
+        return with_answers(LAB_REQUESTS, values)
+
+
+def with_answers(requests: list[dict[str, Any]], values: dict[str, str]) -> list[dict[str, Any]]:
+    """Send the *requests*, except that for an input which has no URL."""
+    possible = (each for each in requests if each["url"] != "{input}" or "input" in values)
+    return [each | {"answer": answer_to(each, values)} for each in possible]
 
 
 def held_by_others(computer: OfficeComputer, client: FakeClient, keys: dict[str, str]) -> Any:
@@ -227,7 +236,7 @@ def served_project() -> list[dict[str, Any]]:
         wait_until(lambda: client.ask() and client.tasks and list(job.glob("*/1_0.out")))
         values = client_values(client, address.url)
         values |= {"server": address.url.rsplit("/", 2)[0] + "/", "reading_key": client.key}
-        return [each | {"answer": answer_to(each, values)} for each in SERVED_REQUESTS]
+        return with_answers(SERVED_REQUESTS, values)
 
 
 def conversation(place: Path) -> dict[str, list[Any]]:

@@ -51,7 +51,7 @@ def main(commit: str) -> None:
         interface = run(PYTHON, HERE / "read_interface.py", WORK / "failed")
         (data / "interface.json").write_text(interface)
         volunteers_and_projects.make(data)
-        if (SOURCE / "pyboinc/lab/administration.py").exists():
+        if any((SOURCE / "pyboinc/lab").rglob("administration.py")):
             record_labs(data)
     finally:
         run("git", "-C", checkout, "worktree", "remove", "--force", SOURCE)
@@ -76,6 +76,11 @@ def has_gpus() -> bool:
 def has_values() -> bool:
     """Whether the release has large values, pickled results and conda packages: since 8ec9948e."""
     return (SOURCE / "pyboinc/executor/value_store.py").exists()
+
+
+def sends_environment() -> bool:
+    """Whether the release sends a lab all installed packages, as those since 924a661a do."""
+    return "minimal_packages" in (SOURCE / "pyboinc/config/table.py").read_text()
 
 
 def record_labs(data: Path) -> None:
