@@ -81,6 +81,8 @@ class PoolCall:
     """The keyword argument with the generators of its function's closure, if it gets copies."""
     array_bytes: int = 0
     """The size of the large arrays that were saved to files for this call and no earlier one."""
+    owners: Sequence[object] = ()
+    """The objects that must live until it has ended; see ``resource_owners.py``."""
 
     @staticmethod
     def failed(error: BaseException) -> PoolCall:
@@ -88,6 +90,12 @@ class PoolCall:
         call = PoolCall((), b"")
         call.future.set_exception(error)
         return call
+
+    def keep_alive(self, owners: list[object]) -> None:
+        """Refer to the *owners* until the call has ended or is cancelled."""
+        if owners:
+            self.owners = owners
+            self.future.add_done_callback(lambda _: owners.clear())
 
     def content_bytes(self) -> int:
         """Estimate the size of ``content``."""

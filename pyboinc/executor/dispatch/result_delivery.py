@@ -57,10 +57,12 @@ class ResultDelivery:
                 show_messages(CallReport(records=details.log_records), str(self._directory.path))
         if position in output.reports:
             show_messages(output.reports[position], str(self._directory.path))
+        owners = list(call.owners)  # as in Python's pools, they outlive the future's callbacks
         if position in output.exceptions:
             call.future.set_exception(output.exceptions[position])
         else:
             call.future.set_result(output.results[position])
+        del owners
 
     def _warn_of_repeated_update(self, queue: CallQueue, output: JobOutput, position: int) -> None:
         path = self._earlier().changes.record_computed(output, position)

@@ -1,0 +1,77 @@
+"""Finds the objects in a call's arguments that release something when they are collected.
+
+Python's pools keep the arguments until the call has ended, so a ``TemporaryDirectory`` among them
+still exists when a worker uses its copy.  This pool saves large arguments to disk, and lets the
+program free them.  It keeps only the *owners*: the objects with ``__del__`` or another finalizer.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+import weakref
+from collections.abc import Iterable
+from types import FrameType, FunctionType, ModuleType
+from typing import Any
+
+from pyboinc.codec.class_checks import PLAIN_TYPES
+from pyboinc.reuse.keys.array_memory import ArrayMap
+
+_CONTAINER_TYPES = frozenset({tuple, list, dict, set, frozenset})
+_CODE_TYPES = type, FunctionType, ModuleType, FrameType  # these lead to the whole program
+
+_MAX_INSTANCES = 2_000
+"""A value with more is kept whole, because each call's search would take too long."""
+
+
+class OwnerFinder:
+    """Searches the values of one submission, each only once."""
+
+    def __init__(self) -> None:
+        self._owners: dict[int, list[object]] = {}  # by the id of the value
+
+    def owners_in(self, values: Iterable[object]) -> list[object]:
+        owners = []
+        for value in values:
+            if type(value) not in PLAIN_TYPES:
+                if id(value) not in self._owners:
+                    self._owners[id(value)] = _search(value)
+                owners += self._owners[id(value)]
+        return owners
+
+
+def _search(value: object) -> list[object]:
+    array_type = getattr(sys.modules.get("numpy"), "ndarray", ())
+    owners = []
+    seen: dict[int, object] = {}
+    instances = 0
+    level: list[Any] = [value]
+    while level:
+        new = {id(x): x for x in level if type(x) not in PLAIN_TYPES and id(x) not in seen}
+        seen |= new
+        level = []
+        for item in new.values():
+            cls = type(item)  # `isinstance` could run the user's code
+            if cls in _CONTAINER_TYPES:
+                level += gc.get_referents(item)
+            elif issubclass(cls, _CODE_TYPES):
+                continue
+            elif (instances := instances + 1) > _MAX_INSTANCES:
+                return [value]
+            elif _has_finalizer(item):
+                owners.append(item)
+            else:
+                level += gc.get_referents(item)
+                if cls is array_type:  # the garbage collector does not look into it
+                    level += [item.base, *(item.flat if item.dtype.kind == "O" else ())]
+    return owners
+
+
+def _has_finalizer(item: object) -> bool:
+    references = (each for each in weakref.getweakrefs(item) if type(each) is weakref.ref)
+    callbacks = (each.__callback__ for each in references)
+    return hasattr(type(item), "__del__") or any(
+        # The pool itself watches the arrays that it has saved.
+        callback is not None and getattr(callback, "__module__", "") != ArrayMap.__module__
+        for callback in callbacks
+    )

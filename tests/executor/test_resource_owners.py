@@ -1,0 +1,114 @@
+"""A pool keeps the arguments that own a resource until their call has ended, and no others."""
+
+from __future__ import annotations
+
+import sys
+import weakref
+from functools import partial
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+from masters import Workdir
+
+from pyboinc.executor import resource_owners
+from pyboinc.executor.resource_owners import OwnerFinder
+from pyboinc.reuse.keys.array_memory import ArrayMap
+
+
+class Deletes:
+    def __del__(self):
+        pass
+
+
+class Holder:
+    def __init__(self, item):
+        self.item = item
+        self.myself = self
+
+    def __getstate__(self):
+        return {}
+
+    def work(self):
+        pass
+
+
+def with_finalizer():
+    item = np.zeros(3)
+    weakref.finalize(item, int)
+    return item
+
+
+def in_array(item):
+    array = np.empty(1, object)
+    array[0] = item
+    return array
+
+
+@pytest.mark.parametrize("make_owner", [Deletes, with_finalizer])
+@pytest.mark.parametrize(
+    "wrap",
+    [
+        lambda owner: owner,
+        lambda owner: [(1, {"a": owner})],
+        lambda owner: partial(print, end=owner),
+        lambda owner: Holder(owner).work,
+        in_array,
+    ],
+    ids=["itself", "containers", "partial", "method", "array"],
+)
+def test_owner_is_found(make_owner, wrap):
+    owner = make_owner()
+    (found,) = OwnerFinder().owners_in([7, wrap(owner)])
+    assert found is owner
+
+
+def test_data_is_not_kept():
+    array = np.zeros(10)
+    saved = ArrayMap()
+    saved.set(array, "path")
+    assert OwnerFinder().owners_in([array, Holder([array[1:], b"text"]), print, Deletes]) == []
+
+
+def test_value_with_too_many_objects_is_kept_whole(monkeypatch):
+    monkeypatch.setattr(resource_owners, "_MAX_INSTANCES", 2)
+    value = [SimpleNamespace() for _ in range(3)]
+    assert OwnerFinder().owners_in([value]) == [value]
+
+
+SCRIPT = """
+import os, tempfile, threading, weakref
+from pyboinc import ProcessPoolExecutor
+
+class Frames(list):
+    pass
+
+class Clip:
+    def __init__(self):
+        self.scratch = tempfile.TemporaryDirectory()
+        self.frames = Frames()
+
+def has_folder(clip):
+    with open("gate") as gate:
+        return gate.read() and os.path.isdir(clip.scratch.name)
+
+if __name__ == "__main__":
+    os.mkfifo("gate")
+    with ProcessPoolExecutor(1) as pool:
+        clip, gone = Clip(), threading.Event()
+        frames, name = weakref.ref(clip.frames), clip.scratch.name
+        weakref.finalize(clip.scratch, gone.set)
+        future = pool.submit(has_folder, clip)
+        future.add_done_callback(lambda _: print(os.path.isdir(name)))
+        del clip
+        print(frames())
+        with open("gate", "w") as gate:
+            gate.write("open")
+        print(gone.wait(60), future.result())
+"""
+
+
+@pytest.mark.slow
+def test_temporary_directory_of_an_argument_lasts_as_long_as_its_call(tmp_path):
+    ran = Workdir(tmp_path, {"fit.py": SCRIPT}).run(command=[sys.executable, "fit.py"])
+    assert ran.stdout == "None\nTrue\nTrue True\n", ran
