@@ -197,3 +197,25 @@ with pyboinc.Pool() as pool:
     (workdir / "factor.txt").write_text("100")
     run = finish(workdir.start(environ=environ, command=STUDY), 180)
     assert run.stdout == "100\n" and "factor.txt has changed" in run.stderr, run
+
+
+WITH_TEMPORARY_DIRECTORY = """
+import subprocess, tempfile, pyboinc
+
+def shell(command, directory):
+    return subprocess.getoutput(f"cd {directory} && {command}")
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory(dir="/tmp") as scratch, pyboinc.Pool() as pool:
+        open(f"{scratch}/input", "w").close()
+        print(scratch, pool.apply(shell, ["echo works > own; cat own; rm own", scratch]))
+        pool.apply_async(shell, ["cat input", scratch]).wait()
+"""
+
+
+def test_run_stops_when_a_program_needs_the_scripts_temporary_file(shared_with_trials, environ):
+    workdir = Workdir(shared_with_trials / "study", {"study.py": WITH_TEMPORARY_DIRECTORY})
+    run = finish(workdir.start(environ=environ, command=STUDY), 240)
+    scratch, printed = run.stdout.split()
+    assert (run.code, printed) == (2, "works"), run
+    assert f"{scratch}/input is not shared with {HOST_NAME}" in run.stderr

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import mmap
 import secrets
 import time
 from collections.abc import Sequence
+from functools import lru_cache
 from pathlib import Path
 
 from pyboinc.executor.cache.earlier_results import EarlierResults
 from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.dispatch.review_log import ReviewLog
-from pyboinc.executor.in_place import leases, visibility
+from pyboinc.executor.in_place import leases, temporary_paths, visibility
 from pyboinc.executor.in_place.function import InPlaceFunction
 from pyboinc.executor.in_place.permits import Permit, Permits
+from pyboinc.executor.in_place.stand_ins import UnsharedPath
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.program_calls import HostDetails, PoolCall
 from pyboinc.master.batch import MasterBatch
@@ -35,6 +38,12 @@ def _stop_jobs(batch: MasterBatch, sequences: list[int]) -> None:
             )
 
     Permits(batch.directory.path).stop(sequences, on_wait)
+
+
+@lru_cache(maxsize=1 << 14)  # a state is named by its content
+def _contains(state: str, text: bytes) -> bool:
+    with open(state, "rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+        return data.find(text) >= 0
 
 
 def stop_earlier_run(batch: MasterBatch) -> None:
@@ -75,8 +84,14 @@ class InPlaceQueue(CallQueue):
         launch, *states = self._function.save()
         disk.make_directory(self._checkpoints)
         max_output = self._batch.settings.max_output
-        permit = Permit(launch, states, str(self._checkpoints), max_output, self._run)
-        self._permits.grant(sequence, permit, directory.spool.data(directory.spool.call(sequence)))
+        job_input = directory.spool.data(directory.spool.call(sequence))
+
+        def is_named(name: bytes) -> bool:
+            return name in job_input or any(_contains(state, name) for state in states)
+
+        temporary = temporary_paths.list_for_job(str(directory.path), is_named)
+        permit = Permit(launch, states, str(self._checkpoints), max_output, self._run, temporary)
+        self._permits.grant(sequence, permit, job_input)
 
     def end_jobs(self, sequences: Sequence[int]) -> None:
         _stop_jobs(self._batch, list(sequences))
@@ -88,9 +103,11 @@ class InPlaceQueue(CallQueue):
         details = output.records[position].on_host if output.records else None
         if details is None:
             return
+        error = output.exceptions.get(position)
+        if isinstance(error, UnsharedPath):  # a script may ignore a call's exception
+            raise UnsharedPath(f"{self.name}() cannot run in place: {error}")
         self._await_files(details)
         self._warn_of_file_on_host(details)
-        error = output.exceptions.get(position)
         if error is not None and type(error) not in self._shown_exceptions:
             self._shown_exceptions.add(type(error))
             cause = excerpt_line(f"{type(error).__name__}: {error}")

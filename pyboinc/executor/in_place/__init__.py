@@ -15,5 +15,7 @@ The modules are:
     task.py            on a host: the BOINC task, which holds the lease and supervises the worker
     worker.py          on a host: imports the script, and makes the calls
     checkpoints.py     on a host: lets a call resume on any other
+    temporary_paths.py in the program: lists its temporary files, which hosts may lack
+    stand_ins.py       on a host: notices a call that needs one of those
     visibility.py      waits until a network file system shows what a call has written
 """

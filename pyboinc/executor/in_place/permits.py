@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import hmac
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from pyboinc.executor.in_place import leases
 from pyboinc.executor.in_place.visibility import refresh
@@ -32,6 +32,8 @@ class Permit(NamedTuple):
     max_output: int
     run: str
     """Is the same for the jobs of one run."""
+    temporary_paths: Sequence[Sequence[Any]] = []  # as JSON returns it
+    """The fields of each ``TemporaryPath`` of the script's."""
 
 
 class Permits:

@@ -21,6 +21,7 @@ from typing import NamedTuple, NoReturn
 from pyboinc import slave
 from pyboinc.executor.in_place import leases
 from pyboinc.executor.in_place.permits import Permit, Permits
+from pyboinc.executor.in_place.stand_ins import StandInUser
 from pyboinc.executor.local.finished_calls import CallLogs
 from pyboinc.jobs.jobdir.paths import STATE_DIRECTORY, JobPaths
 from pyboinc.slave.boinc_api import Task
@@ -74,7 +75,8 @@ def run() -> None:
     shutil.rmtree(slot, ignore_errors=True)
     slot.mkdir()
     (slot / slave.INPUT).write_bytes(job_input)
-    supervisor = _Supervisor(task, slot, leases.Lease(permits.path_of(sequence), number))
+    lease = leases.Lease(permits.path_of(sequence), number)
+    supervisor = _Supervisor(task, slot, lease, StandInUser(permit.run))
     task.before_exit = supervisor.end
     try:
         call_logs = CallLogs(JobPaths(directory).state)
@@ -119,7 +121,8 @@ def _environment_for(program: dict[str, str]) -> dict[str, str]:
 class _Supervisor:
     """Runs a worker in *slot* for as long as the *lease* is valid."""
 
-    def __init__(self, task: Task, slot: Path, lease: leases.Lease) -> None:
+    def __init__(self, task: Task, slot: Path, lease: leases.Lease, stand_ins: StandInUser) -> None:
+        self._stand_ins = stand_ins
         self._task = task
         self._slot = slot
         self._lease = lease
@@ -130,6 +133,8 @@ class _Supervisor:
     def run(self, permit: Permit, instance: str, call_logs: CallLogs) -> int:
         """Return the worker's exit status, or raise ``LeaseLost``."""
         self._lease.take()
+        if permit.temporary_paths:
+            self._stand_ins.enter()
         worker = self._start_worker(permit, instance)
         log = Path(call_logs.path_for(instance, worker.pid))
         # Any use of the shared disk may hang, so this thread makes none.
@@ -200,6 +205,7 @@ class _Supervisor:
         """Kill whatever the calls have started, and only then let another instance begin."""
         self._has_ended.set()
         processes.kill_children()
+        self._stand_ins.leave()
         self._lease.release()
 
 

@@ -15,7 +15,9 @@ from pyboinc import slave
 from pyboinc.executor.in_place import saved_sources, visibility
 from pyboinc.executor.in_place.checkpoints import ResumableCall
 from pyboinc.executor.in_place.permits import Permit
+from pyboinc.executor.in_place.stand_ins import StandIns
 from pyboinc.executor.in_place.task import WorkerOrder
+from pyboinc.executor.in_place.temporary_paths import TemporaryPath
 from pyboinc.executor.local import job_server
 from pyboinc.executor.local.finished_calls import CallLogWriter
 from pyboinc.executor.local.local_runner import CallOutcome, LocalRunner
@@ -48,6 +50,7 @@ class SavedProgram(NamedTuple):
 class _InPlaceRunner(LocalRunner):
     permit: Permit
     log_records: RecordCollector
+    stand_ins: StandIns
     ends_at: float
 
     logs_last_call = True  # the allocation may end before the client has uploaded the output
@@ -69,6 +72,8 @@ class _InPlaceRunner(LocalRunner):
         self.remove_checkpoint()
         self._call = ResumableCall(job, position, count, self.permit, key, self.process.recorder)
         self._began_at = time.time()
+        with self.process.recorder.paused():
+            self.stand_ins.begin_call()
         slave.set_current(self._call)
 
     def _end_call(
@@ -76,11 +81,17 @@ class _InPlaceRunner(LocalRunner):
     ) -> CallRecord:
         records, dropped = self.log_records.take()
         sys.stderr.write(records_left_out(dropped))
+        with recorder.paused():
+            if error := self.stand_ins.end_call():
+                outcome = CallOutcome.of_error(error)
         record = super()._end_call(recorder, view, outcome)
         root = os.path.dirname(self.state_directory)
         with recorder.paused():
             times = visibility.change_times(os.path.join(root, name) for name in record.writes)
-        return record._replace(on_host=HostDetails(os.uname().nodename, times, records))
+        return record._replace(
+            warnings=(*record.warnings, *self.stand_ins.warnings),
+            on_host=HostDetails(os.uname().nodename, times, records),
+        )
 
     def _must_stop(self, call_log: CallLogWriter) -> bool:
         """A call that would outlast the host is left to another one."""
@@ -123,7 +134,11 @@ def main() -> int:
     runner.log_records = log_records
     runner.ends_at = ends_at
     job_server.redirect_output(slot)  # this discards what the import has printed
+    # After the import, since a directory that the script's top level makes is the host's own.
+    temporary_paths = [TemporaryPath(*each) for each in permit.temporary_paths]
+    runner.stand_ins = StandIns(temporary_paths, permit.run)
     status = runner.run_job(job_server.begin_job(slot, permit.max_output), None, instance)
+    runner.stand_ins.close()
     runner.remove_checkpoint()
     runner.end_process()
     job_server.run_multiprocessing_finalizers()

@@ -88,6 +88,10 @@ class CallOutcome(NamedTuple):
     value: Any
     unhandled_lock: str = ""
 
+    @classmethod
+    def of_error(cls, error: BaseException) -> CallOutcome:
+        return cls("raised", _pickle_exception(error), unhandled_lock(error))
+
 
 @dataclass
 class _ProcessState:
@@ -422,7 +426,7 @@ class LocalRunner:
             return CallOutcome("result", _pickle_result(result))
         except BaseException as error:  # noqa: BLE001  # passed on to the call's future
             self._on_error(error)
-            return CallOutcome("raised", _pickle_exception(error), unhandled_lock(error))
+            return CallOutcome.of_error(error)
 
     def _unpickle_call(self, content: bytes, key: bytes, load: _Loader) -> tuple[Any, Any, Any]:
         """Return a call's function, arguments and keywords, with shared generators reseeded."""

@@ -1,0 +1,264 @@
+"""On a host: lets no call go wrong unnoticed for lack of the script's temporary files.
+
+``/tmp`` is seldom shared.  A host that lacks one of the script's temporary paths gets a *stand-in*
+there: the same directories, and files of the same sizes without their contents.  The kernel reports
+what any process does with it.  A call may use it for files of its own that it removes again.  It
+*needs* the real path if it opens one of the script's files, or leaves a file for the script.
+
+Stand-ins have the sticky bit.  All jobs of a run on one host share them, and the last removes them.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import stat
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from itertools import filterfalse
+from time import sleep
+from typing import Any
+
+from pyboinc import process_hooks
+from pyboinc.errors import ConfigurationError
+from pyboinc.executor.in_place.temporary_paths import DIRECTORY, TemporaryPath
+from pyboinc.jobs.jobdir.locks import is_open_file_at
+from pyboinc.system.inotify import Inotify, InotifyEvent, parse_events
+
+_DIRECTORY_MODE = 0o700 | stat.S_ISVTX
+_FILE_MODE = 0o600 | stat.S_ISVTX
+
+_EVENTS = InotifyEvent.OPEN | InotifyEvent.CREATE | InotifyEvent.MOVED_TO
+_POLL_SECONDS = 0.1
+
+# The bytes of the lock file, of which each has a lock of its own.
+_JOBS = 0
+_CALLS = 1
+
+
+class UnsharedPath(ConfigurationError):
+    """A call has needed a temporary path of the script's that its host lacks."""
+
+
+def _error_for(path: str, problem: str) -> UnsharedPath:
+    return UnsharedPath(
+        f"the script's temporary path {path} is not shared with {os.uname().nodename}, {problem}; "
+        "make such paths on a disk that the hosts share, as by setting TMPDIR to a directory there"
+    )
+
+
+def _is_stand_in(path: str) -> bool:
+    with suppress(OSError):
+        status = os.lstat(path)
+        mode = _DIRECTORY_MODE if stat.S_ISDIR(status.st_mode) else _FILE_MODE
+        return status.st_uid == os.getuid() and status.st_mode & 0o5777 == mode
+    return False
+
+
+def _entries(path: str) -> Iterator[str]:
+    """Yield the entries of a stand-in, children first.  Directories of calls are not entered."""
+    with suppress(OSError):
+        for name in os.listdir(path) if _is_stand_in(path) else ():
+            yield from _entries(os.path.join(path, name))
+    yield path
+
+
+def _remove(path: str) -> None:
+    """Remove a stand-in, unless a call has left something in it."""
+    with suppress(OSError):
+        if _is_stand_in(path):
+            (os.rmdir if os.path.isdir(path) else os.unlink)(path)
+
+
+def _create(path: str, size: int) -> None:
+    with suppress(FileExistsError):
+        if size == DIRECTORY:
+            os.mkdir(path, _DIRECTORY_MODE)
+        else:  # opening it would look like a call's use
+            os.mknod(path, _FILE_MODE | stat.S_IFREG)
+    if size != DIRECTORY and _is_stand_in(path):
+        os.truncate(path, size)
+
+
+class _RunLock:
+    """The locks that the jobs of one *run* share on this host.  They end with their process."""
+
+    def __init__(self, run: str) -> None:
+        self.path = f"/tmp/.pyboinc-{run}.lock"
+        self._descriptor = -1
+
+    def share(self, byte: int) -> None:
+        while True:
+            if self._descriptor < 0:
+                self._descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+            fcntl.lockf(self._descriptor, fcntl.LOCK_SH, 1, byte)
+            if is_open_file_at(self._descriptor, self.path):
+                return
+            self.close()  # the last job has just removed it
+
+    def release(self, byte: int) -> None:
+        fcntl.lockf(self._descriptor, fcntl.LOCK_UN, 1, byte)
+
+    def try_exclusive(self, byte: int) -> bool:
+        try:
+            fcntl.lockf(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, byte)
+        except OSError:
+            return False
+        return True
+
+    def record(self, paths: Sequence[str]) -> None:
+        """Tell the last job which stand-ins there are."""
+        fcntl.fcntl(self._descriptor, fcntl.F_SETFL, os.O_APPEND)
+        os.write(self._descriptor, b"".join(os.fsencode(path) + b"\0" for path in paths))
+
+    def recorded(self) -> list[str]:
+        data = os.pread(self._descriptor, os.fstat(self._descriptor).st_size, 0)
+        return os.fsdecode(data).split("\0")[:-1]
+
+    def close(self) -> None:
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
+        self._descriptor = -1
+
+
+class StandInUser:
+    """Keeps the stand-ins of a *run* for as long as a job's task, which outlives its worker."""
+
+    def __init__(self, run: str) -> None:
+        self._lock = _RunLock(run)
+        self._has_entered = False
+
+    def enter(self) -> None:
+        with suppress(OSError):  # the worker reports it
+            self._lock.share(_JOBS)
+            self._has_entered = True
+
+    def leave(self) -> None:
+        if not self._has_entered:
+            return
+        self._has_entered = False
+        self._lock.release(_JOBS)  # first, or two jobs that end together would both see the other
+        if self._lock.try_exclusive(_JOBS):
+            for top in set(self._lock.recorded()):
+                for path in _entries(top):
+                    _remove(path)
+            with suppress(OSError):
+                os.unlink(self._lock.path)
+        self._lock.close()
+
+
+class StandIns:
+    """Makes and watches the stand-ins for those *paths* that this host lacks, in a job's worker."""
+
+    def __init__(self, paths: Sequence[TemporaryPath], run: str) -> None:
+        self._lock = _RunLock(run)
+        tops = {next(iter(path.sizes)): path for path in paths}
+        self._tops = {
+            top: path for top, path in tops.items() if _is_stand_in(top) or not os.path.lexists(top)
+        }
+        self._watched: dict[int, str] = {}
+        self._own: set[str] = set()
+        self.warnings: list[str] = []
+        """Each continues "calls of f() ..."."""
+        if not all(path.is_complete for path in self._tops.values()):
+            self._warn("there are too many")
+        if self._tops:
+            self._inotify = Inotify()
+            try:
+                self._prepare()
+            except OSError as error:
+                self._warn(str(error))
+                for path in [path for top in self._tops for path in _entries(top)]:
+                    _remove(path)  # unwatched, a file would deliver zeros
+                self.close()
+            process_hooks.subscribe(self._on_mkdir, "os.mkdir")
+
+    def close(self) -> None:
+        if self._tops:
+            self._tops = {}
+            with suppress(OSError):  # the system may have refused it
+                os.close(self._inotify.descriptor)
+            self._lock.close()
+
+    def _warn(self, cause: str) -> None:
+        self.warnings.append(
+            "may need temporary files of the script's that their host lacks, which it cannot check "
+            f"({cause}); if so, set TMPDIR to a directory that the hosts share"
+        )
+
+    def _prepare(self) -> None:
+        self._lock.share(_CALLS)
+        self._lock.record([top for top in self._tops if not os.path.lexists(top)])
+        for top, (_, _, sizes) in self._tops.items():
+            os.makedirs(os.path.dirname(top), 0o700, exist_ok=True)
+            for path in _entries(top):  # the script has removed some since an earlier job began
+                if path not in sizes:
+                    _remove(path)
+            for path, size in sizes.items():
+                with suppress(FileNotFoundError):  # a call is removing its directory
+                    _create(path, size)
+                    if size == DIRECTORY or path == top:
+                        self._watched[self._inotify.add_watch(path, _EVENTS)] = path
+
+    def _on_mkdir(self, _event: str, arguments: tuple[Any, ...]) -> None:
+        """A call that makes a directory of a fixed name expects each host to have its own."""
+        with suppress(OSError, TypeError):
+            path = os.path.join(os.path.abspath(os.fsdecode(arguments[0])), "")
+            for top, each in self._tops.items():
+                if path.startswith(f"{top}/") and not (each.has_random_name or top in self._own):
+                    self._own.add(top)
+                    for file in filter(os.path.isfile, _entries(top)):
+                        _remove(file)
+
+    def begin_call(self) -> None:
+        if self._tops:
+            self._lock.share(_CALLS)
+
+    def end_call(self) -> UnsharedPath | None:
+        """Return an error if a call on this host has needed the script's path."""
+        if not self._tops:
+            return None
+        self._lock.release(_CALLS)
+        opened, created = self._read_events()
+        if read := min(filter(self._is_scripts_file, opened), default=None):
+            return _error_for(read, "where a call has opened it")
+        if left := self._first_left(created):
+            name = os.path.basename(left)
+            return _error_for(os.path.dirname(left), f"where a call has left {name} in it")
+        return None
+
+    def _is_scripts_file(self, path: str) -> bool:
+        sizes = (each.sizes.get(path, DIRECTORY) for each in self._tops.values())
+        return any(size != DIRECTORY for size in sizes)
+
+    def _read_events(self) -> tuple[set[str], set[str]]:
+        """Return the paths that were opened, and those that were created."""
+        opened: set[str] = set()
+        created: set[str] = set()
+        with suppress(BlockingIOError):
+            while data := os.read(self._inotify.descriptor, 1 << 14):
+                for watch, mask, name in parse_events(data):
+                    if mask & InotifyEvent.Q_OVERFLOW:  # anything may have happened
+                        paths = [path for top in self._tops for path in _entries(top)]
+                        opened.update(paths)
+                        created.update(filterfalse(_is_stand_in, paths))
+                    elif not mask & InotifyEvent.IGNORED:
+                        path = os.path.join(self._watched[watch], os.fsdecode(name)).rstrip("/")
+                        if mask & InotifyEvent.OPEN:
+                            opened.add(path)
+                        elif mask & InotifyEvent.MOVED_TO or not _is_stand_in(path):
+                            created.add(path)  # and not by another job, which has newer stand-ins
+        own = tuple(f"{top}/" for top in self._own)
+        exempt = {path for path in opened | created if path.startswith(own)}
+        return opened - exempt, created - exempt
+
+    def _first_left(self, created: Collection[str]) -> str | None:
+        """Another job's call may have made the paths, so wait until they or the calls are gone."""
+        while created:
+            are_calls_over = self._lock.try_exclusive(_CALLS)
+            left = [path for path in created if os.path.lexists(path)]
+            self._lock.release(_CALLS)
+            if are_calls_over or not left:
+                return min(left, default=None)
+            sleep(_POLL_SECONDS)
+        return None

@@ -1,0 +1,128 @@
+"""Lists the temporary files and directories that the script has made, which hosts may lack.
+
+Those are what ``tempfile`` has made, the directories made right in the temporary directory, and the
+private entries there that a job names.
+``stand_ins.py`` describes what a host does with the list.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import tempfile
+from collections.abc import Callable, Container, Iterator
+from contextlib import suppress
+from itertools import islice
+from pathlib import PurePath
+from typing import Any, NamedTuple
+
+from pyboinc import process_hooks
+
+MAX_ENTRIES = 2_000
+_MAX_REMEMBERED = 10_000
+_FEW_PATHS = 10
+_RANDOM_LENGTH = 8
+
+DIRECTORY = -1
+"""The size of a directory in a :class:`TemporaryPath`."""
+
+_made: dict[str, bool] = {}  # whether each path has a random name, oldest first
+
+
+class TemporaryPath(NamedTuple):
+    """A file, or a directory with all that is below it."""
+
+    has_random_name: bool
+    is_complete: bool
+    """If not, further entries or paths may be missing from the list."""
+    sizes: dict[str, int]
+    """The size of each entry by its path, beginning with the top.  Parents precede children."""
+
+
+def _note(event: str, arguments: tuple[Any, ...]) -> None:
+    # The operation itself may be about to fail, and other threads may be here too.
+    with suppress(OSError, TypeError, RuntimeError):
+        path = os.path.abspath(os.fsdecode(arguments[0]))
+        if event != "os.mkdir":
+            _made[path] = True
+        elif os.path.dirname(path) in _usual_directories():
+            _made.setdefault(path, False)
+        if len(_made) > _MAX_REMEMBERED:
+            _made.pop(next(iter(_made)), None)
+
+
+def _usual_directories() -> set[str]:
+    """Unlike ``gettempdir``, this does not fix the script's choice."""
+    chosen = os.fsdecode(tempfile.tempdir or os.environb.get(b"TMPDIR", b""))
+    return {"/tmp", "/var/tmp", "/dev/shm", chosen.rstrip("/")}
+
+
+process_hooks.subscribe(_note, "tempfile.mkdtemp", "tempfile.mkstemp", "os.mkdir")
+
+
+def list_for_job(job_directory: str, is_named: Callable[[bytes], bool]) -> list[TemporaryPath]:
+    """Return the paths that still exist.  *is_named* tells whether the job's data has a name.
+
+    If there are too many, those that it names come first, and then the newest.
+    """
+    made = _made.copy()
+    made |= {path: name.startswith("tmp") for path, name in _unobserved(made, is_named)}
+    # A host may share a directory, and yet have its own temporary directory inside it.
+    roots = job_directory, *filter(None, _usual_directories())
+    existing = {
+        path: None
+        for path in reversed(made)
+        if os.path.lexists(path) and not _is_within(path, job_directory)
+        if not any(_is_within(root, path) for root in roots)
+    }
+    tops = [p for p in existing if existing.keys().isdisjoint(map(str, PurePath(p).parents))]
+    if len(tops) > _FEW_PATHS:
+        tops.sort(key=lambda path: not is_named(os.fsencode(os.path.basename(path))))
+    listed = []
+    room = MAX_ENTRIES
+    for top in tops:
+        if room <= 0:
+            break
+        if sizes := dict(islice(_walk(top), room)):
+            room -= len(sizes)
+            listed.append(TemporaryPath(made[top], room > 0, sizes))
+    return listed
+
+
+def _unobserved(
+    made: Container[str], is_named: Callable[[bytes], bool]
+) -> Iterator[tuple[str, str]]:
+    """Yield the path and name of what another program has made, or the script before this import.
+
+    Like ``tempfile``, ``mktemp`` gives a long name and a private mode.
+    """
+    for directory in _usual_directories():
+        with suppress(OSError), os.scandir(directory) as entries:
+            for entry in entries:
+                is_new = entry.path not in made and len(entry.name) >= _RANDOM_LENGTH
+                if is_new and _is_private(entry) and is_named(os.fsencode(entry.name)):
+                    yield entry.path, entry.name
+
+
+def _is_private(entry: os.DirEntry[str]) -> bool:
+    with suppress(OSError):
+        status = entry.stat(follow_symlinks=False)
+        return status.st_uid == os.getuid() and not status.st_mode & 0o077
+    return False
+
+
+def _is_within(path: str, directory: str) -> bool:
+    return f"{path}/".startswith(os.path.join(directory, ""))
+
+
+def _walk(path: str) -> Iterator[tuple[str, int]]:
+    with suppress(OSError):  # the script has just removed it
+        status = os.lstat(path)
+        if status.st_mode & stat.S_ISVTX:  # it would be mistaken for a stand-in
+            return
+        if not stat.S_ISDIR(status.st_mode):
+            yield path, os.path.getsize(path)
+            return
+        yield path, DIRECTORY
+        for name in os.listdir(path):
+            yield from _walk(os.path.join(path, name))

@@ -1,0 +1,169 @@
+"""What a call may do with the script's temporary paths on a host that lacks them.
+
+The tests list a real directory, and then remove it, so that this computer is such a host.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+import subprocess
+import sys
+import tempfile
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from pyboinc import process_hooks
+from pyboinc.executor.in_place import stand_ins, temporary_paths
+from pyboinc.executor.in_place.stand_ins import StandIns, StandInUser
+
+pytestmark = pytest.mark.linux
+
+
+@pytest.fixture(autouse=True)
+def temporary(tmp_path, monkeypatch):
+    monkeypatch.setattr(temporary_paths, "_made", {})
+    monkeypatch.setattr(temporary_paths, "_usual_directories", lambda: {str(tmp_path)})
+    monkeypatch.setitem(process_hooks._SUBSCRIBERS, "os.mkdir", [temporary_paths._note])
+
+
+@pytest.fixture
+def folder(tmp_path):
+    return fill(Path(tempfile.mkdtemp(dir=tmp_path)))
+
+
+def fill(folder):
+    (folder / "sub").mkdir(parents=True)
+    (folder / "sub/input").write_text("12345")
+    return folder
+
+
+def listed(*named):
+    return temporary_paths.list_for_job("/job", lambda name: os.fsdecode(name) in named)
+
+
+@contextmanager
+def job_without(*removed):
+    """Yield the stand-ins of a job whose first call has begun, and the name of its run."""
+    paths = listed()
+    for path in removed:
+        shutil.rmtree(path) if path.is_dir() else path.unlink()
+    run = secrets.token_hex(8)
+    user = StandInUser(run)
+    user.enter()
+    watcher = StandIns(paths, run)
+    try:
+        watcher.begin_call()
+        yield watcher, run
+    finally:
+        watcher.close()
+        user.leave()
+    assert not os.path.exists(stand_ins._RunLock(run).path)
+
+
+@pytest.mark.parametrize(
+    ("command", "problem"),
+    [
+        ("true", None),
+        ("test $(stat -c %s sub/input) = 5 && test $(ls) = sub", None),
+        ("mkdir own; echo 1 > own/a; cat own/a; rm -r own", None),
+        ("cat sub/input", "sub/input is not shared"),
+        ("echo 1 > sub/input", "where a call has opened it"),
+        ("touch sub/output", "where a call has left output in it"),
+        ("mv sub/input renamed", "where a call has left renamed in it"),
+    ],
+)
+def test_program_that_needs_the_scripts_directory_is_noticed(folder, command, problem):
+    with job_without(folder) as (watcher, _):
+        subprocess.run(command, shell=True, cwd=folder, check=True, capture_output=True)
+        error = watcher.end_call()
+    assert problem in str(error) if problem else error is None
+    assert folder.exists() == command.startswith("touch"), "only what a call has left stays"
+
+
+def test_single_file_has_a_stand_in(tmp_path):
+    descriptor, name = tempfile.mkstemp(dir=tmp_path)
+    os.close(descriptor)
+    with job_without(Path(name)) as (watcher, _):
+        assert watcher.end_call() is None
+        Path(name).write_text("result")
+        assert name in str(watcher.end_call())
+
+
+def test_shared_directory_is_left_alone(folder):
+    with job_without() as (watcher, _):
+        (folder / "output").write_text((folder / "sub/input").read_text())
+        assert watcher.end_call() is None
+    assert (folder / "sub/input").read_text() == "12345"
+
+
+@pytest.mark.parametrize("is_made_by_call", [False, True])
+def test_directory_of_a_fixed_name_is_the_hosts_own_if_a_call_makes_it(tmp_path, is_made_by_call):
+    folder = fill(tmp_path / "scratch")
+    with job_without(folder) as (watcher, _):
+        if is_made_by_call:
+            os.makedirs(folder, exist_ok=True)
+            assert not (folder / "sub/input").exists()
+        (folder / "output").touch()
+        assert (watcher.end_call() is None) == is_made_by_call
+
+
+OTHER_CALL = """
+import fcntl, os, sys
+lock, path = sys.argv[1:]
+fcntl.lockf(os.open(lock, os.O_RDWR), fcntl.LOCK_SH, 1, 1)
+os.mknod(path)
+print(flush=True)
+sys.stdin.read()
+os.remove(path)
+"""
+
+
+def test_file_of_a_call_that_still_runs_is_not_taken_for_a_result(folder, monkeypatch):
+    with job_without(folder) as (watcher, run):
+        command = sys.executable, "-Ic", OTHER_CALL, stand_ins._RunLock(run).path, folder / "a"
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
+            other.stdout.readline()
+            monkeypatch.setattr(stand_ins, "sleep", lambda _: other.stdin.close() or other.wait())
+            assert watcher.end_call() is None
+            assert other.stdin.closed
+
+
+def test_host_says_so_if_it_cannot_check_all_paths(folder, monkeypatch):
+    monkeypatch.setattr(temporary_paths, "MAX_ENTRIES", 2)
+    with job_without() as (watcher, _):
+        assert watcher.warnings == []
+    with job_without(folder) as (watcher, _):
+        assert "there are too many" in watcher.warnings[0]
+
+
+def test_host_says_so_if_the_kernel_refuses_to_watch(folder, monkeypatch):
+    def refuse(*_):
+        raise OSError("no watches")
+
+    monkeypatch.setattr(stand_ins.Inotify, "add_watch", refuse)
+    with job_without(folder) as (watcher, _):
+        assert ("no watches" in watcher.warnings[0], folder.exists()) == (True, False)
+
+
+def test_directory_of_another_program_is_listed_if_the_job_names_it(tmp_path):
+    path = subprocess.check_output(["mktemp", "-dp", tmp_path], text=True).strip()
+    assert listed() == []
+    assert [list(each.sizes) for each in listed(os.path.basename(path))] == [[path]]
+
+
+def test_named_directories_come_first_if_there_are_too_many(tmp_path, monkeypatch):
+    monkeypatch.setattr(temporary_paths, "MAX_ENTRIES", 2)
+    first, *_, last = (tempfile.mkdtemp(dir=tmp_path) for _ in range(20))
+    assert [list(each.sizes) for each in listed(os.path.basename(first))] == [[first], [last]]
+
+
+def test_directory_around_the_temporary_directory_hides_nothing(tmp_path, monkeypatch):
+    outer = tempfile.mkdtemp(dir=tmp_path)
+    os.mkdir(f"{outer}/tmp")
+    monkeypatch.setattr(temporary_paths, "_usual_directories", lambda: {f"{outer}/tmp"})
+    inner = tempfile.mkdtemp(dir=f"{outer}/tmp")
+    assert [list(each.sizes) for each in listed()] == [[inner]]
