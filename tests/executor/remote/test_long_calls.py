@@ -244,6 +244,18 @@ def test_setting_keeps_small_files_here_until_a_call_asks_for_them(tmp_path):
     assert "also takes small files" not in ran.stderr
 
 
+def test_private_small_file_is_sent_only_when_a_call_asks_for_it(tmp_path):
+    body = "return subprocess.getoutput('f=data; cat $f.txt')"
+    files = {"data.txt": "asked for", "api-key.txt": "7", "table.txt": "8"}
+    workdir = project(tmp_path, body, files, [[0]])
+    for path in [workdir / "data.txt", *workdir.path.glob("app_*.py")]:
+        path.chmod(0o600)
+    ran = run(workdir, "fit.py", **NO_TRIAL)
+    assert (ran.stdout, job_count(workdir)) == ("['asked for']\n", 2)
+    (note,) = (line for line in ran.stderr.splitlines() if "also takes small files" in line)
+    assert [name for name in files if name in note] == ["table.txt"]
+
+
 def test_command_gets_the_matches_of_its_glob_and_the_run_names_what_else_it_lacks(tmp_path):
     body = "return subprocess.getoutput('cat parts/*; ls data $COLOUR')"
     workdir = project(tmp_path, body, {"parts/a.txt": "a", "data/b.txt": ""}, [[0]])

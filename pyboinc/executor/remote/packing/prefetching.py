@@ -1,12 +1,18 @@
-"""Chooses the small files that go with an outline, so that no call is sent again for them."""
+"""Chooses the small files that go with an outline, so that no call is sent again for them.
+
+No call has asked for these files.  One that is held back only gets a placeholder, and is sent when
+a call reads it.  So the faintest sign of a secret is enough, unlike in the scan for credentials.
+"""
 
 from __future__ import annotations
 
 import os
+import re
+import stat
 from collections.abc import Container, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import NamedTuple
 
 from pyboinc.errors import ConfigurationError
@@ -27,11 +33,54 @@ _MAX_BYTES_IN_RUN = 25_000_000
 
 _MAX_ENTRIES = 2_000
 
+_SECRET_WORDS = (
+    "secret|passw|passphrase|pgpass|pwd|cred|token|auth(?!or(?![iy]))|cookie|login|bearer|private"
+    "|confiden|netrc|licen[cs]e|wallet|vault|apikey|keyring|keystore|keytab"
+    "|keys?(?![a-z])|(?<![a-z])(pass|pw|pin|dsn|cert|session|webhook)s?(?![a-z])"
+)
+_PRIVATE_NAME_PATTERN = re.compile(
+    rf"{_SECRET_WORDS}|history|\.(ipynb|[rq]md|nb|env|ovpn)([./]|$)", re.IGNORECASE
+)
+_PRIVATE_CONTENT_PATTERN = re.compile(
+    "|".join(
+        [
+            _SECRET_WORDS,
+            '"(cell_type|nbformat)"',  # a notebook under another name
+            r"://[^\s/@]{1,200}@",  # a URL with a login
+            r"^[^:\s]+:([0-9]+|\*):[^:\n]+:[^:\n]+:",  # a line of PostgreSQL's password file
+            r"(?<![a-z0-9])(?=[a-z0-9]{20})[0-9]*[a-z]+[0-9]",  # a random text
+            "[0-9a-f]{8}(-[0-9a-f]{4}){3}",  # a UUID
+        ]
+    ).encode(),
+    re.IGNORECASE | re.MULTILINE,
+)
+_COMPRESSED_BEGINNINGS = b"PK\3\4", b"\x1f\x8b", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd", b"7z\xbc"
+
+
+def may_be_private(name: str, content: bytes) -> bool:
+    """Whether a file's path *name* or its *content* hints at a secret, or cannot be searched."""
+    return bool(
+        _PRIVATE_NAME_PATTERN.search(name)
+        or content.startswith(_COMPRESSED_BEGINNINGS)
+        or _PRIVATE_CONTENT_PATTERN.search(content.replace(b"\0", b""))  # also in UTF-16
+    )
+
+
+def is_hidden_from_others(path: str, top: str) -> bool:
+    """Whether the mode of a file, or of a directory that does not contain *top*, hides it."""
+    real = PurePath(os.path.realpath(path))
+    directories = set(real.parents) - {PurePath(top), *PurePath(top).parents}
+    try:
+        is_reachable = all(os.stat(each).st_mode & stat.S_IXOTH for each in directories)
+        return not (is_reachable and os.stat(real).st_mode & stat.S_IROTH)
+    except OSError:
+        return True
+
 
 class SmallFile(NamedTuple):
     stamp: Stamp
     content: bytes | None
-    """None if it cannot be read, or has a credential.  A call that needs it is told so."""
+    """None if it cannot be read, or may be private.  A call that needs it asks for it."""
 
 
 @dataclass
@@ -60,13 +109,14 @@ class Prefetcher:
             if stamp.size <= room and self.requests.is_allowed(name):
                 is_unchanged = name in known and known[name].stamp == stamp
                 self._files[name] = known[name] if is_unchanged else self._read(name, stamp)
-                room -= stamp.size
+                room -= len(self._files[name].content or b"")
                 if len(self._files) == _MAX_FILES_IN_JOB:
                     break
 
     def _candidates(self, requirements: Requirements) -> Iterator[tuple[str, Stamp]]:
         program = self.program
         directories = self.requests.directories
+        top = os.path.realpath(program.job_directory)
         for entry in islice(directories.walk(directories.for_inputs()), _MAX_ENTRIES):
             name = program.name_of(entry.path)
             stamp = Stamp.of(entry.path, follow_symlinks=True)
@@ -79,16 +129,21 @@ class Prefetcher:
                 # A host would return a declared output as if a call had written it.
                 and not matches_outputs(entry.path, program.output_roots, requirements.outputs)
                 and self.requests.is_available(entry, requirements)
+                and not is_hidden_from_others(entry.path, top)
             ):
                 yield name, stamp
 
     def _read(self, name: str, stamp: Stamp) -> SmallFile:
+        path = self.program.path_for(name)
         try:
-            content = read_to_send(Path(self.program.path_for(name)))
+            content = read_to_send(Path(path))
         except ConfigurationError:
             return SmallFile(stamp, None)
-        has_credential = any(CredentialSearch().in_file(name, content))
-        return SmallFile(stamp, None if has_credential else content)
+        names = f"{name}/{os.path.basename(os.path.realpath(path))}"  # a link counts by both
+        is_private = may_be_private(names, content) or any(
+            CredentialSearch().in_file(name, content)
+        )
+        return SmallFile(stamp, None if is_private else content)
 
     def _is_current(self, name: str) -> bool:
         path = self.program.path_for(name)
