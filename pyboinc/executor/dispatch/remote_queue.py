@@ -217,6 +217,7 @@ class RemoteCallQueue(CallQueue):
         if logged is CallVerdict.ACCEPT or not (
             logged or _needs_review(job, output, position, is_cached)
         ):
+            self._failures.known.has_sound_result |= has_result
             return CallVerdict.HOLD if awaits_trial else CallVerdict.ACCEPT
         requirements = job.requirements_given([output.report(position)])
         returned = ReturnedCall(call, requirements, output, position, job.outline)
@@ -238,6 +239,7 @@ class RemoteCallQueue(CallQueue):
         elif verdict is CallVerdict.ACCEPT and returned.error is None:
             for_next_run = CallVerdict.RESEND if self._failures.has_failed(returned) else verdict
             self._log.set_verdict(sequence, position, for_next_run)
+            self._failures.known.has_sound_result |= for_next_run is verdict
         return verdict
 
     def _verdict_on(self, returned: ReturnedCall, awaits_trial: bool) -> CallVerdict:

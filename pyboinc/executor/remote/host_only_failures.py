@@ -52,6 +52,8 @@ from pyboinc.worker.host_view import is_users_own_path
 FAR_SOONER = 4
 """A call that ends so many times sooner on a host than in a trial may have given up."""
 
+_FAILURES = Recurrence.HOST_ONLY, Recurrence.PREMATURE
+
 _MAX_TRIALS = 3
 _MAX_EXCEPTIONS_SHOWN = 10
 
@@ -68,6 +70,8 @@ class KnownSymptoms:
     first_alike: dict[str, RemoteCall] = field(default_factory=dict)
     """A second call must confirm that one.  The first of ``range(n)`` often gives 0 in any case."""
     tried: set[str] = field(default_factory=set)
+    has_sound_result: bool = False
+    """Whether a call has returned a result to which nothing was objected."""
 
 
 class _Case(NamedTuple):
@@ -89,6 +93,7 @@ class HostOnlyFailures:
     show: Callable[[str], None]
     raised: CallExceptions = field(default_factory=CallExceptions, init=False)
     _cases: dict[str, _Case] = field(default_factory=dict, init=False)  # those without a verdict
+    _conditions: dict[str, Callable[[], bool]] = field(default_factory=dict, init=False)
     _running: tuple[_Case, BackgroundTask[SymptomVerdict]] | None = field(default=None, init=False)
 
     def __post_init__(self) -> None:
@@ -116,7 +121,7 @@ class HostOnlyFailures:
     def has_failed(self, returned: ReturnedCall) -> bool:
         """Whether an accepted call has a symptom that has proved to be a host-only failure."""
         verdicts = (self.known.verdicts.get(each.identity) for each in self._symptoms_of(returned))
-        return any(verdict and verdict.recurrence is Recurrence.HOST_ONLY for verdict in verdicts)
+        return any(verdict and verdict.recurrence in _FAILURES for verdict in verdicts)
 
     def _symptoms_of(self, returned: ReturnedCall, job: Job | None = None) -> list[Symptom]:
         if self.comparer.hosts.are_simulated or returned.call.is_spot_check:
@@ -197,7 +202,7 @@ class HostOnlyFailures:
             self.known.first_alike[identity] = case.returned.call
             return
         self.known.verdicts[identity] = verdict
-        if verdict.recurrence is Recurrence.HOST_ONLY:
+        if verdict.recurrence in _FAILURES:
             self.show(Alert(str(self._error_for(case))))
         self._act_on(case)
 
@@ -206,9 +211,10 @@ class HostOnlyFailures:
         kind = case.symptom.kind
         has_raised = kind == RAISED
         doubt = ""
-        if recurrence is Recurrence.HOST_ONLY:
-            condition = [self.raised.are_overlooked] if has_raised else []
-            note_unnoticed(case.returned.call.future, self._error_for(case), *condition)
+        if recurrence in _FAILURES:
+            new_condition = partial(self._decides_exit_code, recurrence, has_raised)
+            condition = self._conditions.setdefault(case.symptom.identity, new_condition)
+            note_unnoticed(case.returned.call.future, self._error_for(case), condition)
             if kind == ENDED:  # only the tried calls can show that symptom
                 doubt = notes.OTHERS_MAY_HAVE_GIVEN_UP
         elif recurrence is Recurrence.UNKNOWN:
@@ -219,6 +225,11 @@ class HostOnlyFailures:
         elif doubt:
             for warning in self.comparer.reports.store(case.archive, {Doubt.SYMPTOM: doubt}):
                 self.show(warning)
+
+    def _decides_exit_code(self, recurrence: Recurrence, has_raised: bool) -> bool:
+        # Chance may end some calls early, but hardly all.
+        may_be_chance = recurrence is Recurrence.PREMATURE and self.known.has_sound_result
+        return not may_be_chance and (not has_raised or self.raised.are_overlooked())
 
     def _error_for(self, case: _Case) -> SlaveError:
         index = case.job.index if case.job else None

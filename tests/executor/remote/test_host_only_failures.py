@@ -115,6 +115,32 @@ def test_call_that_hides_its_failure_on_a_host_is_found_out(tmp_path, body, symp
     assert f"{FAULT}{symptom}" in run(workdir, "fit.py", code=None).stderr
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("failure", "success"),
+    [
+        ("return logging.error('diverged')", "return os.urandom(8)"),
+        ("raise ArithmeticError", "Path(f'{number}.bin').write_bytes(os.urandom(8))"),
+    ],
+    ids=["logs", "raises"],
+)
+def test_failure_of_a_call_whose_local_runs_differ_may_be_chance(tmp_path, failure, success):
+    ran = run_to_exit(script(tmp_path, f"if number and lacks_something(): {failure}\n{success}"))
+    assert (ran.returncode, FAULT in ran.stderr) == (0, False), ran.stderr
+    assert "since it does not end in the same way each time" in ran.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("numbers", "code"), [((0, 1), 0), ((1,), 1)])
+def test_call_too_slow_to_compare_fails_the_run_only_if_none_succeeds(tmp_path, numbers, code):
+    body = "if number: logging.error('no data') if lacks_something() else time.sleep(600)"
+    top = "from importlib import import_module"
+    launcher = "import_module('pyboinc.executor.remote.trials.launcher')"
+    tuning = f"symptom_trials.MIN_SECONDS = {launcher}.MAX_TRIAL_SECONDS = 1"
+    ran = run_to_exit(script(tmp_path, body, numbers=numbers, tuning=tuning, top=top))
+    assert (ran.returncode, FAULT in ran.stderr) == (code, True), ran.stderr
+
+
 def script_with_unshared_disk(tmp_path, body, **options):
     """Its ``{disk}`` depends on the working directory, so only this computer has its file."""
     (tmp_path / "disk").symlink_to("/proc/self/cwd/.disk")

@@ -8,20 +8,22 @@ On this computer, the call                                             The sympt
 or another has had the same symptom, at the same line                  is harmless
 cannot run, or finds its own files of the host in its way              is unknown
 is still running, and the host's has only ended or lacked a path       is unknown
-is still running, after five times its time on the host                is host-only
+is still running, after five times its time on the host                is premature
 is still running, after less than that                                 is unknown
-has ended, and the host's has raised                                   is host-only
 has ended, and has left the same result, files and printed output      is alike
-has ended otherwise                                                    is host-only
+has ended otherwise, and a second run has ended in the same way        is host-only
+has ended otherwise, and a second run in yet another way               is unknown
 =====================================================================  ============
 
-What varies between two local runs, such as a time in a result, is not compared.
+What varies between two local runs, such as a time in a result, is not compared.  A call whose runs
+vary may go wrong by chance on any computer, so its symptom is never host-only.
 """
 
 from __future__ import annotations
 
 import math
 from enum import Enum, auto
+from functools import partial
 from typing import NamedTuple
 
 from pyboinc.codec.agreement import close_to
@@ -32,6 +34,7 @@ from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.comparison import CallComparer
 from pyboinc.executor.remote.trials.launcher import OutOfMemory, Trial, TrialPair, time_limit
 from pyboinc.slave.calls.observers.symptoms import ENDED, LACKED_PATH, RAISED, Symptom
+from pyboinc.slave.files_left import is_log_file
 from pyboinc.slave.host_paths import restore
 from pyboinc.utils.messages.formatting import span_text
 
@@ -53,6 +56,8 @@ class Recurrence(Enum):
     ALIKE = auto()
     """It has done no harm to this call."""
     HOST_ONLY = auto()
+    PREMATURE = auto()
+    """The host's call has ended far too soon.  No local runs have ruled out chance."""
     UNKNOWN = auto()
 
 
@@ -65,6 +70,7 @@ class SymptomVerdict(NamedTuple):
 HARMLESS = SymptomVerdict(Recurrence.HARMLESS)
 _ALIKE = SymptomVerdict(Recurrence.ALIKE)
 _HOST_ONLY = SymptomVerdict(Recurrence.HOST_ONLY)
+_VARIES = SymptomVerdict(Recurrence.UNKNOWN, "it does not end in the same way each time")
 
 
 def unknown(reason: str) -> SymptomVerdict:
@@ -101,7 +107,7 @@ def try_symptom(comparer: CallComparer, returned: ReturnedCall, symptom: Symptom
                 return unknown("its files are here already")
             if local.was_cut_short:
                 if seconds >= needed and symptom.kind not in (ENDED, LACKED_PATH):
-                    return _HOST_ONLY
+                    return SymptomVerdict(Recurrence.PREMATURE)
                 return unknown(f"it takes over {span_text(seconds)}")
             return _judge_ended(comparer, returned, symptom, local)
     except (ConfigurationError, EncodeError, OutOfMemory):
@@ -119,20 +125,41 @@ def _is_in_own_way(comparer: CallComparer, returned: ReturnedCall, local: Trial)
 def _judge_ended(
     comparer: CallComparer, returned: ReturnedCall, symptom: Symptom, local: Trial
 ) -> SymptomVerdict:
-    if symptom.kind == RAISED:
-        return _HOST_ONLY
-    if local.output.exceptions:
+    has_raised = symptom.kind == RAISED
+    if local.output.exceptions and not has_raised:
         return unknown(f"it raises {type(local.output.exceptions[0]).__name__} here")
     if symptom.kind == ENDED and local.seconds < _CERTAINLY_SOONER * (symptom.seconds or 0):
         return HARMLESS
-    if not _has_left_otherwise(comparer, returned, local, local):
+    if not (has_raised or _has_left_otherwise(comparer, returned, local, local)):
         return _ALIKE
     again = comparer.run_for_symptom(returned.call, symptom.identity)
     if symptom.identity in again.symptoms:
         return HARMLESS
-    if again.was_cut_short or not again.has_only_results:
-        return unknown("it does not end in the same way each time")
-    return _HOST_ONLY if _has_left_otherwise(comparer, returned, local, again) else _ALIKE
+    if again.was_cut_short or not again.output.results:
+        return _VARIES
+    if not has_raised and again.output.exceptions:
+        return _VARIES
+    if not (has_raised or _has_left_otherwise(comparer, returned, local, again)):
+        return _ALIKE
+    return _HOST_ONLY if _do_agree(comparer, returned, local, again) else _VARIES
+
+
+def _do_agree(comparer: CallComparer, returned: ReturnedCall, local: Trial, again: Trial) -> bool:
+    """Whether two local runs leave the same result and files, or without those print the same."""
+    if TrialPair("", local, again).describe_difference() is not None:
+        return False
+    written = partial(trial_files.written_locally, comparer.function, returned.requirements)
+    files, other_files = (
+        {path: digest for path, digest in written(trial).items() if not is_log_file(path)}
+        for trial in (local, again)
+    )
+    if files or other_files or local.output.results[0] is not None:
+        return files == other_files
+    return _printed_by(local) == _printed_by(again)
+
+
+def _printed_by(trial: Trial) -> str:
+    return trial.output.records[0].printed[0] if trial.output.records else ""
 
 
 def _has_left_otherwise(
@@ -149,9 +176,8 @@ def _has_left_otherwise(
     if (here is None) != (result is None):
         return True
     if here is None:
-        printed = local.output.records[0].printed[0]
         there = restore(returned.report.stdout, comparer.program.job_directory)
-        return not files and printed == again.output.records[0].printed[0] != there
+        return not files and _printed_by(local) == _printed_by(again) != there
     is_repeatable = TrialPair("", local, again).describe_difference() is None
     return (
         is_repeatable and trials.describe_difference() is not None and not _are_close(here, result)
