@@ -25,7 +25,7 @@ from pyboinc.server.clients.client_copy import ClientCopy
 from pyboinc.server.clients.lent_allocation import AllocationReport, LentAllocation, RunOrder, Stage
 from pyboinc.server.clients.lent_hosts import NONE_USABLE, Lending, remove_directory
 from pyboinc.server.clients.logins import Logins
-from pyboinc.server.clients.project_login import ProjectLogin, check_key
+from pyboinc.server.clients.project_login import ProjectLogin, UnknownServer, check_key
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import printable_line
 from pyboinc.utils.messages.log import say
@@ -127,6 +127,8 @@ def _work_for_run(path: Path) -> None:
     try:
         try:
             check_key(login)
+        except UnknownServer:
+            raise
         except BackendError:
             host, port = login.address
             raise BackendError(

@@ -39,8 +39,17 @@ class AccountKeys:
     def __init__(self, secret_file: Path, office_password: Callable[[], str]) -> None:
         self._sign = TransferSecret(secret_file).input_token  # a keyed hash of any string
         self._office_password = office_password
+        self.of_run = ""
+        """In a private lab, the only valid key."""
+
+    def begin_run(self) -> str:
+        """Accept only a new key from now on, which ends with this process; return it."""
+        self.of_run = secrets.token_hex(16)
+        return self.of_run
 
     def current(self) -> str:
+        if self.of_run:
+            return self.of_run
         return self._key(self._sign(f"password {self._office_password()}")[:8])
 
     def for_member(self, invitation: str) -> str:
@@ -55,7 +64,7 @@ class AccountKeys:
         return same_secret(key, self.current())
 
     def is_valid(self, key: str) -> bool:
-        return same_secret(key, self._key(key.partition("_")[0]))
+        return same_secret(key, self.of_run or self._key(key.partition("_")[0]))
 
     def _key(self, generation: str) -> str:
         return f"{generation}_{self._sign(f'account {generation}')}"

@@ -166,9 +166,7 @@ class PrivateLab:
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGTERM, self._stop)
         loop.add_reader(sys.stdin, self._read_wishes)
-        project = f"{lab.project.name}/"
-        key = lab.project.account_keys.current()
-        login = ProjectLogin(_URL + project, key, lab.address.local_url + project)
+        login = self._new_login()
         order = self._order
         lending = Lending(login, order.max_cores, order.debian_mirror, _report, self._build_for)
         try:
@@ -182,6 +180,19 @@ class PrivateLab:
         finally:
             disk.remove(self._paths.access)
             disk.remove_tree(self._paths.start)  # it has the user's environment
+
+    def _new_login(self) -> ProjectLogin:
+        project = self._lab.project
+        url = f"{_URL}{project.name}/"
+        # Earlier releases sent the lasting key.  It still names the directory with a host's cache.
+        directory = ProjectLogin(url, project.account_keys.current()).directory
+        return ProjectLogin(
+            url,
+            project.account_keys.begin_run(),
+            local_url=f"{self._lab.address.local_url}{project.name}/",
+            signing_key=project.software.code_sign_key.public,
+            lasting_directory=directory,
+        )
 
     def _publish_access(self) -> None:
         keys = self._lab.keys

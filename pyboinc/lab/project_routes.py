@@ -27,6 +27,7 @@ from pyboinc.lab.hosted_batch import Hosting
 from pyboinc.lab.lab_urls import LabUrls
 from pyboinc.lab.members.access_keys import KeyOwner
 from pyboinc.lab.scheduler import LabScheduler
+from pyboinc.server.clients import server_proof
 from pyboinc.server.scheduler.protocol.scheduler_reply import SchedulerReply
 from pyboinc.server.scheduler.protocol.scheduler_request import SchedulerRequest
 from pyboinc.server.scheduler.served_project import FilePart
@@ -120,7 +121,11 @@ class ProjectRoutes:
             f"<!--\n<scheduler>{project}cgi</scheduler>\n-->\n"
             f'<p>This is the BOINC project of <a href="{lab}">a PyBOINC lab</a>.</p>\n'
         )
-        return web.Response(text=text, content_type="text/html")
+        response = web.Response(text=text, content_type="text/html")
+        challenge = request.headers.get(server_proof.CHALLENGE_HEADER)
+        if challenge and (key := self._project.account_keys.of_run):
+            response.headers[server_proof.PROOF_HEADER] = server_proof.proof_for(challenge, key)
+        return response
 
     def _empty_reply(self, request: web.Request) -> SchedulerReply:
         return SchedulerReply(self._project_url(request), _PROJECT_NAME)

@@ -99,7 +99,9 @@ def test_script_survives_a_cut_connection_a_killed_client_and_its_own_kill(tmp_p
     os.kill(client, signal.SIGKILL)
     until(lambda: started(host) == ["0", "1", "1"], seconds=120)
 
-    os.kill(first.pid, signal.SIGKILL)
+    (account,) = host.place.glob("project-*/account_*.xml")
+    first_account = account.read_text()
+    os.killpg(first.pid, signal.SIGKILL)
     killed = finish(first)
     assert "unknown: not used: " in killed.stderr, killed
     assert "ws1: working, with 1 core" in killed.stderr and "ws1: working again" in killed.stderr
@@ -114,6 +116,8 @@ def test_script_survives_a_cut_connection_a_killed_client_and_its_own_kill(tmp_p
     lines = [f"{number} {HOST_NAME} 19" for number in range(3)]
     assert (last.code, last.stdout.splitlines()) == (0, lines), last
     assert "copying" not in last.stderr and started(host).count("0") == 1
+    assert account.read_text() != first_account, "each run has its own key, in the same directory"
+    assert "signing key" not in client_log(host).lower()
     until(lambda: not host.processes())
     workdir.wait_for_processes()
 

@@ -83,7 +83,6 @@ class _LabProcess:
     def __init__(self, order: LabOrder, token: str) -> None:
         self.order = order
         self.parent = os.getpid()
-        # It stays in this session, so that ssh can prompt on the terminal.
         arguments = json.dumps(order), token, str(self.parent)
         self._process = subprocess.Popen(
             [sys.executable, "-P", "-m", "pyboinc.lab.private_lab", *arguments],
@@ -92,6 +91,9 @@ class _LabProcess:
             stderr=subprocess.STDOUT,
             env=processes.environment(),
             bufsize=0,
+            # It cancels the allocations even if the script's whole process group is killed.  With
+            # ssh, it has to stay in this session, so that ssh can prompt on the terminal.
+            start_new_session=bool(order.slurm),
         )
         self.last_wish = LabWish.SERVE
         self.is_in_place = False

@@ -11,6 +11,7 @@ The modules are:
 
     lent_hosts.py        starts each client, and keeps it connected
     project_login.py     their project, and the goodbye
+    server_proof.py      how a private lab proves that it is that project
     logins.py            the ssh commands
     host_shell.py        a shell on this computer or, through ssh, on another
     host.sh              what runs in that shell, and supervises the client

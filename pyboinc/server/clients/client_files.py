@@ -81,7 +81,7 @@ _STATE = """\
     <resource_share>100</resource_share>
     <sched_rpc_pending>6</sched_rpc_pending>
     <scheduler_url>{url}cgi</scheduler_url>
-</project>
+{signing_key}</project>
 {known_files}</client_state>
 """
 """Pretends that the client has already fetched the project's page, which saves a few seconds.
@@ -121,15 +121,24 @@ def preferences_file(checkpoint_seconds: int, disk_gigabytes: int, memory: float
 
 
 def attachment_files(
-    url: str, key: str, version: ClientVersion | None, known_files: str = ""
+    url: str, key: str, version: ClientVersion | None, known_files: str = "", signing_key: str = ""
 ) -> dict[str, str]:
     """Return the files, by name, that attach a new client to the project at *url*.
 
-    *known_files* are the elements that describe the downloads which it has already.
+    *known_files* are the elements that describe the downloads which it has already.  With a
+    *signing_key*, it runs only the app versions that this key has signed.
     """
-    # The name of the account file contains the URL, escaped as a BOINC client would do it.
-    escaped_url = re.sub(r"[^A-Za-z0-9.\-_]", "_", url.partition("://")[2]).rstrip("_")
-    files = {f"account_{escaped_url}.xml": _ACCOUNT.format(url=url, key=key)}
+    files = account_file(url, key)
     if version is not None:
-        files[STATE_FILE] = _STATE.format(*version, url=url, known_files=known_files)
+        element = signing_key and f"<code_sign_key>\n{signing_key}</code_sign_key>\n"
+        files[STATE_FILE] = _STATE.format(
+            *version, url=url, known_files=known_files, signing_key=element
+        )
     return files
+
+
+def account_file(url: str, key: str) -> dict[str, str]:
+    """Return the file, by name, from which a client reads its *key* whenever it starts."""
+    # The name contains the URL, escaped as a BOINC client would do it.
+    escaped_url = re.sub(r"[^A-Za-z0-9.\-_]", "_", url.partition("://")[2]).rstrip("_")
+    return {f"account_{escaped_url}.xml": _ACCOUNT.format(url=url, key=key)}

@@ -123,7 +123,14 @@ enter() {
             fail "$place has only $((free / 1000)) MB free; free some space, or set XDG_CACHE_HOME there"
         check mkdir "$data"
     fi
-    if [ -s "$data/client_state.xml" ]; then answer ok used; else answer ok new; fi
+    if [ ! -s "$data/client_state.xml" ]; then
+        answer ok new
+    else
+        case $(cat "$data/client_state.xml") in
+            *"<code_sign_key>"*) answer ok used ;;
+            *) answer ok keyless ;;
+        esac
+    fi
 }
 
 # use_copy NAME: runs that copy in place of the computer's own client.

@@ -34,6 +34,9 @@ _NO_ERROR = re.compile(
 )
 """What ssh reports of a connection that works.  This only decides which line is quoted."""
 
+_GUARD = r"read -r _ || { printf '\nstop\n'; exec sleep 5 > /dev/null; }"
+"""Stops the client if this process is killed, which a host would take for a lost connection."""
+
 
 class HostUnusable(BackendError):
     """A computer cannot be lent; the message does not name it."""
@@ -55,6 +58,7 @@ class HostShell:
     def __init__(self, process: asyncio.subprocess.Process, errors: IO[bytes]) -> None:
         assert process.stdin is not None and process.stdout is not None
         self._process = process
+        self._guard: subprocess.Popen[bytes] | None = None
         self._input = process.stdin
         self._output = process.stdout
         self._errors = errors
@@ -93,10 +97,27 @@ class HostShell:
                 f"marker={shell._marker} copy= limit=\n{functions}answer ok\n".encode()
             )
             await shell._read_answer(seconds)
+            shell._start_guard()
         except BaseException:
             await shell.close(seconds=0)
             raise
         return shell
+
+    def _start_guard(self) -> None:
+        """The guard is outside the script's process group, and waits for its input to end."""
+        transport: Any = self._process._transport  # type: ignore[attr-defined]
+        to_shell, from_shell = (
+            transport.get_pipe_transport(number).get_extra_info("pipe") for number in (0, 1)
+        )
+        with suppress(ValueError):  # the pipes are closed, which the next call finds out
+            self._guard = subprocess.Popen(
+                ["/bin/sh", "-c", _GUARD],
+                stdin=subprocess.PIPE,
+                stdout=to_shell,
+                stderr=subprocess.DEVNULL,
+                pass_fds=[from_shell.fileno()],  # or an unread answer would end the shell first
+                start_new_session=True,
+            )
 
     async def call(self, function: str, *arguments: object, count: int = 0) -> list[str]:
         """Call a *function* of the shell, and return the *count* fields of its answer."""
@@ -165,6 +186,10 @@ class HostShell:
 
     async def close(self, seconds: float = 2.0) -> None:
         """End the shell's input, and its process if that takes more than *seconds*."""
+        if self._guard is not None:
+            self._guard.kill()
+            self._guard.communicate()
+            self._guard = None
         self._input.close()
         for end in self._process.terminate, self._process.kill:
             with suppress(TimeoutError):

@@ -105,7 +105,7 @@ class Lending:
         self.may_start = asyncio.Event()
         """Clear it to make the clients wait after the login."""
         self.may_start.set()
-        self.gate = tunnel_gate.TunnelGate(self.project.address)
+        self.gate = tunnel_gate.TunnelGate(self.project)
         self.logins = Logins()
         self._copies: dict[str, asyncio.Task[ClientCopy]] = {}
 
@@ -267,7 +267,8 @@ class LentHost:
             await shell.call("use_seat", lending.seat)
         port = shell.tunnel_port(lending.gate.port) if self._ssh_name else lending.gate.port
         is_running = await shell.call("claim", self._owner, count=1) == ["running"]
-        is_new = await shell.call("enter", project.directory, count=1) == ["new"]
+        (state,) = await shell.call("enter", project.directory, count=1)
+        is_new = state == "new" or (state == "keyless" and bool(project.signing_key))
         if not facts.own_client:
             await self._provide_client(shell, facts.machine)
         (version_text,) = await shell.call("client_version", count=1)
@@ -281,9 +282,10 @@ class LentHost:
                 else _preferences()
             )
             files["gui_rpc_auth.cfg"] = secrets.token_hex(16)
+            files |= client_files.account_file(project.url, project.key)
             if is_new:
                 files |= client_files.attachment_files(
-                    project.url, project.key, version, lending.known_files
+                    project.url, project.key, version, lending.known_files, project.signing_key
                 )
         for name, text in files.items():
             await shell.call("put", name, text)

@@ -3,6 +3,8 @@
 Every user of a host can connect to its end of the ssh tunnel, so the gate asks for a password.
 It leads only to its one server, whatever a request names.  Since a client knows the tunnel as its
 proxy, the tunnel's port may change while the project keeps its URL.
+
+A private lab has to prove itself on each connection, because an allocation's gate may outlive it.
 """
 
 from __future__ import annotations
@@ -14,6 +16,10 @@ from base64 import b64encode
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, suppress
 from hashlib import sha256
+from urllib.parse import urlsplit
+
+from pyboinc.server.clients import server_proof
+from pyboinc.server.clients.project_login import ProjectLogin
 
 USER = "pyboinc"
 
@@ -23,6 +29,7 @@ _MAX_STRANGERS = 256
 """The most connections that have yet to show a password; further ones push the oldest out."""
 
 _CREDENTIALS = re.compile(rb"\r\nProxy-Authorization: Basic (\S+)(?=\r\n)", re.IGNORECASE)
+_PROOF = re.compile(rb"\r\n%b: ([0-9a-f]+)" % server_proof.PROOF_HEADER.encode(), re.IGNORECASE)
 _REFUSAL = (
     b"HTTP/1.1 407 Proxy Authentication Required\r\n"
     b'Proxy-Authenticate: Basic realm="pyboinc"\r\nContent-Length: 0\r\nConnection: close\r\n\r\n'
@@ -30,10 +37,10 @@ _REFUSAL = (
 
 
 class TunnelGate:
-    """Relays connections to the server at *address*, a host and a port."""
+    """Relays connections to the server of *project*."""
 
-    def __init__(self, address: tuple[str, int]) -> None:
-        self._address = address
+    def __init__(self, project: ProjectLogin) -> None:
+        self._project = project
         self._listeners: dict[bytes, Callable[[], object]] = {}  # by the credentials' digest
         self._strangers: dict[asyncio.StreamWriter, None] = {}
         self._relays: set[asyncio.Task[None]] = set()
@@ -73,13 +80,24 @@ class TunnelGate:
             if on_reply is None:
                 writer.write(_REFUSAL)
                 return
-            from_server, to_server = await asyncio.open_connection(*self._address)
+            from_server, to_server = await asyncio.open_connection(*self._project.address)
             with closing(to_server):
+                if self._project.local_url and not await self._is_proved(from_server, to_server):
+                    return
                 if head.startswith(b"CONNECT "):  # the server speaks HTTPS
                     writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
                 else:
                     to_server.write(head)
                 await asyncio.gather(_copy(reader, to_server), _copy(from_server, writer, on_reply))
+
+    async def _is_proved(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
+        url = urlsplit(self._project.local_url)
+        challenge = server_proof.new_challenge()
+        header = f"{server_proof.CHALLENGE_HEADER}: {challenge}"
+        writer.write(f"HEAD {url.path} HTTP/1.1\r\nHost: {url.netloc}\r\n{header}\r\n\r\n".encode())
+        found = _PROOF.search(await reader.readuntil(b"\r\n\r\n"))
+        answer = found[1].decode() if found else ""
+        return server_proof.is_proof(answer, challenge, self._project.key)
 
     async def _read_head(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bytes:
         if len(self._strangers) >= _MAX_STRANGERS:

@@ -8,6 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
+import subprocess
+import sys
 
 import pytest
 
@@ -132,6 +135,34 @@ def test_client_without_heartbeats_ends_by_itself(install, tmp_path, monkeypatch
         await until(lambda: not os.path.exists(f"/proc/{client}"))
 
     assert lend("ws1", vanish) == []
+
+
+LENDS = """
+import asyncio, sys
+from pyboinc.server.clients.lent_hosts import Lending
+from pyboinc.server.clients.project_login import ProjectLogin
+
+async def lend():
+    login = ProjectLogin("http://pyboinc.invalid/", "key", "http://127.0.0.1:1/", "1024\\n.\\n")
+    async with Lending(login, None, "", print).of(["ws1"], lambda: False) as (host,):
+        await host.task
+
+asyncio.run(lend())
+"""
+
+
+def test_client_has_the_signing_key_and_ends_with_a_killed_process_group(install, tmp_path):
+    def await_that(happens):
+        return asyncio.run(asyncio.wait_for(until(happens), 60))
+
+    with subprocess.Popen([sys.executable, "-c", LENDS], start_new_session=True) as lender:
+        try:
+            client = await_that(lambda: client_of(tmp_path))
+        finally:
+            os.killpg(lender.pid, signal.SIGKILL)
+    await_that(lambda: not os.path.exists(f"/proc/{client}"))
+    (state,) = tmp_path.glob("cache/pyboinc/hosts/*/project-*/client_state.xml")
+    assert "<code_sign_key>\n1024" in state.read_text()
 
 
 def test_directories_of_projects_that_are_long_unused_are_removed(install, tmp_path):

@@ -8,6 +8,7 @@ from base64 import b64encode
 import pytest
 
 from pyboinc.server.clients import tunnel_gate
+from pyboinc.server.clients.project_login import ProjectLogin
 from pyboinc.server.clients.tunnel_gate import USER, TunnelGate
 
 GET = "GET http://elsewhere.invalid/page HTTP/1.1"
@@ -29,7 +30,8 @@ def exchange(line, choose_password, strangers=0):
 
     async def run():
         async with await asyncio.start_server(echo, "127.0.0.1", 0) as server:
-            gate = TunnelGate(server.sockets[0].getsockname())
+            port = server.sockets[0].getsockname()[1]
+            gate = TunnelGate(ProjectLogin(f"http://127.0.0.1:{port}/", "key"))
             async with gate.listening():
                 replies = []
                 revoked = gate.admit(lambda: None)
