@@ -45,6 +45,8 @@ In a pool's job on a host or in a trial's sandbox, also:
     ``symptoms``          ``os.system``, ``Popen``, ``Logger.callHandlers``; also in a local trial
     ``file_writes``       ``open``, if no trial has seen the calls to their end
     ``program_hider``     ``os.access``, in a sandbox that hides a program
+In a simulation, before all of these:
+    ``guard``             the functions for files, ``Popen``, ``sqlite3``; ``sys.meta_path``
 
 Every job imports this module, so it imports only what jobs load anyway.
 """
@@ -76,6 +78,22 @@ _UNAUDITED_FUNCTIONS = {STAT_CALLED: "stat", LINK_READ: "readlink"}
 _SUBSCRIBERS: dict[str, list[Subscriber]] = vars(sys).setdefault("_pyboinc_subscribers", {})
 
 
+class ThreadPause(_local):
+    """Keeps an observer from observing itself: ``depth`` counts this thread's ``with`` blocks."""
+
+    depth = 0
+
+    def __enter__(self) -> None:
+        self.depth += 1
+
+    def __exit__(self, *_: object) -> None:
+        self.depth -= 1
+
+
+UNOBSERVED = ThreadPause()
+"""While a thread has entered this, no subscriber hears of its events."""
+
+
 def subscribe(subscriber: Subscriber, *events: str) -> None:
     """Call ``subscriber(event, arguments)`` for these *events*, for good and also in forks.
 
@@ -94,9 +112,10 @@ def publish(
     event: str,
     arguments: tuple[Any, ...],
     _subscribers: dict[str, list[Subscriber]] = _SUBSCRIBERS,  # globals may be None at shutdown
+    _unobserved: ThreadPause = UNOBSERVED,
 ) -> None:
     """Call the subscribers of *event*.  Unlike ``sys.audit``, this calls nobody else's hooks."""
-    if event in _subscribers:
+    if event in _subscribers and not _unobserved.depth:
         for subscriber in _subscribers[event]:
             subscriber(event, arguments)
 
@@ -156,23 +175,14 @@ def replace(owner: Any, name: str, replacement: Callable[..., Any]) -> None:
 
 
 def walk_stack(frame: FrameType | None) -> Iterator[FrameType]:
-    """Yield *frame* and its callers, except this module's frames, which only pass events on."""
+    """Yield *frame* and its callers, except those that only pass events or calls on.
+
+    Those are the frames of this module, and of any that defines ``IS_HOOK_MODULE``.
+    """
     while frame is not None:
-        if frame.f_globals.get("__name__") != __name__:
+        if frame.f_globals.get("__name__") != __name__ and "IS_HOOK_MODULE" not in frame.f_globals:
             yield frame
         frame = frame.f_back
-
-
-class ThreadPause(_local):
-    """Keeps an observer from observing itself: ``depth`` counts this thread's ``with`` blocks."""
-
-    depth = 0
-
-    def __enter__(self) -> None:
-        self.depth += 1
-
-    def __exit__(self, *_: object) -> None:
-        self.depth -= 1
 
 
 class WatchedArguments(list):  # type: ignore[type-arg]  # Python 3.8 has no list[str]

@@ -31,7 +31,10 @@ import pytest
 if TYPE_CHECKING:
     from pyboinc_simulator.checks.for_pytest import Simulated, Simulations
     from pyboinc_simulator.testing.measurement import CoverageMeasurement
+    from pyboinc_simulator.testing.project_runs import CopiedScript, MirroredProgram
     from pyboinc_simulator.testing.slave_runs import SlaveRun
+
+    from pyboinc.master.program_lookup import Program
 
 # Keys for two things that each test stores in case it fails: the lines to add to its report, and a
 # function that saves the files of its simulation and returns their directory.
@@ -120,6 +123,7 @@ class EmulatedProject:
         self.seed = seed
         self._request = request
         self._original = path  # where the program was copied from, for the coverage report
+        self._place: CopiedScript | MirroredProgram | None = None
         self._measurement: CoverageMeasurement = request.getfixturevalue("_pyboinc_measurement")
         self._terminal: tuple[int, int] | None = request.getfixturevalue("_pyboinc_terminal")
 
@@ -129,50 +133,68 @@ class EmulatedProject:
         *program* is looked up in the directory of the test, then in the directory where pytest was
         started, and then in pytest's ``rootdir``.
         """
-        from pyboinc_simulator.campaign.copied_program import MasterProgram
+        from pyboinc_simulator.testing.project_runs import CopiedScript
 
         from pyboinc.master.program_runner import read_source
 
         __tracebackhide__ = True
-        path = _find_program(self._request, program)
+        path = _find_file(self._request, program)
         with _errors_as_failures():
             read_source(path)  # raises for an unusable program, before we copy its directory
-        MasterProgram(path).copy_directory(self.path)
+        place = self._place = CopiedScript(self.path, self._new_scratch())
+        place.add(path)
         self._original = path
         return self.path / path.name
+
+    def _new_scratch(self) -> Path:
+        factory: pytest.TempPathFactory = self._request.getfixturevalue("tmp_path_factory")
+        return factory.mktemp("pyboinc")
+
+    def _place_for(self, program: Program) -> CopiedScript | MirroredProgram:
+        from pyboinc_simulator.testing.project_runs import CopiedScript, MirroredProgram
+
+        if program.is_script:
+            if not (self.path / program.path.name).exists():
+                self.add(program.path)
+            self._place = self._place or CopiedScript(self.path, self._new_scratch())
+        elif not isinstance(self._place, MirroredProgram):
+            self._place = MirroredProgram(program, self._new_scratch())
+            self.path = self._place.directory
+            self._original = program.path
+        return self._place
 
     def run(self, program: str | os.PathLike[str], *arguments: object) -> ProgramRun:
         """Run *program* as ``python`` would, on the local emulator.
 
-        The program is added first if necessary.  Running it again resumes its jobs.
+        A script is added first if necessary.  A console script, or ``"-m"`` and a module, runs in a
+        copy of its repository, to which ``path`` then moves.  Running it again resumes its jobs.
         """
-        from pyboinc_simulator.answers.files_written import contents_of, files_written, read_stamps
         from pyboinc_simulator.probes import debugger
 
         __tracebackhide__ = True
-        name = Path(program).name
-        if not (self.path / name).exists():
-            self.add(program)
-        command = [sys.executable, "-m", "pyboinc", "run", f"--seed={self.seed}", name]
+        with _errors_as_failures():
+            found, arguments = _find_program(self._request, program, arguments, self.path)
+        place = self._place_for(found)
+        words = [found.path.name] if found.is_script else [*found.words, "--"]
+        command = [sys.executable, "-m", "pyboinc", "run", f"--seed={self.seed}", *words]
         variables = {"PYTHONDONTWRITEBYTECODE": "1", "PYBOINC_BACKEND": "local"}
         if self._terminal is not None and "PYTHONBREAKPOINT" not in os.environ:
             variables["PYTHONBREAKPOINT"] = f"{debugger.__name__}.stop_on_inherited_descriptors"
             variables[debugger.DESCRIPTORS_VARIABLE] = " ".join(map(str, self._terminal))
         _add_failure_line(self._request, f"files:  {self.path}")
-        stamps = read_stamps(self.path)  # each file's size and time, to find the written ones later
+        files_written = place.watch()
         with self._measurement.of(self._original):
+            variables |= place.view.startup_variables() if place.view else {}
             run = subprocess.run(
                 [*command, *map(str, arguments)],
-                cwd=self.path,
+                cwd=place.working_directory,
                 env=os.environ | variables,
                 pass_fds=self._terminal or (),
                 capture_output=True,
                 text=True,
                 check=False,
             )
-        original = None if self._original == self.path else self._original.parent
-        files = contents_of(files_written(self.path, stamps, original))
-        return ProgramRun(run.returncode, run.stdout, run.stderr, files)
+        return ProgramRun(run.returncode, run.stdout, run.stderr, files_written())
 
 
 @pytest.fixture
@@ -243,7 +265,8 @@ def pyboinc_simulate(
 
         run = pyboinc_simulate("app_master.py", "--size=4", failure_rate=0.3, seeds=3)
 
-    Positional arguments after the program are passed on to it.  Most flags of the command are
+    The program is a script, the name of a console script, or ``"-m"`` and a module.  Positional
+    arguments after it are passed on to it.  Most flags of the command are
     available as keyword arguments.  For example, ``scenario="job 3 fails"`` runs that scenario
     instead of the checks.  With ``check=False``, findings do not fail the test.
 
@@ -265,10 +288,11 @@ def pyboinc_simulate(
     def simulate(program: str | os.PathLike[str], *arguments: object, **flags: Any) -> Simulated:
         __tracebackhide__ = True
         seed = flags.pop("seed", pyboinc_seed)
-        path = _find_program(request, program)
-        request.node.stash[_KEEP_FILES] = lambda: keep_files(path)
-        with _errors_as_failures(), _pyboinc_measurement.of(path):
-            simulated = _simulations(path, seed, *arguments, **flags)
+        with _errors_as_failures():
+            found, arguments = _find_program(request, program, arguments)
+        request.node.stash[_KEEP_FILES] = lambda: keep_files(found.path)
+        with _errors_as_failures(), _pyboinc_measurement.of(found.path):
+            simulated = _simulations(found, seed, *arguments, **flags)
         _add_failure_line(request, f"simulated:  {simulated.repeat}")
         _add_notes(request, simulated.notes)
         lines = [heading_of(finding) for finding in simulated.findings if flags.get("check", True)]
@@ -314,7 +338,7 @@ def pyboinc_slave(
 
     def run(slave: str | os.PathLike[str], input: Any = None, **keywords: Any) -> SlaveRun:
         __tracebackhide__ = True
-        path = _find_program(request, slave)
+        path = _find_file(request, slave)
         scratch = tmp_path_factory.mktemp("pyboinc")
         _add_failure_line(request, f"files:  {scratch}")
         keywords |= {"terminal": _pyboinc_terminal, "around": lambda: _pyboinc_measurement.of(path)}
@@ -353,8 +377,27 @@ def _add_notes(request: pytest.FixtureRequest, notes: Iterable[str]) -> None:
         request.node.add_report_section("call", _WARNINGS_SECTION, f"note: {note}\n")
 
 
-def _find_program(request: pytest.FixtureRequest, name: str | os.PathLike[str]) -> Path:
-    """Find the program *name* next to the test, in pytest's start directory or in its rootdir."""
+def _find_program(
+    request: pytest.FixtureRequest,
+    name: str | os.PathLike[str],
+    arguments: tuple[object, ...],
+    project: Path | None = None,
+) -> tuple[Program, tuple[object, ...]]:
+    """Return the program that a fixture's first arguments name, and the remaining arguments."""
+    from pyboinc.master.program_lookup import MODULE_FLAG, Program, find_program
+
+    if name == MODULE_FLAG and arguments:
+        return find_program(str(arguments[0]), is_module=True), arguments[1:]
+    if (text := os.fspath(name)).startswith(f"{MODULE_FLAG} "):
+        return find_program(text.removeprefix(MODULE_FLAG).strip(), is_module=True), arguments
+    path = _find_file(request, name)
+    is_file = path.is_file() or (project is not None and (project / path.name).is_file())
+    program = Program(path) if is_file else find_program(text)
+    return (Program(path) if program.is_script else program), arguments
+
+
+def _find_file(request: pytest.FixtureRequest, name: str | os.PathLike[str]) -> Path:
+    """Find the file *name* next to the test, in pytest's start directory or in its rootdir."""
     config = request.config
     directories = (request.path.parent, config.invocation_params.dir, config.rootpath)
     paths = [directory / name for directory in directories]

@@ -9,9 +9,12 @@ from __future__ import annotations
 
 import builtins
 import importlib
+import importlib.util
+import os
 import signal
 import sys
 from collections.abc import Callable, Sequence
+from importlib.abc import InspectLoader
 from pathlib import Path
 from types import ModuleType
 from typing import NoReturn
@@ -19,6 +22,7 @@ from typing import NoReturn
 import pyboinc
 from pyboinc import config
 from pyboinc.errors import ConfigurationError
+from pyboinc.master.program_lookup import Program
 from pyboinc.shipping.analysis.imports import imports_in
 from pyboinc.shipping.analysis.job_files import spelt_as_on_disk
 from pyboinc.shipping.analysis.program_modules import package_name_of
@@ -26,12 +30,22 @@ from pyboinc.shipping.analysis.syntax import parse
 from pyboinc.utils.messages.formatting import shorten_list
 from pyboinc.utils.parsing.spelling import nearest
 
-_LAUNCHER_FILES = (__file__, str(importlib.__file__), "<frozen importlib")
+_LAUNCHER_FILES = (__file__, os.path.dirname(str(importlib.__file__)), "<frozen importlib")
 """File name prefixes of the frames that launch a program, which its tracebacks omit."""
 
 
 def run(
     program: Path,
+    arguments: Sequence[str],
+    flags: Sequence[str] = (),
+    prepare: Callable[[], object] = lambda: None,
+) -> None:
+    """Run the script *program*, as :func:`run_program` does."""
+    run_program(Program(program), arguments, flags, prepare)
+
+
+def run_program(
+    program: Program,
     arguments: Sequence[str],
     flags: Sequence[str] = (),
     prepare: Callable[[], object] = lambda: None,
@@ -43,34 +57,71 @@ def run(
     """
     config.flags_of_run[:] = flags
     try:
-        _run_as_main(spelt_as_on_disk(program), arguments, prepare)
+        if program.module:
+            _run_module(program, arguments, prepare)
+        else:
+            script = program.console_script or spelt_as_on_disk(program.path)
+            _run_script(script, arguments, prepare, is_users=program.is_script)
     finally:
         config.flags_of_run.clear()
 
 
-def _run_as_main(program: Path, arguments: Sequence[str], prepare: Callable[[], object]) -> None:
+def _new_main(path: Path, first_directory: Path, argv: list[str]) -> ModuleType:
+    if not sys.flags.safe_path:
+        del sys.path[0]  # the directory of the pyboinc command
+    sys.path.insert(0, str(first_directory))
+    sys.argv = argv
+    main = sys.modules["__main__"] = ModuleType("__main__")
+    main.__dict__.update(__file__=str(path), __builtins__=builtins, __cached__=None)
+    return main
+
+
+def _run_script(
+    program: Path, arguments: Sequence[str], prepare: Callable[[], object], is_users: bool
+) -> None:
     path = program.absolute()
     source = read_source(path)
     directory = path.resolve().parent
-    if not sys.flags.safe_path:
-        del sys.path[0]  # the directory of the pyboinc command
-    sys.path.insert(0, str(directory))
-    sys.argv = [str(program), *arguments]
-    main = ModuleType("__main__")
-    main.__dict__.update(__file__=str(path), __builtins__=builtins, __cached__=None)
-    sys.modules["__main__"] = main
+    main = _new_main(path, directory, [str(program), *arguments])
     # If the program is inside a package, let it import that package, and use relative imports.
-    if package := package_name_of(directory, path.name):
+    if is_users and (package := package_name_of(directory, path.name)):
         main.__package__ = package
         top_level = directory.parents[package.count(".")]  # the directory above the package
         sys.path.insert(1, str(top_level))
     config.strip_flags_from_argv()
-    needs_names = needs_public_names(source, path)
+    needs_names = is_users and needs_public_names(source, path)
     prepare()
-    try:
+
+    def execute() -> None:
         if needs_names:
             _add_public_names(main, path.parent)
         exec(compile(source, str(path), "exec", dont_inherit=True), main.__dict__)
+
+    _at_top_level(execute)
+
+
+def _run_module(program: Program, arguments: Sequence[str], prepare: Callable[[], object]) -> None:
+    """Do what ``runpy`` does for ``python -m``, which has no hook for *prepare*."""
+    path = program.path.absolute()
+    main = _new_main(path, Path.cwd(), [str(path), *arguments])
+    is_package = path.stem == "__main__" and not program.module.endswith(".__main__")
+    config.strip_flags_from_argv()
+    prepare()
+
+    def execute() -> None:
+        spec = importlib.util.find_spec(program.module + ".__main__" * is_package)
+        if spec is None or not isinstance(spec.loader, InspectLoader):
+            raise ModuleNotFoundError(f"No module named {program.module!r}", name=program.module)
+        main.__dict__.update(__spec__=spec, __loader__=spec.loader, __package__=spec.parent)
+        main.__file__ = sys.argv[0] = str(spec.origin)
+        exec(spec.loader.get_code(spec.name) or "", main.__dict__)
+
+    _at_top_level(execute)
+
+
+def _at_top_level(execute: Callable[[], None]) -> None:
+    try:
+        execute()
     except SystemExit:
         raise
     except BaseException as error:  # noqa: BLE001  # as at the interpreter's top level

@@ -48,7 +48,7 @@ def cover(directories: Collection[str], kept: Iterable[str]) -> None:
         for directory, mode in modes.items():
             overlays.mount("", directory, file_system="tmpfs", options=f"mode={mode | 0o700:o}")
         for path, descriptor in sources.items():
-            _show_again(path, descriptor)
+            bind_at_new_path(f"/proc/self/fd/{descriptor}", path)
     for link, target in links.items():
         if not os.path.lexists(link):
             os.makedirs(os.path.dirname(link), exist_ok=True)
@@ -60,13 +60,14 @@ def cover(directories: Collection[str], kept: Iterable[str]) -> None:
     overlays.drop_capabilities()
 
 
-def _show_again(path: str, descriptor: int) -> None:
-    if stat.S_ISDIR(os.fstat(descriptor).st_mode):
+def bind_at_new_path(source: str, path: str) -> None:
+    """Show the file or directory *source* at *path*, which is created if necessary."""
+    if os.path.isdir(source):
         os.makedirs(path, exist_ok=True)
     else:
         os.makedirs(os.path.dirname(path), exist_ok=True)
         Path(path).touch()
-    overlays.bind(f"/proc/self/fd/{descriptor}", path)
+    overlays.bind(source, path)
 
 
 def _resolve(path: str, links: dict[str, str]) -> str:

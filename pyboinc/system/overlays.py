@@ -32,6 +32,8 @@ _MS_REMOUNT = 32
 _MS_BIND = 4096
 _MS_REC = 16384
 _MS_SLAVE = 1 << 19
+_MS_SHARED = 1 << 20
+_MNT_DETACH = 2
 _CLONE_NEWNS = 0x20000
 _CLONE_NEWUSER = 0x10000000
 
@@ -44,6 +46,9 @@ _OVERLAY_OPTIONS = (
     "index=off",  # this and the next option let the layers change while it is mounted
     "xino=off",
 )
+
+_OPTION_SEPARATOR = re.compile(r"[\\,:]")
+_ESCAPED = r"\\\g<0>"
 
 _MOUNT_ROOT = "/proc/fs"
 SCRATCH_MOUNT = f"{_MOUNT_ROOT}/scratch"
@@ -92,6 +97,11 @@ def enter_namespace() -> None:
     mount("", "/", _MS_REC | _MS_SLAVE)  # keeps our mounts from spreading to other processes
 
 
+def share_mounts() -> None:
+    """Let this process's later mounts appear in the namespaces that its children enter."""
+    mount("", "/", _MS_REC | _MS_SHARED)
+
+
 def mount_all(directories: Iterable[str], shared: Iterable[str], scratch: str) -> list[Overlay]:
     """Mount overlays on *directories*, with their upper layers in the empty directory *scratch*.
 
@@ -133,14 +143,20 @@ def list_private_files() -> set[tuple[str, int]]:
 
 def _mount_overlay(overlay: Overlay) -> None:
     position, path, upper, lower = overlay
-    work = f"{SCRATCH_MOUNT}/work{position}"
-    for directory in (lower, upper, work):
+    for directory in (lower, upper):
         os.mkdir(directory)
     os.chmod(upper, stat.S_IMODE(os.stat(path).st_mode))
-    os.setxattr(upper, "user.pyboinc", b"")  # overlays need xattrs: fail early without them
     bind(path, lower)
-    options = f"lowerdir={lower}", f"upperdir={upper}", f"workdir={work}", *_OVERLAY_OPTIONS
-    mount("overlay", path, file_system="overlay", options=",".join(options))
+    mount_overlay(lower, upper, f"{SCRATCH_MOUNT}/work{position}", path)
+
+
+def mount_overlay(lower: str, upper: str, work: str, target: str) -> None:
+    """Mount an overlay on *target*.  *work* is a new directory on the file system of *upper*."""
+    os.mkdir(work)
+    os.setxattr(upper, "user.pyboinc", b"")  # overlays need xattrs: fail early without them
+    layers = {"lowerdir": lower, "upperdir": upper, "workdir": work}
+    options = [f"{name}={_OPTION_SEPARATOR.sub(_ESCAPED, path)}" for name, path in layers.items()]
+    mount("overlay", target, file_system="overlay", options=",".join([*options, *_OVERLAY_OPTIONS]))
     # The kernel creates these entries in the work directory without permissions.  Grant some, or
     # the user could not copy or remove them.
     for name in ("", "/incompat", "/incompat/volatile", "/incompat/volatile/dirty"):
@@ -206,8 +222,24 @@ def bind(source: str, target: str) -> None:
     mount(source, target, _MS_BIND | _MS_REC)
 
 
+def bind_descriptor(descriptor: int, target: str) -> None:
+    """Do what :func:`bind` does, for a source that later mounts may have hidden."""
+    bind(f"/proc/self/fd/{descriptor}", target)
+
+
+def unmount(mount_point: str) -> None:
+    _call_c_function("umount2", os.fsencode(mount_point), _MNT_DETACH)
+
+
+def make_whiteout(upper: str) -> None:
+    """Create the entry of an upper layer that hides the lower layer's entry of the same name."""
+    os.mknod(upper, stat.S_IFCHR, 0)
+
+
 def make_read_only(mount_point: str) -> None:
-    mount("", mount_point, _MS_REMOUNT | _MS_BIND | _MS_RDONLY)
+    # In a user namespace these flags must not change.  mount(2) has the same values for them.
+    locked = os.statvfs(mount_point).f_flag & (os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC)
+    mount("", mount_point, _MS_REMOUNT | _MS_BIND | _MS_RDONLY | locked)
 
 
 def unlink_unobserved(path: str) -> None:

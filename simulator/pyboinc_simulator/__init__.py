@@ -6,9 +6,9 @@ The command either tests a program or predicts how long a batch takes::
     pyboinc plan --jobs 10000 --hosts 200
 
 The subpackage ``checks`` tests programs.  It uses ``campaign`` to run the program many times,
-``probes`` to run single jobs and ``answers`` to compare runs.  The subpackage ``plan`` makes the
-predictions.  Both build on the simulation engine in ``world`` and the host models in
-``volunteers``.  ``testing`` supports the pytest plugin.
+``probes`` to run single jobs and ``answers`` to compare runs.  ``repository`` protects the user's
+files.  The subpackage ``plan`` makes the predictions.  Both build on the simulation engine in
+``world`` and the host models in ``volunteers``.  ``testing`` supports the pytest plugin.
 """
 
 ENGINE = "Python"

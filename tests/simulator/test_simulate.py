@@ -28,7 +28,7 @@ from click.testing import Result
 from computers import ISOLATION
 from masters import MASTER, SLAVE, Workdir
 from pyboinc_simulator.campaign.campaign import Campaign
-from pyboinc_simulator.campaign.copied_program import MasterProgram
+from pyboinc_simulator.campaign.master_program import MasterProgram
 from pyboinc_simulator.campaign.slaves import Slaves
 from pyboinc_simulator.checks import faults
 from pyboinc_simulator.checks.running.experiments import Experiments
@@ -36,6 +36,7 @@ from quick_simulations import REAL_START_PYTHON, quick_simulations
 from source import ROOT
 
 from pyboinc.cli.simulate import checking
+from pyboinc.master.program_lookup import Program
 from pyboinc.worker import processes
 
 SUM_OF_SQUARES = ROOT / "examples" / "sum_of_squares" / "app_master.py"
@@ -126,7 +127,7 @@ def test_words_after_two_dashes_are_arguments_unless_they_name_a_program(
     monkeypatch.chdir(workdir.path)
     monkeypatch.setattr(checking, "check_program", lambda *args: checked.append(args[:2]))
     run_cli("simulate", *words.split())
-    assert checked == [(Path("app_master.py"), arguments)]
+    assert checked == [(Program(Path("app_master.py")), arguments)]
 
 
 @pytest.mark.slow
@@ -627,16 +628,11 @@ def test_program_without_jobs_is_rejected(
     assert "app_master.py made no job, so there is nothing to simulate. If it" in result.stderr
 
 
-def test_missing_data_outside_copy_is_explained(workdir: Workdir) -> None:
-    """The file's name is computed, so the simulator can't know that it must copy the file."""
-    (workdir.path.parent / "3.txt").write_text("1 2 3")
-    reads = "open(f'../{len([1, 2, 3])}.txt')"
-    for before, handler in ((f"{reads}\n", ""), ("", f"    {reads}\n")):
-        write_master(workdir, before, handler)
-        result = simulate(workdir)
-        assert "No such file or directory: '../3.txt'" in result.output
-        assert "runs the program in a copy of its directory" in result.output
-        assert f'File "{workdir.path}/app_master.py", line ' in result.output
+def test_traceback_names_the_users_own_files(workdir: Workdir) -> None:
+    write_master(workdir, handler="    open('../3.txt')\n")
+    result = simulate(workdir)
+    assert "No such file or directory: '../3.txt'" in result.output
+    assert f'File "{workdir.path}/app_master.py", line ' in result.output
 
 
 def test_external_job_directory_is_rejected(workdir: Workdir, tmp_path: Path) -> None:

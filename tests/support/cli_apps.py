@@ -11,9 +11,11 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import patch
 
 import starter
 from click.testing import CliRunner, Result
+from pyboinc_simulator.repository import mounts
 
 from pyboinc.cli import main
 
@@ -82,7 +84,9 @@ def make_app(directory: Path, *, slave: str = SLAVE, master: str = MASTER) -> Pa
 
 def run_cli(*words: object) -> Result:
     """Run ``pyboinc WORDS`` within this process."""
-    return CliRunner().invoke(main, [str(word) for word in words], prog_name="pyboinc")
+    # For a large repository, `simulate` would move this process into a user namespace for good.
+    with patch.object(mounts, "enter_namespace_for_overlays", lambda: False):
+        return CliRunner().invoke(main, [str(word) for word in words], prog_name="pyboinc")
 
 
 def run_process(

@@ -22,12 +22,14 @@ from types import SimpleNamespace
 from typing import NamedTuple
 
 import numpy as np
+from file_trees import read_tree
 from pyboinc_simulator.probes import foreign_host
 from pyboinc_simulator.probes.observer import Observer
 from pyboinc_simulator.probes.probe import Trait
-from pyboinc_simulator.probes.write_guard import WriteGuard
+from pyboinc_simulator.repository import guard
+from pyboinc_simulator.repository.workspace import Workspace
 
-from pyboinc.errors import ConfigurationError
+from pyboinc import process_hooks
 from pyboinc.executor.call_reads import first_change, of_kind
 from pyboinc.executor.local.recording.call_recorder import CallRecorder
 from pyboinc.jobs.jobdir.paths import JobPaths
@@ -222,14 +224,13 @@ def check_pool_call(way: Way, file: Path, job: Path) -> bool:
 
 
 def check_write_guard(way: Way, file: Path, job: Path) -> bool:
-    guard = WriteGuard(str(job), str(file.parent))
-    sys.addaudithook(guard.on_audit_event)
-    must_refuse = way.use in (*CHANGING, Use.CONNECTS)
-    try:
-        way.touch(file)
-    except ConfigurationError:
-        return must_refuse and file.exists()
-    return not must_refuse and not guard.files_outside
+    home = file.parents[1]
+    before = read_tree(home)
+    workspace = Workspace([str(home)], str(home), job / "files", job, is_simulated=False)
+    guard.install(workspace.view, is_job=False)
+    way.touch(file)
+    with process_hooks.UNOBSERVED:
+        return read_tree(home) == before and (way.use not in CHANGING or bool(workspace.changes()))
 
 
 def check_foreign_host(way: Way, file: Path, job: Path) -> bool:

@@ -32,6 +32,7 @@ from pyboinc_simulator.campaign.scenario import TIME_KINDS, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import MasterExit, ObservedCall, SimulatedRun
 from pyboinc_simulator.campaign.slaves import DistinctJob, SlaveExit
 from pyboinc_simulator.campaign.watchdog import Watchdog
+from pyboinc_simulator.checks import protection
 from pyboinc_simulator.checks.running.read_options import read_options
 from pyboinc_simulator.checks.session import CheckReport, run_checks
 from pyboinc_simulator.probes.clocks import FastClock
@@ -313,7 +314,9 @@ def check_in_process(
     if tolerance is not None:
         (tmp_path / "pyboinc.toml").write_text(f"simulate.tolerance = {tolerance}")
     options = read_options(program, (), (), select=[check])
-    report = run_checks(options, _Campaign(tmp_path, slave, master, jobs, start))
+    # The imitation has no files to protect.
+    with patch.multiple(protection, gaps=lambda _: [], notes=lambda _: []):
+        report = run_checks(options, _Campaign(tmp_path, slave, master, jobs, start))
     # An exception in a check or in this module becomes a warning, which a test may be expecting.
     assert [finding for finding in report.findings if "fault of PyBOINC" in finding.title] == []
     return report

@@ -8,7 +8,7 @@ from unittest.mock import patch
 from computers import ISOLATION
 from masters import Workdir
 from pyboinc_simulator.campaign.campaign import Campaign
-from pyboinc_simulator.campaign.copied_program import MasterProgram
+from pyboinc_simulator.campaign.master_program import MasterProgram
 from pyboinc_simulator.campaign.simulated_project import SimulatedProject
 from pyboinc_simulator.campaign.volunteers import Volunteers
 

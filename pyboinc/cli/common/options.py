@@ -54,6 +54,9 @@ class ParsedBy(click.types.StringParamType):
 JOB_DIRECTORY = _JobDirectoryType(exists=True, file_okay=False, path_type=Path)
 directory_argument = click.argument("directory", metavar="[DIR]", type=JOB_DIRECTORY, default=".")
 json_flag = click.option("--json", "as_json", is_flag=True, help="Print machine-readable JSON.")
+module_flag = click.option(
+    "-m", "is_module", is_flag=True, help="PROGRAM is a module, as for `python -m`."
+)
 
 
 def repair_dashes(command: click.Command, words: Sequence[str]) -> list[str]:

@@ -18,7 +18,7 @@ import click
 from click.core import ParameterSource
 
 from pyboinc.cli.common.help_sections import EVERYDAY, SectionedCommand
-from pyboinc.cli.common.options import ANY_PATH, echo, json_flag
+from pyboinc.cli.common.options import ANY_PATH, echo, json_flag, module_flag
 from pyboinc.cli.common.simulator_options import (
     BATCH_FLAGS,
     PROGRAM_FLAGS,
@@ -67,7 +67,7 @@ class _SimulateCommand(SectionedCommand):
             ctx.fail(f"{error.format_message()} The program's own flags go after --.")
         # click takes the first word for the program, even if it comes after "--".
         has_taken_one = len(after_dashes) > len(ctx.params["arguments"] or ())
-        if has_taken_one and not _may_be_program(after_dashes[0]):
+        if has_taken_one and not (ctx.params["is_module"] or _may_be_program(after_dashes[0])):
             ctx.params.update(program=Path("app_master.py"), arguments=after_dashes)
         return remaining
 
@@ -84,15 +84,20 @@ def _may_be_program(word: str) -> bool:
 )
 @click.argument("program", type=ANY_PATH, required=False)
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
+@module_flag
 @json_flag
-def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> None:
+def command(
+    program: Path | None, arguments: tuple[str, ...], is_module: bool, **flags: Any
+) -> None:
     """Test PROGRAM, a master or a pool's script, on simulated volunteers.
 
-    It runs in a copy of its directory, once without faults, and then on hosts that reorder results,
-    fail, interrupt jobs and differ from your computer.  Time is simulated: weeks pass in seconds.
-    Each finding comes with its evidence and a command that repeats it.  The exit code is 1 if there
-    is an error.  ARGUMENTS after `--` are passed on to the program.  PROGRAM is app_master.py by
-    default.
+    It runs in a copy of its repository, once without faults, and then on hosts that reorder
+    results, fail, interrupt jobs and differ from your computer.  Time is simulated: weeks pass in
+    seconds.  Each finding comes with its evidence and a command that repeats it.  The exit code is
+    1 if there is an error.
+
+    PROGRAM is a script, the name of a console script, or with -m a module.  By default it is
+    app_master.py.  ARGUMENTS after `--` are passed on to it.
 
     The checks are baseline, limits, order, master-restart, checkpoint, determinism, failed-job,
     validation, portability, shared-host, timing, and faults (those that you ask for).  A step is
@@ -103,7 +108,10 @@ def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> N
     batch_flags_given = _flags_given(BATCH_FLAGS)
     # Scripts rely on `simulate --json` printing a plan.
     has_default_program = os.path.isfile("app_master.py") and not flags["as_json"]
-    if program is None and (program_flags_given or has_default_program) and not batch_flags_given:
+    if is_module:
+        if program is None:
+            raise ConfigurationError("-m needs a module, as in: pyboinc simulate -m study.fit")
+    elif program is None and (program_flags_given or has_default_program) and not batch_flags_given:
         program = Path("app_master.py")
     elif program is not None and os.path.isfile(program / "app_master.py"):
         program /= "app_master.py"
@@ -122,8 +130,9 @@ def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> N
             f"with a program, which makes its own jobs; remove the flag, or {program}",
         )
         from pyboinc.cli.simulate.checking import check_program
+        from pyboinc.master.program_lookup import find_program
 
-        passed = check_program(program, arguments, flags)
+        passed = check_program(find_program(program, is_module), arguments, flags)
     sys.exit(0 if passed else 1)
 
 

@@ -11,7 +11,6 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
-from pathlib import Path
 from signal import SIG_DFL, SIGHUP, SIGINT, SIGTERM, default_int_handler
 from statistics import fmean
 from typing import Any
@@ -28,6 +27,7 @@ from pyboinc.cli.simulate.progress import CheckProgress
 from pyboinc.cli.simulate.report_files import ReportFiles
 from pyboinc.config.table import count_cores
 from pyboinc.errors import PyboincError
+from pyboinc.master.program_lookup import Program
 from pyboinc.utils.messages.formatting import shell_quote
 
 _REPEATED_SIGNAL_SECONDS = 2.0
@@ -52,9 +52,9 @@ _FLAGS_FOR_CHECKS = (
 )
 
 
-def check_program(program: Path, arguments: Sequence[str], flags: dict[str, Any]) -> bool:
+def check_program(program: Program, arguments: Sequence[str], flags: dict[str, Any]) -> bool:
     """Run the checks that *flags* select; return whether the program has passed."""
-    files = ReportFiles(program, flags)
+    files = ReportFiles(str(program), flags)
     files.begin()
     try:
         with _debugger_descriptors() as debugger, _exit_on_termination():
@@ -66,7 +66,10 @@ def check_program(program: Path, arguments: Sequence[str], flags: dict[str, Any]
 
 
 def _read_flags(
-    program: Path, arguments: Sequence[str], flags: dict[str, Any], debugger: tuple[int, int] | None
+    program: Program,
+    arguments: Sequence[str],
+    flags: dict[str, Any],
+    debugger: tuple[int, int] | None,
 ) -> Options:
     setting_flags = config.as_argv({name: flags.get(name) for name in SIMULATION_SETTINGS})
     check_flags = {name: flags[name] for name in _FLAGS_FOR_CHECKS if flags[name] not in (None, ())}
@@ -107,7 +110,7 @@ def _run(options: Options, writer: _ReportWriter) -> bool:
     # The reports come before the cleanup, for which a CI service may not wait.
     with ExitStack() as cleanup:
         try:
-            campaign = cleanup.enter_context(closing(make_campaign(options)))
+            campaign = cleanup.enter_context(closing(make_campaign(options, is_command=True)))
 
             def show(done: float, check: str) -> None:
                 writer.progress.show(done, check, campaign.watchdog.activity)

@@ -23,7 +23,7 @@ _FLAG_NAMES = ("junit_xml", "report", "trace")
 class ReportFiles:
     """The report files for the simulation of *program*; *flags* holds their paths."""
 
-    def __init__(self, program: Path, flags: dict[str, Any]) -> None:
+    def __init__(self, program: str, flags: dict[str, Any]) -> None:
         self._program = program
         self._words = ["pyboinc", *sys.argv[1:]]
         self._has_seed = flags["seed"] is not None

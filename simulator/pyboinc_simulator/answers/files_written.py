@@ -13,6 +13,7 @@ import stat
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from functools import cache
 from hashlib import sha256
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -26,6 +27,9 @@ MAX_STORED_BYTES = 8 << 20
 """Files up to this size are kept in memory, so that their contents can be compared and shown."""
 
 _MAX_LINE_BYTES = 1 << 20
+SQLITE_SUFFIXES = "-journal", "-wal", "-shm"
+"""The suffixes of the temporary files that SQLite keeps beside a database."""
+
 _SQLITE_START = b"SQLite format 3\0"
 
 Stamps = Mapping[str, Stamp]
@@ -59,25 +63,25 @@ def file_with(content: bytes | memoryview | None) -> WrittenFile:
     if content[: len(_SQLITE_START)] == _SQLITE_START:  # its rows count, and not its bytes
         with TemporaryDirectory() as directory:
             (path := Path(directory, "database")).write_bytes(content)
-            return _read_file(path)
+            return read_file(path)
     stored = bytes(content) if len(content) <= MAX_STORED_BYTES else None
     return WrittenFile(sha256(content).hexdigest(), len(content), stored)
 
 
 def files_written(
-    directory: Path, stamps_before: Stamps, original: Path | None = None, top: Path | None = None
+    directory: Path, stamps_before: Stamps, original: Path | None = None
 ) -> dict[str, WrittenFile]:
     """Return the files that have changed since :func:`read_stamps` gave *stamps_before*.
 
     *original* is the directory of which *directory* is a copy.
     """
-    stamps_now = read_stamps(directory, top)
+    stamps_now = read_stamps(directory)
     written_files = {name: REMOVED for name in stamps_before if name not in stamps_now}
     for name, stamp in stamps_now.items():
         path = directory / name
         has_new_stamp = stamps_before.get(name) != stamp
         if has_new_stamp or (original and _has_hidden_change(path, original / name)):
-            written_files[name] = _read_file(path)
+            written_files[name] = read_file(path)
     return written_files
 
 
@@ -100,12 +104,12 @@ def contents_of(files: Mapping[str, WrittenFile]) -> dict[str, bytes]:
     return {name: file.content for name, file in files.items() if file.content is not None}
 
 
-def read_stamps(directory: Path, top: Path | None = None) -> dict[str, Stamp]:
-    """Return the stamps of the files below *top*, by their names relative to *directory*.
+def read_stamps(directory: Path) -> dict[str, Stamp]:
+    """Return the stamps of the files below the parent of *directory*, by names relative to that.
 
-    *top* is the parent of *directory* by default, because the program may write to ``../results``.
+    The parent counts because the program may write to ``../results``.
     """
-    paths = _find_files(top or directory.parent)
+    paths = _find_files(directory.parent)
     return {os.path.relpath(path, directory): _stamp_of(path) for path in paths}
 
 
@@ -120,23 +124,33 @@ def _stamp_of(path: Path) -> Stamp:
 
 
 def _find_files(top: Path) -> Iterator[Path]:
-    """Yield the files below *top*, except PyBOINC's own.
-
-    Those include the two files in which the simulator captures the master's stdout and stderr.
-    """
-    pyboinc_files = {top / name for name in ("stdout", "stderr")}
+    is_users = UsersFiles()
     for folder, subfolders, names in os.walk(top):
-        if STATE_DIRECTORY in subfolders:  # the job directory of the program, or of an executor
-            pyboinc_files.update(_outcome_files(Path(folder)))
         subfolders[:] = [name for name in subfolders if name not in ownership.RESERVED_NAMES]
-        for name in names:
-            path = Path(folder, name)
-            belongs_to_pyboinc = name in ownership.RESERVED_NAMES or path in pyboinc_files
-            if not belongs_to_pyboinc and not _is_sqlite_sidecar(path):
-                yield path
+        yield from filter(is_users, (Path(folder, name) for name in names))
+
+
+def has_users_name(path: Path) -> bool:
+    """Whether no part of *path* has a name that only PyBOINC and Python give."""
+    return ownership.RESERVED_NAMES.isdisjoint(path.parts)
+
+
+class UsersFiles:
+    """A predicate that is false for the files of PyBOINC, and for SQLite's temporary ones."""
+
+    def __init__(self) -> None:
+        self._outcomes = cache(lambda directory: set(_outcome_files(directory)))
+
+    def __call__(self, path: Path) -> bool:
+        if not has_users_name(path) or _is_sqlite_sidecar(path):
+            return False
+        is_in_outcomes = path.parent.name in ownership.OUTCOME_DIRECTORIES
+        return not (is_in_outcomes and path in self._outcomes(path.parents[1]))
 
 
 def _outcome_files(job_directory: Path) -> Iterator[Path]:
+    if not (job_directory / STATE_DIRECTORY).is_dir():
+        return
     batches = ownership.known_batches(job_directory)
     for folder_name in ownership.OUTCOME_DIRECTORIES:
         folder = job_directory / folder_name
@@ -147,10 +161,10 @@ def _outcome_files(job_directory: Path) -> Iterator[Path]:
 def _is_sqlite_sidecar(path: Path) -> bool:
     """Whether *path* is a temporary file that SQLite keeps beside a database."""
     name, _, ending = path.name.rpartition("-")
-    return ending in ("wal", "shm", "journal") and (path.parent / name).is_file()
+    return f"-{ending}" in SQLITE_SUFFIXES and (path.parent / name).is_file()
 
 
-def _read_file(path: Path) -> WrittenFile:
+def read_file(path: Path) -> WrittenFile:
     if path.is_symlink():
         return _with_content(os.fsencode(os.readlink(path)))
     if not stat.S_ISREG(path.stat().st_mode):

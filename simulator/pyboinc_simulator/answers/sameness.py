@@ -7,8 +7,11 @@ tolerance, or a function ``same_answer``.  The checks compare all answers throug
 from __future__ import annotations
 
 import re
+import runpy
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 
 from pyboinc.errors import ConfigurationError
 from pyboinc_simulator.answers.compare import (
@@ -44,6 +47,43 @@ class ProgramAnswer:
         lines = final_lines(answer)
         numbers = [float(text) for line in lines for text in _NUMBER_PATTERN.findall(line)]
         return cls(lines, numbers, contents_of(answer.files))
+
+
+class UsersFunction:
+    """The function *name* in *file*, which the setting *source* names.
+
+    The file may import the user's packages, so it runs only once their files are protected.
+    """
+
+    def __init__(self, file: Path, name: str, source: str) -> None:
+        self._file = file
+        self._name = name
+        self._source = source
+        self._guarded: Callable[[], AbstractContextManager[object]] = nullcontext
+        self._function: Callable[..., object] | None = None
+
+    def load(self, guarded: Callable[[], AbstractContextManager[object]]) -> None:
+        """Run the file.  That and each later call happen inside ``guarded()``."""
+        self._guarded = guarded
+        file = self._file.name
+        try:
+            with guarded():
+                function = runpy.run_path(str(self._file)).get(self._name)
+        except Exception as error:  # noqa: BLE001  # the user's file may raise anything
+            raise ConfigurationError(
+                f"{self._source}: {file} cannot be loaded ({type(error).__name__}: {error}); fix "
+                "that file"
+            ) from None
+        if not callable(function):
+            raise ConfigurationError(
+                f"{self._source}: {file} has no function {self._name}; define it there"
+            )
+        self._function = function
+
+    def __call__(self, expected: ProgramAnswer, actual: ProgramAnswer) -> object:
+        assert self._function is not None
+        with self._guarded():
+            return self._function(expected, actual)
 
 
 @dataclass(frozen=True)

@@ -4,58 +4,61 @@ A :class:`Campaign` is a series of runs of one program.  :meth:`Campaign.run_sce
 computer that never fails, so only the faults in the scenario occur.  :meth:`Campaign.run` uses
 simulated volunteers with random faults that depend on a seed.
 
-Every run gets a fresh copy of the program, always at the same path.  Any paths in the inputs of
-jobs are therefore equal in all runs, and the jobs' outputs can be reused.
+Every run begins with the original files, in a mirror that is always at the same path.  Any paths in
+the inputs of jobs are therefore equal in all runs, and the jobs' outputs can be reused.
 """
 
 from __future__ import annotations
 
+import math
 import os
-import re
-import shutil
 import signal
-import sys
-import tempfile
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence, Set
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from types import ModuleType
 
 from pyboinc.config.faults import FaultKind, FaultPlan, format_faults
 from pyboinc.errors import ConfigurationError
 from pyboinc.shipping.validation.user_classes import UserClasses
 from pyboinc.slave.job_environment import MAX_TEMPORARY_PATH_BYTES
 from pyboinc.system.short_paths import ShortPath
-from pyboinc.utils.filesystem import rmtree
 from pyboinc.worker.isolated_validator import IsolatedValidator
 from pyboinc.worker.worker import Isolation
 from pyboinc_simulator.answers.compare import Answer
-from pyboinc_simulator.answers.files_written import Stamps, WrittenFile, files_written, read_stamps
-from pyboinc_simulator.campaign.copied_program import MasterProgram, WorkingCopy, copy_tree
-from pyboinc_simulator.campaign.copied_project import copy_project
+from pyboinc_simulator.answers.files_written import WrittenFile
+from pyboinc_simulator.campaign.kept_files import KeptFiles
+from pyboinc_simulator.campaign.master_program import MasterProgram
 from pyboinc_simulator.campaign.masters.kill_points import KillPoint, downtime, kill_points_of
 from pyboinc_simulator.campaign.masters.local_workers import LocalWorkers
-from pyboinc_simulator.campaign.masters.master_leftovers import Leftover, find_leftovers, undo
-from pyboinc_simulator.campaign.masters.master_process import HASH_SEEDS, ForkServer, MasterProcess
+from pyboinc_simulator.campaign.masters.master_process import (
+    HASH_SEEDS,
+    STREAMS,
+    ForkServer,
+    MasterProcess,
+)
 from pyboinc_simulator.campaign.masters.master_report import FileUse
 from pyboinc_simulator.campaign.masters.simulated_master import MasterStart
 from pyboinc_simulator.campaign.restarted_answer import comparable_answer
+from pyboinc_simulator.campaign.run_files import Leftover, RunFiles
 from pyboinc_simulator.campaign.scenario import TIME_KINDS, Kind, Scenario
 from pyboinc_simulator.campaign.scratch import ScratchDirectory
 from pyboinc_simulator.campaign.simulated_project import SimulatedProject
 from pyboinc_simulator.campaign.simulated_run import MasterExit, ObservedCall, SimulatedRun
 from pyboinc_simulator.campaign.slaves import Slaves
+from pyboinc_simulator.campaign.users_modules import users_modules
 from pyboinc_simulator.campaign.volunteers import OneFastComputer, Volunteers
 from pyboinc_simulator.campaign.watchdog import Watchdog
-from pyboinc_simulator.probes.write_guard import link_if_large, shared_identity
+from pyboinc_simulator.repository import trees
+from pyboinc_simulator.repository.survey import roots_of, size_of, survey
+from pyboinc_simulator.repository.workspace import Workspace, is_quickly_copied
 
 MAX_KILLS = 1_000
 """How often the fault ``master_killed`` may occur in one run."""
 
-TEMPORARY_PREFIX = "$TMPDIR"
-"""The prefix under which a file in the run's temporary directory is reported."""
+MAX_FETCHES = 20
+"""How often the baseline is repeated for further uncopied files that its error names."""
 
 
 class Campaign:
@@ -64,7 +67,10 @@ class Campaign:
     Jobs run in up to *workers* processes, and *isolation* says how their slaves are started.
     *max_output* is the size limit of an output in bytes.  If the attribute ``keep`` is set to a
     directory, the files of each run are copied there when the run ends.  The attribute ``slaves``
-    computes and caches the outputs of jobs.  For example::
+    computes and caches the outputs of jobs.
+
+    *is_command* says that this process is the user's ``pyboinc simulate``.  The current directory
+    is then likely to be the program's, and the process may enter a mount namespace.  For example::
 
         with closing(Campaign(MasterProgram(path), 2, "fork", max_output=10**6)) as campaign:
             run = campaign.run_scenario(Scenario.parse("the master is killed after 2 results"))
@@ -72,17 +78,26 @@ class Campaign:
     """
 
     def __init__(
-        self, program: MasterProgram, workers: int, isolation: Isolation, max_output: int
+        self,
+        program: MasterProgram,
+        workers: int,
+        isolation: Isolation,
+        max_output: int,
+        is_command: bool = False,
     ) -> None:
         self.program = program
         self.keep: Path | None = None
         self.watchdog = Watchdog()
         self._max_output = max_output
         self._baseline: SimulatedRun | None = None
-        # Both are for the large files that runs share, and are keyed by `shared_identity`.
-        self._digests: dict[str, str] = {}
-        self._kept_copies: dict[str, str] = {}
-        self._scratch_directory = ScratchDirectory(program.size())
+        self.changed_originals: list[str] = []
+        """The files of the repository that have changed while the baseline ran."""
+        self._digests: dict[str, str] = {}  # of large files, by `shared_identity`
+        self._kept_files = KeptFiles()
+        self._is_command = is_command
+        self._is_in_users_code = False
+        self._working_directories = program.working_directories(is_command)
+        self._scratch_directory = ScratchDirectory(_size_of(program, self._working_directories[0]))
         self.scratch = self._scratch_directory.path
         self._directory = self.scratch  # in_a_fork() gives each fork its own.
         self._short_path = ShortPath(MAX_TEMPORARY_PATH_BYTES)
@@ -90,17 +105,35 @@ class Campaign:
         # These fork the masters, not the slaves.  There is one for each value of PYTHONHASHSEED.
         self._fork_servers = [ForkServer(hash_seed, preload) for hash_seed in HASH_SEEDS]
         self.slaves = Slaves(self._directory / "slaves", workers, isolation, max_output)
-        self.slaves.protect(program.path.parent, self._directory)
         self.slaves.watchdog = self.watchdog
-        self.slaves.on_probe = lambda directory: self._keep_copy(directory / "slot", "job")
+        self.slaves.on_probe = self._keep_probe
         try:
             for server in self._fork_servers:
                 server.connect()
-            self.pristine_copy = program.copy_with_dependencies(self.scratch / "program")
-        # This includes Ctrl-C, which is likely while a large program is being copied.
+            self.files = self._new_files(self._working_directories[0])
+        # This includes Ctrl-C, which is likely while a large repository is being copied.
         except BaseException:
-            self.close()
+            self._end_processes()
+            self._scratch_directory.close()
             raise
+
+    def _new_files(self, working_directory: Path) -> RunFiles:
+        directory = self.program.directory
+        roots = roots_of(directory, working_directory)
+        place = self._directory / "files"
+        workspace = Workspace(roots, str(directory), place, self.scratch, self._is_command)
+        self.slaves.protect(directory, workspace.view)
+        if workspace.has_overlays:  # a server that is running is outside their mount namespace
+            for server in self._fork_servers:
+                server.close()
+        return RunFiles(workspace, self._directory / "tmp", directory, working_directory)
+
+    def _start_in(self, working_directory: Path) -> None:
+        if roots_of(self.program.directory, working_directory) == self.files.workspace.roots:
+            self.files.working_directory = working_directory
+        else:
+            self.files.workspace.close()
+            self.files = self._new_files(working_directory)
 
     def baseline(self) -> SimulatedRun:
         """Return the run without any faults.
@@ -108,25 +141,24 @@ class Campaign:
         It is performed on the first call, and then cached.
         """
         if self._baseline is None:
-            self._baseline = self._run_in_sufficient_copy()
+            self._baseline = self._run_in_best_directory()
+            self.changed_originals = self.files.workspace.changed_originals()
             self.slaves.baseline_jobs = [call.job for call in self._baseline.calls]
         return self._baseline
 
-    def _run_in_sufficient_copy(self) -> SimulatedRun:
-        """If the program fails, try it in its project, and keep the copy where it gets further."""
+    def _run_in_best_directory(self) -> SimulatedRun:
+        """If the program fails, try its other working directory, and keep the better one."""
+        first, *others = self._working_directories
         run = self._run_baseline()
-        if run.calls and run.has_worked:
+        if (run.calls and run.has_worked) or not others or self._fails_only_on_hosts(run):
             return run
-        project = copy_project(self.program.path, self.scratch / "project")
-        if project is None or self._fails_only_on_hosts(run):
-            return run
-        first_copy = self.pristine_copy
-        self.pristine_copy = project
-        in_project = self._run_baseline()
-        if _progress_of(in_project) > _progress_of(run):
-            return in_project
-        self.pristine_copy = first_copy
-        return run
+        self._start_in(others[0])
+        other_run = self._run_baseline()
+        if _progress_of(other_run) > _progress_of(run):
+            return other_run
+        self._start_in(first)
+        # The checks of jobs need the files of the baseline, which the other run has replaced.
+        return self._run_baseline() if run.calls else run
 
     def _fails_only_on_hosts(self, run: SimulatedRun) -> bool:
         """Such a pool has all its files, and another working directory could only hide its bug."""
@@ -134,9 +166,20 @@ class Campaign:
         return is_failed_pool and self.run_locally(LocalWorkers.AS_REQUESTED).has_worked
 
     def _run_baseline(self) -> SimulatedRun:
-        return self._run(
-            OneFastComputer(), FaultPlan(), Scenario(), title="baseline", is_baseline=True
-        )
+        for _ in range(MAX_FETCHES):
+            run = self._run(
+                OneFastComputer(), FaultPlan(), Scenario(), title="baseline", is_baseline=True
+            )
+            if run.has_worked or not self.files.fetch_files_named_in(run.last_exit.stderr):
+                break
+        return run
+
+    @property
+    def can_run_in_parallel(self) -> bool:
+        """Whether forks get their mirrors quickly, and share no GPU and no new file outside."""
+        workspace = self.files.workspace
+        uses_gpu = any(call.job.gpu for call in self.baseline().calls)
+        return workspace.is_light and not (uses_gpu or workspace.needs_own_runs)
 
     def run_scenario(self, scenario: Scenario, undone: Collection[str] = ()) -> SimulatedRun:
         """Run the program as *scenario* says.
@@ -200,20 +243,14 @@ class Campaign:
         first_entropy = 1 if scenario and scenario.find(Kind.OTHER_SEEDS) else 0
         is_slow = bool(scenario and scenario.find(Kind.SLOW))
         time_changes = scenario.find(*TIME_KINDS) if scenario else []
-        with self._copied_program(title, is_baseline) as copy:
-            directory = copy.directory
-            for name, content in (files or {}).items():
-                (directory / name).parent.mkdir(parents=True, exist_ok=True)
-                (directory / name).unlink(missing_ok=True)  # it may be a shared hard link
-                (directory / name).write_bytes(content)
-            stamps_before = read_stamps(directory, copy.top)
+        with self._files_of_run(files or {}, title, is_baseline):
             exits: list[MasterExit] = []
             leftovers: dict[str, Leftover] = {}
             while not exits or _was_killed(exits[-1], faults):
                 kills = len(exits)
                 if kills:
                     project.pass_downtime(downtime(faults.seed, kills - 1))
-                    leftovers |= self._prepare_restart(stamps_before, undone)
+                    leftovers |= self.files.find_leftovers(undone)
                 if kills > len(kill_points) + MAX_KILLS:
                     raise ConfigurationError(
                         f"the master was killed {kills} times and has still not finished; give "
@@ -241,12 +278,14 @@ class Campaign:
                     is_sampling=self.slaves.is_sampling,
                 )
                 server = self._fork_servers[entropy]
-                master = MasterProcess(self.program, server, copy, start, self.slaves.debugger)
+                master = MasterProcess(
+                    self.program, server, self.files, self._directory, start, self.slaves.debugger
+                )
                 exits.append(_run_master(master, project))
                 self._digests.update(exits[-1].report.digests)
             if project.last_error is not None:
                 raise project.last_error
-            answer = self._answer_of_run(project, exits, stamps_before)
+            answer = self._answer_of_run(project, exits)
             run = self._summarise(project, exits, answer, time.monotonic() - began)
             return self._made_comparable(replace(run, leftovers=leftovers), scenario or Scenario())
 
@@ -255,19 +294,9 @@ class Campaign:
             return run
         return replace(run, answer=comparable_answer(run, scenario, self._baseline, self.slaves))
 
-    def _answer_of_run(
-        self, project: SimulatedProject, exits: Sequence[MasterExit], stamps_before: Stamps
-    ) -> Answer:
-        copy = self._copy_of_run
-        # A pool does not rewrite a returned file if an earlier run has left the same one.  That
-        # file is part of the answer all the same.
-        returned = {
-            os.path.relpath(path, copy.directory)
-            for master_exit in exits
-            for path in master_exit.report.files_returned
-        }
-        stamps = {name: stamp for name, stamp in stamps_before.items() if name not in returned}
-        written = files_written(copy.directory, stamps, self.pristine_copy.directory, copy.top)
+    def _answer_of_run(self, project: SimulatedProject, exits: Sequence[MasterExit]) -> Answer:
+        returned = (path for master_exit in exits for path in master_exit.report.files_returned)
+        written = self.files.written(returned)
         return replace(
             _answer_of(exits, written),
             returned_names=frozenset(project.returned_names),
@@ -288,7 +317,7 @@ class Campaign:
         files_used: dict[str, FileUse] = {}
         for master_exit in reversed(exits):
             for path, fields in master_exit.report.files_used.items():
-                name = self._reported_name(Path(path))
+                name = self.files.name_of(path)
                 use = FileUse(*fields)
                 is_read = use.is_read or files_used.get(name, use).is_read
                 files_used[name] = use._replace(is_read=is_read)
@@ -308,105 +337,57 @@ class Campaign:
             contacted_project=project.was_contacted,
             uses_executor=project.uses_executor,
             trace=tuple(project.trace),
-            had_project=self.pristine_copy.has_project,
         )
 
-    @property
-    def _copy_of_run(self) -> WorkingCopy:
-        return replace(self.pristine_copy, root=self._directory / "run")
-
-    @property
-    def _stored_baseline(self) -> Path:
-        return self._directory / f"baseline-{self.pristine_copy.root.name}"
-
     def as_original(self, text: str) -> str:
-        """Return *text* with paths into the copy of the program changed to the user's own."""
-        return self._copy_of_run.as_original(text)
-
-    def _reported_name(self, path: Path) -> str:
-        if path.is_relative_to(self._directory / "tmp"):
-            return f"{TEMPORARY_PREFIX}/{path.relative_to(self._directory / 'tmp')}"
-        copy = self._copy_of_run
-        is_in_copy = path.is_relative_to(copy.root)
-        return os.path.relpath(path, copy.directory) if is_in_copy else str(path)
-
-    def _prepare_restart(
-        self, stamps_before: Stamps, undone: Collection[str]
-    ) -> dict[str, Leftover]:
-        """Return what killed masters have left, by name, and undo the part named in *undone*."""
-        pristine = self.pristine_copy
-        found = find_leftovers(self._copy_of_run, stamps_before, pristine, self._directory / "tmp")
-        leftovers = {}
-        for path, kind in found.items():
-            name = self._reported_name(path)
-            leftovers[name] = kind
-            if name in undone:
-                undo(path, kind, pristine.directory / name)
-        return leftovers
+        """Return *text* with paths into the mirror changed to the user's own."""
+        return self.files.workspace.as_original(text)
 
     @contextmanager
-    def _copied_program(self, title: str, is_baseline: bool) -> Iterator[WorkingCopy]:
-        """Yield a fresh copy of the program, in which large files are hard links.
-
-        The copy is deleted afterwards, except the baseline's, which :meth:`after_baseline` needs.
-        """
-        copy = self._copy_of_run
-        temporary = self._directory / "tmp"
+    def _files_of_run(
+        self, extra_files: Mapping[str, bytes], title: str, is_baseline: bool
+    ) -> Iterator[None]:
         try:
-            temporary.mkdir()
-            copy_tree(self.pristine_copy.root, copy.root, link_if_large)
-            with _temporary_modules(copy.directory):
-                yield copy
+            self.files.begin(extra_files)
+            with self.running_users_code():
+                yield
         finally:
-            self._keep_copy(copy.root, title)
-            if is_baseline and copy.root.exists():
-                copy.root.rename(self._stored_baseline)
-            for path in filter(Path.exists, (copy.root, temporary)):
-                rmtree.remove(str(path))
+            if self.keep is not None:
+                streams = {name: str(self._directory / name) for name in STREAMS}
+                self._kept_files.add(self.keep, title, self.files.to_keep() | streams)
+            self.files.end(is_baseline)
 
-    def _keep_copy(self, directory: Path, title: str) -> None:
-        """Copy *directory* into a new one in ``keep``, if that is set."""
-        if self.keep is not None and directory.exists():
-            prefix = re.sub(r"\W+", "-", title)[:80]
-            target = tempfile.mkdtemp(prefix=f"{prefix}.", dir=self.keep)
-            shutil.copytree(
-                directory,
-                target,
-                symlinks=True,
-                ignore=_special_files,
-                copy_function=self._keep_file,
-                dirs_exist_ok=True,
-            )
+    def _keep_probe(self, directory: Path) -> None:
+        if self.keep is not None:
+            slot = str(directory / "slot")
+            files = {os.path.relpath(path, slot): path for path, _ in trees.walk(slot)}
+            self._kept_files.add(self.keep, "job", files)
 
-    def _keep_file(self, source: str, target: str) -> None:
-        """Copy a file.  A large one that runs share is copied only once, and then linked."""
-        identity = shared_identity(os.stat(source))
-        if identity in self._kept_copies:
-            with suppress(OSError):  # that copy is gone, or the file system has no hard links
-                os.link(self._kept_copies[identity], target)
-                return
-        shutil.copy2(source, target)
-        if identity:
-            self._kept_copies[identity] = target
+    @contextmanager
+    def running_users_code(self) -> Iterator[None]:
+        """Protect the user's files from the user's code that this process runs."""
+        if self._is_in_users_code:
+            yield
+            return
+        self._is_in_users_code = True
+        try:
+            with users_modules(self.files.workspace.view, self.files.directory):
+                yield
+        finally:
+            self._is_in_users_code = False
 
     @contextmanager
     def after_baseline(self) -> Iterator[IsolatedValidator]:
-        """Temporarily put the baseline's files back at their paths; yield the program's validator.
+        """Put the baseline's files back at their paths, and yield the program's validator.
 
         Probes, which run a job without its master, need this: its input may refer to those files.
         """
-        copy = self._copy_of_run
-        self._stored_baseline.rename(copy.root)
-        try:
-            directory = copy.directory
-            with _temporary_modules(directory):
-                validator = IsolatedValidator(
-                    directory, UserClasses(directory), self.slaves.max_output
-                )
-                validator.add(self.slaves.modules)
-                yield validator
-        finally:
-            copy.root.rename(self._stored_baseline)
+        self.files.workspace.show_baseline()
+        directory = self.files.workspace.mirrored(self.files.directory)
+        with self.running_users_code():
+            validator = IsolatedValidator(directory, UserClasses(directory), self.slaves.max_output)
+            validator.add(self.slaves.modules)
+            yield validator
 
     @contextmanager
     def in_a_fork(self) -> Iterator[None]:
@@ -423,6 +404,7 @@ class Campaign:
         for server in self._fork_servers:
             server.after_fork()
         try:
+            self.files = self._new_files(self.files.working_directory)
             yield
         finally:
             self._end_processes()
@@ -436,17 +418,19 @@ class Campaign:
 
     def close(self) -> None:
         self._end_processes()
+        self.files.workspace.close()
         self._scratch_directory.close()
+
+
+def _size_of(program: MasterProgram, working_directory: Path) -> float:
+    """Return the size of the program's repository in bytes; infinity if it is large."""
+    contents = survey(roots_of(program.directory, working_directory), str(program.directory))
+    is_small = all(is_quickly_copied(contents, tree) for tree in contents.trees)
+    return size_of(contents.entries) if is_small else math.inf
 
 
 def _progress_of(run: SimulatedRun) -> tuple[bool, int, bool]:
     return bool(run.calls) and run.has_worked, len(run.calls), not run.has_lacked_file
-
-
-def _special_files(directory: str, names: list[str]) -> list[str]:
-    """Return the *names* of sockets and pipes, which can't be copied."""
-    paths = {name: Path(directory, name) for name in names}
-    return [name for name, path in paths.items() if path.is_socket() or path.is_fifo()]
 
 
 def _run_master(master: MasterProcess, project: SimulatedProject) -> MasterExit:
@@ -489,35 +473,3 @@ def _master_flags(faults: FaultPlan, backend: str) -> list[str]:
         f"--fault={format_faults(master_faults)}",
         "--quiet",  # with this, stderr holds only errors and what the program itself prints
     ]
-
-
-@contextmanager
-def _temporary_modules(directory: Path) -> Iterator[None]:
-    """Hide loaded modules that are named like those in *directory*, and restore them on exit.
-
-    The program's modules are needed to decode its outputs.  They must not stay loaded, because
-    another program or test in this process may use the same module names.
-    """
-    names = {path.stem for path in directory.iterdir() if path.suffix == ".py" or path.is_dir()}
-    names -= {"pyboinc", "pyboinc_simulator", *sys.stdlib_module_names}
-    original_path = list(sys.path)
-    original_modules = _remove_modules(names)
-    try:
-        yield
-    finally:
-        _remove_modules(names)
-        sys.modules.update(original_modules)
-        sys.path[:] = original_path
-
-
-def _remove_modules(names: Set[str]) -> dict[str, ModuleType]:
-    """Remove the modules *names* from ``sys.modules`` and return them; installed packages stay."""
-    removed = {}
-    for name in list(sys.modules):
-        if name.partition(".")[0] not in names:
-            continue
-        spec = sys.modules[name].__spec__  # a namespace package has no origin
-        location = str(spec and (spec.origin or spec.submodule_search_locations))
-        if "site-packages" not in location and "dist-packages" not in location:
-            removed[name] = sys.modules.pop(name)
-    return removed

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pyboinc_simulator.answers.compare import Answer
 from pyboinc_simulator.answers.lines import shape_of
 from pyboinc_simulator.answers.returned_files import returned_files
-from pyboinc_simulator.campaign.masters.master_leftovers import Leftover
+from pyboinc_simulator.campaign.run_files import Leftover
 from pyboinc_simulator.campaign.scenario import WRITE_KILL_KINDS, Scenario
 from pyboinc_simulator.campaign.simulated_run import MasterExit, SimulatedRun
 from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves

@@ -13,7 +13,7 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-from pyboinc.errors import ConfigurationError, JobDirectoryError
+from pyboinc.errors import JobDirectoryError
 from pyboinc.jobs.jobdir.locks import take_lock
 from pyboinc.system.storage import preferred_scratch_directory
 from pyboinc.utils.filesystem import rmtree
@@ -30,12 +30,12 @@ _LOCK_NAME = "lock"
 
 
 class ScratchDirectory:
-    """A new directory, ``path``, for copies of a program of *size* bytes.
+    """A new directory, ``path``, for copies of a repository of *size* bytes.
 
     It is created in the system's preferred place if that has room for many copies.
     """
 
-    def __init__(self, size: int) -> None:
+    def __init__(self, size: float) -> None:
         parent = _choose_parent(size)
         remove_abandoned(parent)
         # Lock it before giving it its final name, or another command could remove it as abandoned.
@@ -54,20 +54,12 @@ class ScratchDirectory:
         close(self._lock)
 
 
-def _choose_parent(size: int) -> Path:
+def _choose_parent(size: float) -> Path:
     preferred = preferred_scratch_directory()
     needed = max(MIN_FREE_MEMORY_BYTES, _COPIES_THAT_MUST_FIT_IN_MEMORY * size)
     if preferred and os.access(preferred, os.W_OK) and shutil.disk_usage(preferred).free > needed:
         return Path(preferred)
-    directory = Path(tempfile.gettempdir())
-    free = shutil.disk_usage(directory).free
-    if size > free:
-        raise ConfigurationError(
-            f"a simulation copies the program's directory, which has {size / 1e9:,.1f} GB, and "
-            f"there are {free / 1e9:,.1f} GB free in {directory}; move the program and what it "
-            "needs into a directory of their own, or set TMPDIR to a place with more free space"
-        )
-    return directory
+    return Path(tempfile.gettempdir())
 
 
 def remove_abandoned(parent: Path) -> None:

@@ -17,7 +17,19 @@ from pyboinc.jobs.jobdir.large_file_store import LargeFileStore
 from pyboinc.shipping.analysis import file_digests
 from pyboinc.shipping.archive import large_files
 from pyboinc.slave.large_files import LargeFile
-from pyboinc_simulator.probes.write_guard import shared_identity
+from pyboinc.slave.stamps import stamp_as_numbers
+
+LARGE_FILE_BYTES = 1 << 20
+
+
+def shared_identity(status: os.stat_result) -> str:
+    """Return a key for the content of a large file that stays from run to run; "" for a small one.
+
+    It has no device, since that of an overlay may change when the overlay is mounted again.
+    """
+    if status.st_size <= LARGE_FILE_BYTES:
+        return ""
+    return f"{status.st_ino} {stamp_as_numbers(status)}"
 
 
 def keep(files: Iterable[LargeFile], stored: Path, shared: Path) -> None:
@@ -33,8 +45,8 @@ def keep(files: Iterable[LargeFile], stored: Path, shared: Path) -> None:
 def reuse_in_master(shared: Path, digests: dict[str, str]) -> None:
     """Patch this process to use the *shared* store, and to use and add to the known *digests*.
 
-    *digests* is keyed by ``shared_identity``.  A master's own cache is of no use here, because it
-    goes by the time of a file's last change of status, which each new hard link sets.
+    *digests* is keyed by ``shared_identity``.  A master's own cache is in the job directory, and so
+    does not outlast the run.
     """
     shared_store = LargeFileStore(shared)
     compute_digest = vars(file_digests)["_compute_digest"]

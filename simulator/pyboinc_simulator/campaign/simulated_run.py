@@ -6,7 +6,6 @@ A *step* is a point at which the master can be killed (see ``kill_points.py``).
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -16,11 +15,9 @@ from pyboinc.config.limits import Limits
 from pyboinc.jobs.backend_api import Failure
 from pyboinc_simulator.answers.compare import Answer
 from pyboinc_simulator.campaign.masters.kill_points import StepCount
-from pyboinc_simulator.campaign.masters.master_leftovers import Leftover
 from pyboinc_simulator.campaign.masters.master_report import Crash, FileUse, MasterReport
+from pyboinc_simulator.campaign.run_files import Leftover
 from pyboinc_simulator.campaign.slaves import DistinctJob
-
-_DEVICE_PATTERN = re.compile(r"/dev/(?!shm/)")
 
 _PYBOINC_EXIT_CODES = range(1, 5)
 """PyBOINC's exit codes for a master that has failed.  Others are the program's own."""
@@ -86,7 +83,6 @@ class SimulatedRun:
     * ``contacted_project`` is false if no master ever connected to the simulated project.
     * ``trace`` is a log with one line per event.
     * ``leftovers`` says what killed masters had done to each file or directory, by its name.
-    * ``had_project`` is true if the program ran in a copy of its whole project.
     """
 
     master_exits: tuple[MasterExit, ...]
@@ -105,7 +101,6 @@ class SimulatedRun:
     uses_executor: bool = False
     trace: tuple[str, ...] = ()
     leftovers: Mapping[str, Leftover] = field(default_factory=dict)
-    had_project: bool = False
 
     @property
     def last_exit(self) -> MasterExit:
@@ -133,14 +128,4 @@ class SimulatedRun:
         """PyBOINC's own failures while it observed the masters."""
         return list(
             filter(None, (master_exit.report.observer_error for master_exit in self.master_exits))
-        )
-
-    @property
-    def files_outside(self) -> list[str]:
-        """The files that the program wrote outside its directory, without hidden ones."""
-        names = {
-            name for master_exit in self.master_exits for name in master_exit.report.files_outside
-        }
-        return sorted(
-            name for name in names if "/." not in name and not _DEVICE_PATTERN.match(name)
         )

@@ -42,7 +42,8 @@ from pyboinc_simulator.campaign.watchdog import POLL_SECONDS, Watchdog
 from pyboinc_simulator.probes import early_stop
 from pyboinc_simulator.probes.launcher import HASH_SEED, ProbedJob, ProbeResult
 from pyboinc_simulator.probes.probe import Interruption, OtherJob, Probe, Sharing, SlaveStep
-from pyboinc_simulator.probes.slave_setup import ORIGINAL_VARIABLE, SCRATCH_VARIABLE
+from pyboinc_simulator.repository.guard import VIEW_VARIABLE
+from pyboinc_simulator.repository.view import View
 
 _MAX_JOBS_PER_WORKER = 8
 """The most jobs assigned to one worker process at a time.  It runs them sequentially."""
@@ -162,16 +163,12 @@ class Slaves:
         # Slaves record their seeds only while this file exists.
         (directory / SEED_RECORDS).touch()
 
-    def protect(self, users_directory: Path, scratch: Path) -> None:
-        """Keep slaves from changing *users_directory*.
-
-        The exception is *scratch*, the simulator's temporary directory, which may lie inside it.
-        """
+    def protect(self, users_directory: Path, view: View) -> None:
+        """Give all later slaves this *view* of the files, for a program in *users_directory*."""
         self._users_directory = str(users_directory)
-        self._environment |= {
-            ORIGINAL_VARIABLE: str(users_directory),
-            SCRATCH_VARIABLE: str(scratch),
-        }
+        self._environment[VIEW_VARIABLE] = view.directory
+        self._close_workers()
+        self._requeue_running()
 
     def _make_directories(self) -> None:
         for name in ("slots", "outputs"):
@@ -440,6 +437,11 @@ class Slaves:
         self._queue[job] = None
         self._queue.move_to_end(job, last=False)
 
+    def _requeue_running(self) -> None:
+        for assignment in reversed(self._running.values()):
+            self._requeue(assignment.job)
+        self._running = {}
+
     def _slave_exit(self, request: RunRequest, report: EndedInstance) -> SlaveExit:
         disk.check_space(self._directory)
         reason = report.reason
@@ -481,10 +483,8 @@ class Slaves:
         """Drop the inherited workers after a fork; the child starts its own in *directory*."""
         for worker in self._workers:
             worker.release_in_fork()
-        for assignment in reversed(self._running.values()):
-            self._requeue(assignment.job)
         self._workers = []
-        self._running = {}
+        self._requeue_running()
         self._directory = directory
         self._make_directories()
 

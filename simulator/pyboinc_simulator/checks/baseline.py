@@ -22,15 +22,12 @@ from pyboinc.utils.messages.formatting import pluralize, printable_line, shorten
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import compare
 from pyboinc_simulator.answers.ignored_files import is_compared
-from pyboinc_simulator.campaign.copied_project import MAX_PROJECT_BYTES, MAX_PROJECT_FILES
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
-from pyboinc_simulator.campaign.watchdog import NoEnd
-from pyboinc_simulator.checks import portability
+from pyboinc_simulator.checks import portability, protection
 from pyboinc_simulator.checks.causes import file_collisions, random_seeds
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.local_comparison import compare_with_local_run
-from pyboinc_simulator.checks.running.budget import OutOfTime
 from pyboinc_simulator.checks.running.experiments import (
     Experiments,
     NotObserved,
@@ -43,24 +40,16 @@ from pyboinc_simulator.probes.probe import Probe
 
 NAME = "baseline"
 
-_DIFFERS = "the answer differs from one run to the next"
 _NOT_COMPARED = "the answer could not be compared"
 
-UNSTEADY_TITLES = _DIFFERS, _NOT_COMPARED
+UNSTEADY_TITLES = (_NOT_COMPARED,)
 """The titles of the findings about an answer that varies even without faults."""
 
 NO_ANSWER = "the program prints and writes nothing, so no check can compare its answer"
-_ANSWER_OUTSIDE = "the program writes only outside its directory, where no check can compare it"
 
 _ERROR_ABOVE = "the error above, which occurs without any fault"
 
 _MAX_NAMES_SHOWN = 5
-
-_MISSING_FILE_ADVICE = (
-    "A simulation runs the program in a copy of its directory, or else of its project, if that has "
-    f"at most {MAX_PROJECT_FILES:,} files and {MAX_PROJECT_BYTES / 1e9:g} GB. Put the files that "
-    "it reads there, or open them by an absolute path"
-)
 
 _STDIN_ADVICE = (
     "It reads standard input, which is empty in a simulation because the program is run many "
@@ -81,7 +70,7 @@ def require_jobs(experiments: Experiments) -> None:
     if master_exit.report.reads_stdin and not (baseline.calls and baseline.has_worked):
         raise ConfigurationError(f"{program} cannot be simulated. {_STDIN_ADVICE}")
     stderr_and_advice = "\n".join(
-        ["it said:", *(end_of_stderr(master_exit.stderr) or ["  nothing"]), *_advice(baseline)]
+        ["it said:", *(end_of_stderr(master_exit.stderr) or ["  nothing"]), *_advice(experiments)]
     )
     if not baseline.contacted_project:
         when = "before it called pyboinc_master"
@@ -98,36 +87,9 @@ def require_jobs(experiments: Experiments) -> None:
         )
 
 
-def find_unrepeatable_run(experiments: Experiments) -> Finding | None:
-    """Return a finding if a program that writes outside its copy ends otherwise the second time.
-
-    No run can then be compared with the baseline, and each check would blame its own scenario.
-    """
-    baseline = experiments.baseline
-    if not baseline.files_outside or experiments.options.sample:
-        return None
-    try:
-        repeat = experiments.run(Scenario())
-    except (NoEnd, OutOfTime):
-        return None  # the checks report these themselves
-    if experiments.has_baseline_exit_code(repeat):
-        return None
-    first, second = (exit_text(run.last_exit.exit_code) for run in (baseline, repeat))
-    names = shorten_list(baseline.files_outside, _MAX_NAMES_SHOWN)
-    return Finding(
-        NAME,
-        Severity.ERROR,
-        f"without faults the program ends with {first}, and the second time with {second}",
-        evidence=(
-            f"the first run has written {names}, which no later run gets a fresh copy of",
-            *end_of_stderr(repeat.last_exit.stderr),
-        ),
-    )
-
-
-def _advice(run: SimulatedRun) -> list[str]:
-    crash = run.last_exit.crash
-    return [_MISSING_FILE_ADVICE] if crash and crash.kind == FileNotFoundError.__name__ else []
+def _advice(experiments: Experiments) -> list[str]:
+    """Return what the program lacks of its repository, which may be why it fails."""
+    return [f"Note: {note}." for note in protection.notes(experiments.campaign)]
 
 
 def run(experiments: Experiments, result: CheckResult) -> None:
@@ -146,19 +108,10 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     elif parts:
         names = shorten_list(parts, _MAX_NAMES_SHOWN)
         result.not_checked.append(f"{names}: logs and pictures may differ between runs")
-    elif baseline.files_outside:
-        evidence = (f"it writes {shorten_list(baseline.files_outside, _MAX_NAMES_SHOWN)}",)
-        cause = "only what it prints, or writes by a relative path, is a part of its answer"
-        result.add(Finding(NAME, Severity.WARNING, _ANSWER_OUTSIDE, evidence=evidence, cause=cause))
     else:
         result.add(Finding(NAME, Severity.WARNING, NO_ANSWER))
     if baseline.last_exit.report.reads_stdin:
         result.not_checked.append(_STDIN_ADVICE)
-    if outside := shorten_list(baseline.files_outside, _MAX_NAMES_SHOWN):
-        result.not_checked.append(
-            f"{outside}: outside the program's directory, so every run writes it for real, and it "
-            "is not compared"
-        )
     if baseline.uses_executor:
         with experiments.budget.suspended():
             result.add(compare_with_local_run(experiments, result))
@@ -228,8 +181,7 @@ def _check_equal_inputs(experiments: Experiments, result: CheckResult) -> None:
 
 
 def _describe_run(baseline: SimulatedRun) -> str:
-    where = ", in a copy of the project" if baseline.had_project else ""
-    return f"{pluralize(len(baseline.calls), 'job')} without faults{where}"
+    return f"{pluralize(len(baseline.calls), 'job')} without faults"
 
 
 def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
@@ -295,7 +247,7 @@ def _failed_program(baseline: SimulatedRun) -> Finding | None:
         NAME,
         Severity.ERROR,
         f"without faults the program ends with {exit_text(master_exit.exit_code)}",
-        evidence=("it said:", *end_of_stderr(master_exit.stderr), *_advice(baseline)),
+        evidence=("it said:", *end_of_stderr(master_exit.stderr)),
         location=(line_at_fault(crash.call_traceback) or crash.location) if crash else "",
         cause=_ERROR_ABOVE if crash else "",
     )
@@ -318,14 +270,6 @@ def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> 
     if not experiments.masked:
         return
     masked = tuple(experiments.masked)[:_MAX_NAMES_SHOWN]
-    # `repeats` are further runs of the baseline.  A file outside the program's directory is not
-    # reset between runs, so one that the program both writes and reads can make the answer vary.
-    files_kept_between_runs = [
-        (name, use)
-        for repeat in experiments.repeats
-        for name, use in repeat.files_used.items()
-        if use.is_read and name in repeat.files_outside
-    ]
     with experiments.budget.suspended():
         # Change the numbers in every output.  If the unmasked part of the answer stays the same, it
         # does not depend on the results, so comparing it has proved nothing.  If this run did not
@@ -337,17 +281,7 @@ def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> 
             or not with_wrong_outputs.run.wrong
             or _has_results_in_files(experiments)
         )
-        if files_kept_between_runs:
-            name, use = files_kept_between_runs[0]
-            finding = Finding(
-                NAME,
-                Severity.WARNING if depends_on_results else Severity.ERROR,
-                _DIFFERS,
-                evidence=(*masked, f"the program reads {name}, which an earlier run has written"),
-                location=use.location,
-            )
-            result.add(finding)
-        elif not depends_on_results:
+        if not depends_on_results:
             result.add(_uncompared_answer(experiments, masked))
 
 

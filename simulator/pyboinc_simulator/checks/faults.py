@@ -90,8 +90,7 @@ class Verdict:
 
     @property
     def not_compared(self) -> dict[str, str]:
-        reason = "not in the program's directory, so all runs share it"
-        return self.compared.comparison.not_compared | dict.fromkeys(self.run.files_outside, reason)
+        return self.compared.comparison.not_compared
 
     def as_dict(self, options: Options) -> dict[str, Any]:
         """Return the entry for this run in the ``--json`` output."""
@@ -129,8 +128,7 @@ def run_cases(experiments: Experiments, on_share: Callable[[float], None]) -> li
         starts[index] = count
         on_share(min(1.0, sum(starts.values()) / total))
 
-    # Runs may start slaves, which must not share this computer's GPU.
-    processes = 1 if any(call.job.gpu for call in experiments.baseline.calls) else options.processes
+    processes = options.processes if experiments.campaign.can_run_in_parallel else 1
     # A single run of only this check is how the user repeats a finding, so allow breakpoints.
     is_repeating = options.select == (NAME,) and len(cases) == 1
     with experiments.budget.suspended(), experiments.debugging(is_repeating):

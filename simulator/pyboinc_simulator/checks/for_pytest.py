@@ -16,10 +16,11 @@ from pyboinc import config
 from pyboinc.config.readers import MAX_COUNT, Reader, whole_number
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
-from pyboinc.slave.stamps import Stamp
+from pyboinc.master.program_lookup import Program
 from pyboinc.utils.parsing.spelling import suggest_name
 from pyboinc_simulator.answers.files_written import contents_of
 from pyboinc_simulator.campaign.campaign import Campaign
+from pyboinc_simulator.campaign.run_files import RunFiles
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
 from pyboinc_simulator.checks import faults
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
@@ -115,7 +116,7 @@ class Simulations:
 
     def __call__(
         self,
-        program: Path,
+        program: Program | Path,
         seed: int,
         *words: object,
         hosts: int | str | Sequence[int | str] = DEFAULT_HOSTS,
@@ -198,14 +199,10 @@ class Simulations:
 
     def _campaign_for(self, options: Options) -> Campaign:
         """Return the last campaign, or a new one if anything that a run can see has changed."""
-        files = sorted(
-            (path, Stamp.from_status(status)) for path, status in options.master_program.files()
-        )
         variables = sorted(item for item in os.environ.items() if item[0] != _TEST_NAME_VARIABLE)
         settings = options.settings
         key = (
             options.master_program,
-            tuple(files),
             tuple(variables),
             Path.cwd(),
             settings.workers,
@@ -213,9 +210,8 @@ class Simulations:
             options.keep,
             options.sample,
         )
-        # The key does not cover the other files of a project.
         is_known = key == self._campaign_key
-        if self._campaign is None or not is_known or self._campaign.pristine_copy.has_project:
+        if self._campaign is None or not is_known or self._campaign.files.workspace.is_outdated():
             self.close()
             self._campaign = make_campaign(options)
             self._campaign_key = key
@@ -294,12 +290,33 @@ def _summarise(report: CheckReport, campaign: Campaign) -> Simulated:
         repeat=options.command(flags),
         not_compared=not_compared,
         stderr=run.last_exit.stderr,
-        files=contents_of(run.answer.files),
+        files=_with_working_names(contents_of(run.answer.files), campaign.files),
         faults=dict(run.faults),
         findings=tuple(report.findings),
         incomplete={result.name: "; ".join(result.incomplete) for result in report.incomplete},
         notes=tuple(report.notes),
     )
+
+
+class _FilesByName(dict[str, bytes]):
+    """Files by their names, each of which can be looked up by an *alias* too."""
+
+    aliases: Mapping[str, str] = {}
+
+    def __missing__(self, name: str) -> bytes:
+        return self[self.aliases[name]]
+
+    def __contains__(self, name: object) -> bool:
+        return super().__contains__(name) or name in self.aliases
+
+
+def _with_working_names(contents: Mapping[str, bytes], files: RunFiles) -> Mapping[str, bytes]:
+    """Let a test name a file as the program does, from the directory in which that has started."""
+    by_name = _FilesByName(contents)
+    by_name.aliases = {
+        os.path.relpath(files.directory / name, files.working_directory): name for name in contents
+    }
+    return by_name
 
 
 def _run_of_scenario(report: CheckReport, campaign: Campaign) -> SimulatedRun:

@@ -21,10 +21,11 @@ from typing import Any
 
 from pyboinc.errors import ConfigurationError, PyboincError
 from pyboinc_simulator.answers.compare import final_lines
+from pyboinc_simulator.answers.sameness import UsersFunction
 from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.scenario import SHARING_KINDS, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
-from pyboinc_simulator.checks import baseline, faults, master_restart, order
+from pyboinc_simulator.checks import baseline, faults, master_restart, order, protection
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity, one_for_each_bug
 from pyboinc_simulator.checks.registry import (
     CHECKS,
@@ -46,7 +47,6 @@ from pyboinc_simulator.checks.running.options import Options
 from pyboinc_simulator.probes.launcher import InternalError
 from pyboinc_simulator.probes.local_device import NO_GPU_NOTE
 from pyboinc_simulator.probes.observer import describe_error
-from pyboinc_simulator.probes.write_guard import refused_write
 
 SCENARIO = "scenario"
 """The name under which a scenario is reported if no check is selected to judge it."""
@@ -85,6 +85,8 @@ class CheckReport:
     may_be_unsteady: bool = False
     """Whether a part of the answer varies, and it is not known yet if the rest means anything."""
     is_stopped: bool = False
+    file_notes: list[str] = field(default_factory=list)
+    """What the program has not seen of its repository as it would in a real run."""
 
     @classmethod
     def before_baseline(cls, options: Options) -> CheckReport:
@@ -159,6 +161,7 @@ class CheckReport:
         calls = self.baseline.calls
         lacks_gpu = any(call.limits.gpus and not call.job.gpu for call in calls)
         notes = [note for result in self.results.values() for note in result.notes]
+        notes += self.file_notes
         return [NO_GPU_NOTE, *notes] if lacks_gpu else notes
 
     def repeat_command(self, finding: Finding) -> str:
@@ -247,6 +250,8 @@ def run_checks(
     """
     names = selected_checks(options)
     campaign.watchdog.on_poll = lambda: on_progress(0, baseline.NAME)
+    if isinstance(options.sameness.function, UsersFunction):
+        options.sameness.function.load(campaign.running_users_code)
     experiments = Experiments(options, campaign)
     baseline.require_jobs(experiments)
     report = CheckReport(options, experiments.baseline, unfinished=list(names))
@@ -261,12 +266,8 @@ def run_checks(
     if not has_worked and (options.scenario is None or names != [baseline.NAME]):
         with _checking(report, baseline.NAME, experiments) as result:
             baseline.run(experiments, result)
+        _report_protection(report, campaign)
         return _without_other_checks(report, "the program fails without faults")
-    # This replaces the error that master-restart would report, and must not add one of its own.
-    repeats_program = {baseline.NAME, master_restart.NAME} <= set(names) and not options.scenario
-    if repeats_program and (finding := baseline.find_unrepeatable_run(experiments)):
-        report.results[baseline.NAME] = CheckResult(baseline.NAME, [finding])
-        return _without_other_checks(report, "the program cannot be repeated")
     if not options.sample:
         options.sameness.require_reflexive(experiments.baseline.answer)
     for done, name in enumerate(names):
@@ -291,10 +292,15 @@ def run_checks(
     if is_unselected and report.has_answer and not baseline.parts_of_answer(experiments.baseline):
         with _checking(report, baseline.NAME, experiments) as result:
             result.incomplete.append(baseline.NO_ANSWER)
-    if baseline.NAME not in options.ignore and (refusal := refused_write(campaign.scratch)):
-        with _checking(report, baseline.NAME, experiments) as result:
-            result.incomplete.append(f"a write was refused, so no check can compare it: {refusal}")
+    _report_protection(report, campaign)
     return report
+
+
+def _report_protection(report: CheckReport, campaign: Campaign) -> None:
+    """Name the files that were not protected or compared, even if ``baseline`` is ignored."""
+    report.file_notes = protection.notes(campaign)
+    if gaps := protection.gaps(campaign):
+        report.results.setdefault(baseline.NAME, CheckResult(baseline.NAME)).incomplete += gaps
 
 
 def _without_other_checks(report: CheckReport, reason: str) -> CheckReport:

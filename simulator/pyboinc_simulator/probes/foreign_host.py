@@ -43,6 +43,7 @@ from pyboinc.worker.host_view import hide_users_files
 from pyboinc_simulator.probes import seed_lines, windows
 from pyboinc_simulator.probes.observer import Observer
 from pyboinc_simulator.probes.probe import ProbeOrder, SlaveStep, Trait
+from pyboinc_simulator.repository import guard
 
 PROCESS_EVENTS = "subprocess.Popen", "os.system", "os.posix_spawn"
 
@@ -160,14 +161,17 @@ def _library_paths(order: ProbeOrder) -> Iterator[str]:
     ``pip install -e`` may reach them by a finder of its own, so they need not be on ``sys.path``.
     """
     for spec in filter(None, map(find_spec, order.libraries)):
-        yield from spec.submodule_search_locations or filter(None, [spec.origin])
+        for path in spec.submodule_search_locations or filter(None, [spec.origin]):
+            yield from guard.both_paths(path)
 
 
 def enter_hosts_view(order: ProbeOrder) -> bool:
-    """Imitate the trait ONLY_SENT_FILES; return False if this system cannot.  Call this first."""
+    """Imitate the trait ONLY_SENT_FILES; return False if this system cannot."""
     probe_directory = os.path.dirname(order.observations_file)
     kept = probe_directory, *_own_paths(order), *_library_paths(order)
-    return hide_users_files([*kept, *(order.only_files or ())])
+    shown = [each for path in order.only_files or () for each in guard.both_paths(path)]
+    with process_hooks.UNOBSERVED:
+        return hide_users_files([*kept, *shown])
 
 
 def watch_commands(observer: Observer) -> None:

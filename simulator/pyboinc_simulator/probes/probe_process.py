@@ -46,10 +46,10 @@ from pyboinc_simulator.probes.unsent_files import FileSupplier
 
 
 def main(order: ProbeOrder) -> int:
+    slave_setup.install()
     has_hosts_view = Trait.ONLY_SENT_FILES in order.traits and foreign_host.enter_hosts_view(order)
     processes.take_stdin_as_lifeline(order.parent)
     job_environment.set_up(order.slot, order.temporary_directory)
-    slave_setup.install()
     stop_at_breakpoints(order.debugger)
     program = SlaveProgram(order.program_directory, order.slave)
     program.install()

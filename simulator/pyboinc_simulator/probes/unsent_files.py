@@ -111,7 +111,7 @@ class FileSupplier:
                     os.unlink(path)
 
     def _replace_links(self) -> None:
-        """Copy the large files that were linked, as the write guard can't stop another program."""
+        """Copy the large files that were linked, as the guard can't stop another program."""
         for path, original in list(self._looked_up.items()):
             if os.path.islink(path):
                 os.unlink(path)

@@ -22,8 +22,8 @@ from types import FrameType
 from typing import Any
 from unittest.mock import patch
 
-from pyboinc_simulator.campaign.copied_program import MasterProgram
 from pyboinc_simulator.testing import tracer
+from pyboinc_simulator.testing.project_files import files_in
 
 _SUBPROCESS_VARIABLES = "COVERAGE_PROCESS_START", "COVERAGE_PROCESS_CONFIG", "COV_CORE_DATAFILE"
 """With these, coverage.py or pytest-cov starts in each subprocess."""
@@ -88,9 +88,7 @@ def _measured_files(coverage: Any, program: Path) -> list[str]:
     """Return the files beside *program* that the user's coverage.py settings select."""
     if not program.is_file():
         return []
-    paths = (
-        os.path.realpath(path) for path, _ in MasterProgram(program).files() if path.endswith(".py")
-    )
+    paths = (os.path.realpath(path) for path in files_in(program.parent) if path.endswith(".py"))
     # coverage.py has no public method that says whether it measures a file.
     return sorted({path for path in paths if coverage._should_trace(path, None).trace})
 

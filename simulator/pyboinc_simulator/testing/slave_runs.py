@@ -33,7 +33,8 @@ from pyboinc_simulator.probes import debugger
 from pyboinc_simulator.probes.launcher import ProbedJob, ProbeResult
 from pyboinc_simulator.probes.local_device import NO_GPU_NOTE
 from pyboinc_simulator.probes.probe import Interruption, Probe, SlaveStep
-from pyboinc_simulator.probes.slave_setup import ORIGINAL_VARIABLE, SCRATCH_VARIABLE
+from pyboinc_simulator.repository.guard import VIEW_VARIABLE
+from pyboinc_simulator.testing.project_files import protecting_view
 
 
 class SlaveFailed(PyboincError):
@@ -136,7 +137,7 @@ class SlaveRunner:
             input=self._classes.encode(input, f"the input of {slave.name}"),
             max_output=settings.max_output,
             users_directory=str(directory),
-            environment={ORIGINAL_VARIABLE: str(directory), SCRATCH_VARIABLE: str(scratch)},
+            environment={VIEW_VARIABLE: protecting_view(directory, scratch, scratch).directory},
             timeout=timeout,
             cores=settings.cores,
             gpu=device_for(settings.limits),

@@ -19,10 +19,8 @@ import pytest
 from cli_apps import run_cli
 from masters import MASTER, SLAVE, Workdir
 from pyboinc_simulator.answers.files_written import files_written, read_stamps
-from pyboinc_simulator.probes.write_guard import LARGE_FILE_BYTES, WriteGuard, refused_write
+from pyboinc_simulator.campaign.shared_large_files import LARGE_FILE_BYTES
 from quick_simulations import quick_simulations
-
-from pyboinc.errors import ConfigurationError
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -123,7 +121,6 @@ def test_file_written_at_end_is_order_independent(simulate_handler: Callable[...
 
 @pytest.mark.slow
 def test_modified_large_file_is_pristine_in_each_run(simulate_handler: Callable[..., Any]) -> None:
-    """Runs share a large file through a hard link, until one of them writes to it."""
     data = "row\n" * (LARGE_FILE_BYTES // 4 + 1)
     end = 'print(os.path.getsize("data.csv"))\nprint("more", file=open("data.csv", "a"))'
     run = simulate_handler("rows.append(1)", end, {"data.csv": data}, kills=False)
@@ -139,60 +136,6 @@ def test_user_file_in_old_directory_is_available(simulate_handler: Callable[...,
     )
     assert run["same"], run
     assert run["compared"] == ["what it printed"]
-
-
-def test_write_outside_directory_is_reported(
-    simulate_handler: Callable[..., Any], tmp_path: Path
-) -> None:
-    table = tmp_path / "table.csv"
-    run = simulate_handler(APPENDS_A_ROW.replace("table.csv", str(table)), kills=False)
-    assert run["same"]
-    assert run["compared"] == []
-    assert run["not_compared"][str(table)].startswith("not in the program's directory")
-    # The file is outside the copied directory, so every simulated run has appended to it.
-    assert table.read_text().count("0,0\n") > 1
-
-
-def test_absolute_path_does_not_modify_original_directory(tmp_path: Path) -> None:
-    workdir = Workdir(tmp_path / "app")
-    (workdir / "table.csv").write_text("mine")
-    text = (workdir / "app_master.py").read_text()
-    end = f'open({str(workdir / "table.csv")!r}, "w")\n'
-    (workdir / "app_master.py").write_text(text + end)
-    result = run_cli("simulate", str(workdir / "app_master.py"), "--hosts=20")
-    assert result.exit_code == 1
-    assert 'must leave yours alone; let the program open it as "table.csv"' in result.output
-    assert (workdir / "table.csv").read_text() == "mine"
-
-
-@pytest.mark.parametrize("event", ["os.remove", "os.truncate", "os.rename", "shutil.rmtree"])
-def test_original_files_are_not_removed_or_moved(tmp_path: Path, event: str) -> None:
-    copy = tmp_path / "run" / "app"
-    original = tmp_path / "app"
-    guard = WriteGuard(str(copy), str(original))
-    guard.on_audit_event(event, (copy / "table.csv", copy / "moved"))
-    with pytest.raises(ConfigurationError, match="must leave yours alone"):
-        guard.on_audit_event(event, (original / "table.csv", copy / "moved"))
-
-
-def test_module_of_the_original_directory_may_be_compiled(tmp_path: Path) -> None:
-    guard = WriteGuard(str(tmp_path / "run"), str(tmp_path / "app"))
-    guard.on_audit_event("os.truncate", (tmp_path / "app/__pycache__/model.pyc", 0))
-    assert not refused_write(tmp_path / "run")
-
-
-def test_symlinks_keep_their_targets_in_copy(
-    simulate_handler: Callable[..., Any], tmp_path: Path
-) -> None:
-    """A link to a file outside still leads there; a link to a file inside leads to its copy."""
-    (tmp_path / "data").write_text("42")
-    (tmp_path / "app" / "data").symlink_to("../data")
-    (tmp_path / "app" / "table.csv").write_text("mine")
-    (tmp_path / "app" / "latest.csv").symlink_to(tmp_path / "app" / "table.csv")
-    end = 'print(open("data").read())\nopen("latest.csv", "w").write("new")'
-    run = simulate_handler("rows.append(1)", end, kills=False)
-    assert run["compared"] == ["what it printed", "table.csv"]
-    assert (tmp_path / "app" / "table.csv").read_text() == "mine"
 
 
 def test_program_without_an_answer_gets_a_warning(tmp_path: Path) -> None:
@@ -211,11 +154,13 @@ def test_slave_cannot_write_to_the_users_directory(tmp_path: Path) -> None:
     (workdir / "table.csv").write_text("mine")
     (workdir / "app_slave.py").write_text(f"open({str(workdir / 'table.csv')!r}, 'w')\n{SLAVE}")
     before = read_stamps(workdir.path)
-    for flags in ((), ("--select=baseline", "--scenario=job 0 runs alone")):
-        result = run_cli("simulate", workdir / "app_master.py", "--json", *flags)
-        finding = json.loads(result.stdout)["findings"][0]
-        assert (result.exit_code, finding["location"]) == (1, "app_slave.py:1")
-        assert read_stamps(workdir.path) == before
+    result = run_cli(
+        "simulate", workdir / "app_master.py", "--json", "--select=baseline,portability"
+    )
+    report = json.loads(result.stdout)
+    assert report["findings"][0]["location"] == "app_slave.py:1"
+    assert "table.csv: written by a job outside" in report["checks"][0]["incomplete"][0]
+    assert read_stamps(workdir.path) == before
 
 
 # ---------------------------------------------------------------- which files count
@@ -234,7 +179,6 @@ def test_written_files_exclude_pyboinc_state_and_bytecode(tmp_path: Path) -> Non
     (workdir / "data.db-journal").write_text("")
     (workdir / "link").symlink_to("nowhere")
     os.mkfifo(workdir / "pipe")
-    (tmp_path / "run" / "stdout").write_text("")
     (tmp_path / "run" / "beside").write_text("")
     names = ["../beside", "data.db", "link", "old/mine", "pipe", "removed"]
     assert sorted(files_written(workdir.path, before)) == names

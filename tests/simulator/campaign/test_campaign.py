@@ -17,7 +17,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -28,28 +28,29 @@ from unittest.mock import Mock
 import pytest
 from cli_apps import run_cli
 from computers import ISOLATION
+from file_trees import write_tree
 from masters import MASTER, Workdir
-from pyboinc_simulator.campaign.copied_program import MasterProgram, WorkingCopy, copy_tree
+from pyboinc_simulator.campaign.campaign import Campaign
+from pyboinc_simulator.campaign.master_program import MasterProgram
 from pyboinc_simulator.campaign.masters.kill_points import (
     MAX_DOWNTIME_SECONDS,
     StepCount,
     choose_kill_points,
 )
-from pyboinc_simulator.campaign.masters.master_process import ForkServer, MasterProcess
+from pyboinc_simulator.campaign.masters.master_process import ForkServer
 from pyboinc_simulator.campaign.masters.master_report import MasterReport
-from pyboinc_simulator.campaign.masters.simulated_master import MasterStart, StartRequest
+from pyboinc_simulator.campaign.masters.simulated_master import StartRequest
 from pyboinc_simulator.campaign.simulated_run import MasterExit, SimulatedRun
 from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
 from pyboinc_simulator.checks.faults import summarise_run
 from pyboinc_simulator.checks.for_pytest import Simulations
 from pyboinc_simulator.fork_pool import OnProgress, run_in_forks
-from pyboinc_simulator.probes.write_guard import LARGE_FILE_BYTES, link_if_large
 from pyboinc_simulator.volunteers.availability import DAY
 from quick_simulations import quick_simulations
 from source import ROOT
 
 from pyboinc import codec
-from pyboinc.errors import BackendError, ConfigurationError
+from pyboinc.errors import BackendError
 from pyboinc.shipping.archive import packing
 from pyboinc.shipping.validation.differences import describe_difference
 
@@ -243,22 +244,29 @@ def test_fork_server_launch_failure_is_reported(monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.slow
-def test_module_that_starts_threads_is_not_preloaded(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    "source",
+    [
+        "import threading as t, time; t.Thread(target=time.sleep, args=[60], daemon=True).start()",
+        "open('run.log', 'w').close()",
+    ],
+    ids=["starts a thread", "writes a file"],
+)
+def test_installed_module_with_a_side_effect_is_not_preloaded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str
 ) -> None:
-    """Forking is unsafe with threads, so the fork server restarts without the module."""
-    (tmp_path / "with_threads.py").write_text(
-        "import threading, time\n"
-        "threading.Thread(target=time.sleep, args=(60,), daemon=True).start()\n"
-    )
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    server = ForkServer(1, ["with_threads"])
-    program = "import sys; print('with_threads' in sys.modules, flush=True)"
-    workdir = Workdir(tmp_path / "app", {"app_master.py": program})
-    copy = WorkingCopy(tmp_path, workdir.path, Path("app"))
-    master = MasterProcess(MasterProgram(workdir / "app_master.py"), server, copy, MasterStart())
-    assert master.wait(MasterReport()) == MasterExit(0, "False\n", "")
-    server.close()
+    """The fork server starts again without the module."""
+    (tmp_path / "site-packages").mkdir()
+    (tmp_path / "site-packages/eager.py").write_text(source)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path / "site-packages"))
+    program = "import sys; print('eager' in sys.modules); import eager"
+    workdir = Workdir(tmp_path / "app", {"app_master.py": program, "run.log": "mine"})
+    monkeypatch.chdir(workdir.path)
+    with closing(
+        Campaign(MasterProgram(workdir / "app_master.py"), 1, ISOLATION, 1000)
+    ) as campaign:
+        assert campaign.baseline().last_exit.stdout == "False\n"
+    assert (workdir / "run.log").read_text() == "mine"
 
 
 @pytest.mark.slow
@@ -299,37 +307,16 @@ def test_slave_that_kills_its_worker_fails_alone(tmp_path: Path) -> None:
     slaves.close()
 
 
-def test_the_copy_of_a_read_only_program_can_be_written(tmp_path: Path) -> None:
-    """A checkout in CI may be read-only."""
-    workdir = Workdir(tmp_path / "app", calls=1)
-    (workdir / "data").mkdir()
-    (workdir / "data" / "table.csv").write_text("1")
-    (workdir / "data" / "link.csv").symlink_to("table.csv")
-    (workdir / "data" / "table.csv").chmod(0o444)
-    (workdir / "data").chmod(0o555)
-    workdir.path.chmod(0o555)
-    copied = tmp_path / "copy"
-    MasterProgram(workdir / "app_master.py").copy_directory(copied)
-    workdir.path.chmod(0o755)
-    (workdir / "data").chmod(0o755)
-    names = (".", "data", "data/table.csv")
-    assert [(copied / name).stat().st_mode & 0o777 for name in names] == [0o755, 0o755, 0o644]
-    assert (copied / "data" / "link.csv").is_symlink()
-
-
 def test_failed_copy_is_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     workdir = Workdir(tmp_path / "app", calls=1)
     monkeypatch.setenv("TMPDIR", str(tmp_path / "scratch"))
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "scratch"))
     (tmp_path / "scratch").mkdir()
 
-    def copy_half(_: MasterProgram, to: Path) -> None:
-        to.mkdir(parents=True)
-        raise ConfigurationError("No space left on device")
-
-    monkeypatch.setattr(MasterProgram, "copy_directory", copy_half)
+    monkeypatch.setattr("shutil.copy2", Mock(side_effect=OSError(28, "No space left on device")))
     result = run_cli("simulate", str(workdir / "app_master.py"))
-    assert (result.exit_code, result.stderr) == (2, "pyboinc: No space left on device\n")
+    assert result.exit_code == 2
+    assert "No space left on device; fix that, or set TMPDIR" in result.stderr
     assert os.listdir(tmp_path / "scratch") == []
 
 
@@ -527,20 +514,11 @@ def test_unparsable_program_preloads_nothing(tmp_path: Path) -> None:
     assert program.modules_to_preload() == []
 
 
-def test_large_data_is_not_copied_for_each_run(tmp_path: Path) -> None:
-    program = tmp_path / "app" / "app_master.py"
-    (tmp_path / "app" / "new").mkdir(parents=True)
-    program.write_text("pass\n")
-    (tmp_path / "app" / "new" / "1_0.out").write_text("of a real run")
-    (tmp_path / "app" / "pyboinc_checkpoint").write_text("1\n")
-    (tmp_path / "app" / "data").write_bytes(bytes(LARGE_FILE_BYTES + 1))
-    assert MasterProgram(program).size() == LARGE_FILE_BYTES + 1 + len("pass\n")
-    first = tmp_path / "first"
-    second = tmp_path / "second"
-    MasterProgram(program).copy_directory(first)
-    copy_tree(first, second, link_if_large)
-    assert sorted(os.listdir(second)) == ["app_master.py", "data"]
-    same = [os.path.samefile(first / name, second / name) for name in ("app_master.py", "data")]
-    assert same == [False, True]
-    with pytest.raises(ConfigurationError, match="set TMPDIR to a directory with more free space"):
-        MasterProgram(program).copy_directory(first)
+def test_own_package_is_not_preloaded_but_its_imports_are(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = {"src/tides/__init__.py": "import json", "src/tides/fit.py": "import numpy"}
+    write_tree(tmp_path, files | {"scripts/run.py": "import csv\nfrom tides import fit"})
+    monkeypatch.syspath_prepend(tmp_path / "src")
+    program = MasterProgram(tmp_path / "scripts/run.py")
+    assert program.modules_to_preload() == ["csv", "json", "numpy"]

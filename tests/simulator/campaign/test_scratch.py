@@ -17,7 +17,6 @@ import pytest
 from pyboinc_simulator.campaign import scratch
 from pyboinc_simulator.campaign.scratch import ScratchDirectory
 
-from pyboinc.errors import ConfigurationError
 from pyboinc.system import storage
 
 KILLED_COMMAND = """
@@ -79,12 +78,6 @@ def test_foreign_and_in_use_directories_are_kept(workdir: Path) -> None:
     directory.close()
     other.close()
     assert not other.path.exists()
-
-
-def test_oversized_program_directory_is_rejected(workdir: Path) -> None:
-    with pytest.raises(ConfigurationError, match="has 1,000,000,000.0 GB, .* of their own"):
-        ScratchDirectory(10**18)
-    assert list(workdir.iterdir()) == []
 
 
 @pytest.mark.linux  # /dev/shm

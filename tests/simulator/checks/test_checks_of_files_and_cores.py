@@ -17,7 +17,7 @@ import pytest
 from computers import ISOLATION
 from planted_bugs import make_program, simulate, write_program
 from pyboinc_simulator.campaign.campaign import Campaign
-from pyboinc_simulator.campaign.copied_program import MasterProgram
+from pyboinc_simulator.campaign.master_program import MasterProgram
 from pyboinc_simulator.campaign.scenario import Scenario
 from quick_simulations import quick_simulations
 

@@ -71,19 +71,10 @@ def test_absolute_path_that_python_reads_is_a_warning(tmp_path):
     assert str(path) in finding["cause"]
 
 
-def test_output_on_another_disk_that_breaks_a_second_run_is_the_only_finding(tmp_path):
-    (tmp_path / "disk").mkdir()
-    path = str(tmp_path / "disk/0.txt")
-    body = f"return number\nif __name__ == '__main__': open({path!r}, 'x').close()"
-    _, report = simulate(tmp_path / "job", body)
-    (finding,) = report["findings"]
-    assert finding["title"].endswith("exit code 0, and the second time with exit code 1")
-    assert path in finding["evidence"][0]
-
-
-def test_master_that_cannot_run_twice_passes_checks_that_run_it_once(tmp_path):
-    end = f"open({str(tmp_path / 'done')!r}, 'x').close(); print(results)"
+def test_new_file_on_another_disk_does_not_break_later_runs(tmp_path):
+    end = f"open({str(tmp_path / 'done')!r}, 'x').close(); print(sorted(results))"
     (tmp_path / "job").mkdir()
-    master = write_program(tmp_path / "job", make_program(end=end))
+    master = write_program(tmp_path / "job", make_program(end=end, jobs=2))
     with quick_simulations():
-        assert run_cli("simulate", master, "--select=baseline,limits").exit_code == 0
+        assert run_cli("simulate", master, "--select=baseline,order").exit_code == 0
+    assert not (tmp_path / "done").exists()

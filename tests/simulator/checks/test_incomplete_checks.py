@@ -89,15 +89,15 @@ except Exception:
 @pytest.mark.parametrize(
     ("writer", "write", "status"),
     [
-        ("master", "open('PATH', 'a')", "incomplete"),
-        ("slave", "open('PATH', 'a')", "incomplete"),
-        ("master", "sqlite3.connect('file:PATH', uri=True).execute('delete from t')", "incomplete"),
-        ("master", "sqlite3.connect('file:PATH', uri=True).execute('select x from t')", "ok"),
+        ("master", "__import__('io').FileIO('PATH', 'a')", "incomplete"),
+        ("slave", "__import__('io').FileIO('PATH', 'a')", "incomplete"),
+        ("master", "sqlite3.connect('file:PATH', uri=True).execute('delete from t')", "ok"),
     ],
 )
 def test_refused_write_that_is_ignored_makes_baseline_incomplete(
-    tmp_path: Path, writer: str, write: str, status: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, writer: str, write: str, status: str
 ) -> None:
+    monkeypatch.setattr("pyboinc_simulator.repository.mounts.can_mount", lambda: False)
     master = Path(write_program(tmp_path, make_program(jobs=2)))
     rows = master.with_name("rows.db")
     with closing(sqlite3.connect(rows)) as database:

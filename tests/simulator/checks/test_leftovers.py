@@ -7,9 +7,6 @@ from typing import Any
 
 import pytest
 from planted_bugs import make_program, simulate, write_program
-from pyboinc_simulator.answers.files_written import read_stamps
-from pyboinc_simulator.campaign.copied_program import WorkingCopy
-from pyboinc_simulator.campaign.masters.master_leftovers import Leftover, find_leftovers, undo
 from pyboinc_simulator.probes.temporary_files import abandoned_files
 from quick_simulations import quick_simulations
 from variants import sweep_only_except
@@ -106,30 +103,6 @@ def test_temporary_file_is_recognized_by_its_fate(
     undisturbed: dict[str, str], gone: set[str], is_abandoned: bool
 ) -> None:
     assert bool(abandoned_files({"out/a.part": "a.py:1"}, undisturbed, gone)) == is_abandoned
-
-
-def test_leftovers_are_undone_and_the_job_directory_stays(tmp_path: Path) -> None:
-    original = tmp_path / "program/app"
-    copy = tmp_path / "run/app"
-    for directory in original, copy:
-        directory.mkdir(parents=True)
-        (directory / "input").write_text("old")
-    stamps = read_stamps(copy)
-    for name in "jobs/.pyboinc", "jobs/new", "out":
-        (copy / name).mkdir(parents=True)
-    (copy / "input").write_text("changed")
-    (copy / "out/result").touch()
-    run, pristine = (WorkingCopy(path.parent, path, Path("app")) for path in (copy, original))
-    leftovers = find_leftovers(run, stamps, pristine, tmp_path / "tmp")
-    assert leftovers == {
-        copy / "input": Leftover.CHANGED_FILE,
-        copy / "out/result": Leftover.NEW_FILE,
-        copy / "out": Leftover.NEW_DIRECTORY,
-    }
-    for path, kind in leftovers.items():
-        undo(path, kind, original / path.relative_to(copy))
-    assert sorted(path.name for path in copy.iterdir()) == ["input", "jobs"]
-    assert (copy / "input").read_text() == "old"
 
 
 @pytest.mark.slow

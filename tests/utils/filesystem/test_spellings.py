@@ -10,7 +10,8 @@ import os
 from pathlib import Path
 
 import pytest
-from pyboinc_simulator.probes.write_guard import WriteGuard
+from pyboinc_simulator.repository.redirection import Access, Redirector
+from pyboinc_simulator.repository.view import View
 from pyfakefs.fake_filesystem import FakeFilesystem, OSType
 
 from pyboinc.errors import ConfigurationError
@@ -148,35 +149,28 @@ def test_names_in_two_cases_are_unpacked_where_they_are_two_files(linux: FakeFil
         assert [Path("/slot/code", name).read_text() for name in ("A.csv", "a.csv")] == ["1", "2"]
 
 
-# The simulator's write guard
+# The simulator's guard
+
+COPY = "/scratch/files/run/ada/Study/fit.csv"
 
 
-def guard_of_study(fs: FakeFilesystem) -> WriteGuard:
-    add_files(fs, "/ada/Study/fit.csv", "/scratch/run/fit.csv")
-    return WriteGuard("/scratch", "/ada/Study")
-
-
-def announce_write(guard: WriteGuard, path: str) -> None:
-    guard.on_audit_event("open", (path, "w", os.O_WRONLY | os.O_CREAT))
+def redirector_of_study(fs: FakeFilesystem) -> Redirector:
+    add_files(fs, "/ada/Study/fit.csv", COPY)
+    return Redirector(View("/scratch/files", "/scratch", ["/ada/Study"]))
 
 
 def test_simulation_protects_the_original_under_another_spelling(mac: FakeFilesystem) -> None:
-    guard = guard_of_study(mac)
-    with pytest.raises(ConfigurationError, match=r'open it as "fit\.csv"'):
-        announce_write(guard, "/ada/study/fit.csv")
-    with pytest.raises(ConfigurationError, match=r'open it as "fit\.csv"'):
-        guard.on_audit_event("os.remove", ("/ADA/Study/fit.csv", -1))
-    announce_write(guard, "/SCRATCH/run/fit.csv")
-    assert not guard.files_outside
+    redirector = redirector_of_study(mac)
+    assert redirector.place("/ada/study/fit.csv", Access.REPLACE) == COPY
+    assert redirector.place("/ADA/Study/fit.csv", Access.REMOVE) == COPY
 
 
 def test_simulation_may_write_to_a_directory_that_only_resembles_the_original(
     linux: FakeFilesystem,
 ) -> None:
-    guard = guard_of_study(linux)
+    redirector = redirector_of_study(linux)
     linux.create_dir("/ada/study")
-    announce_write(guard, "/ada/study/fit.csv")
-    assert list(guard.files_outside) == ["/ada/study/fit.csv"]
+    assert redirector.place("/ada/study/fit.csv", Access.REPLACE) == "/ada/study/fit.csv"
 
 
 # A lab

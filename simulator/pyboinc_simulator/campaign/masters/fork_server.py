@@ -22,16 +22,18 @@ import marshal
 import os
 import socket
 import sys
+import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from pyboinc import system
+from pyboinc import file_events, system
 from pyboinc.backends.simulated import SOCKET_VARIABLE
 from pyboinc.errors import PyboincError
 from pyboinc.slave.cores import THREAD_COUNT_VARIABLES
 from pyboinc.system.process_table import count_threads
+from pyboinc.utils.introspection.user_code import is_shared_folder, is_users_file
 from pyboinc.utils.messages.log import say
 from pyboinc.worker.channel import Channel, channel_to_parent
 from pyboinc_simulator.campaign.masters.simulated_master import (
@@ -40,13 +42,25 @@ from pyboinc_simulator.campaign.masters.simulated_master import (
     run_master,
 )
 from pyboinc_simulator.probes.debugger import note_breakpoints, stop_at_breakpoints
+from pyboinc_simulator.repository import guard
+from pyboinc_simulator.repository.view import is_within
 
 _MAX_DESCRIPTORS = 6
 _MASTER_FLAG = "--master"
+_TEMPORARY_DIRECTORY = tempfile.gettempdir()
+_CHANGES = (
+    file_events.OPEN,
+    file_events.DATABASE,
+    file_events.TRUNCATE,
+    file_events.RENAME,
+    file_events.REMOVE,
+    file_events.MAKE_DIRECTORY,
+)
 
 
 def _preload(modules: Sequence[str]) -> None:
     """Import the modules that masters need, so that every fork inherits them."""
+    guard.wrap_functions()
     # Setting these to 1 stops numerical libraries from starting threads on import.
     added = [name for name in THREAD_COUNT_VARIABLES if name not in os.environ]
     os.environ.update(dict.fromkeys(added, "1"))
@@ -57,6 +71,39 @@ def _preload(modules: Sequence[str]) -> None:
         importlib.import_module("numpy.random")  # each master seeds it
     for name in added:  # restore the user's environment
         del os.environ[name]
+
+
+def _preload_if_harmless(modules: Sequence[str], requests: Channel) -> None:
+    """Start over without the *modules* if their import uses threads or changes the user's files."""
+    environment = dict(os.environ)
+    is_importing = bool(modules)
+
+    def start_over() -> None:
+        os.dup2(requests.fileno(), 0)
+        os.execve(sys.executable, sys.orig_argv[: -len(modules)], environment)
+
+    def on_file_event(event: file_events.FileEvent) -> None:
+        if _changes_users_file(event):
+            start_over()
+
+    file_events.add_hook(on_file_event, *_CHANGES, is_ignored=lambda _: not is_importing)
+    _preload(modules)
+    is_importing = False
+    if modules and count_threads() > 1:
+        start_over()
+
+
+def _changes_users_file(event: file_events.FileEvent) -> bool:
+    """Libraries may fill their caches and try temporary directories, but do nothing else."""
+    if event.operation in (file_events.OPEN, file_events.DATABASE) and not event.writes:
+        return False
+    path = event.target or event.path
+    if not is_users_file(path) or "__pycache__" in path:
+        return False
+    if is_within(path, os.getcwd()) and not is_shared_folder(os.getcwd()):
+        return True
+    is_temporary = os.path.dirname(path) == _TEMPORARY_DIRECTORY and os.path.isabs(event.name)
+    return not (is_temporary or "/." in path)
 
 
 def _serve(requests: Channel) -> tuple[StartRequest, list[int]] | None:
@@ -112,11 +159,7 @@ def main(modules: Sequence[str]) -> None:
     requests = channel_to_parent()
     gc.disable()
     if system.CAN_FORK:
-        _preload(modules)
-    if modules and count_threads() > 1:
-        # Forking is unsafe with threads: start over without the modules, on the same socket.
-        os.dup2(requests.fileno(), 0)
-        os.execv(sys.executable, sys.orig_argv[: -len(modules)])
+        _preload_if_harmless(modules, requests)
     gc.freeze()  # otherwise garbage collection in a fork would touch, and so copy, every page
     if forked := _serve(requests):
         _run(*forked)

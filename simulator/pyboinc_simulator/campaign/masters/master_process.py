@@ -1,6 +1,6 @@
 """Starts the masters of a simulation: child processes that run the user's program.
 
-Each master runs in a copy of the user's directory, with the user's environment minus PyBOINC's
+Each master runs in a mirror of the user's repository, with the user's environment minus PyBOINC's
 settings.  To make restarts fast, masters are forked from a *fork server* that has already imported
 the program's dependencies.  Forks share their parent's hash seed, which would hide a dependence on
 set order, so a simulation uses two fork servers with different hash seeds.  In this module,
@@ -24,17 +24,20 @@ from pyboinc.config.table import SETTINGS_BY_VARIABLE
 from pyboinc.errors import BackendError
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, open_channel
-from pyboinc_simulator.campaign.copied_program import MasterProgram, WorkingCopy
+from pyboinc_simulator.campaign.master_program import MasterProgram
 from pyboinc_simulator.campaign.masters.master_report import MasterReport
 from pyboinc_simulator.campaign.masters.simulated_master import (
     STACK_SIGNAL,
     MasterStart,
     StartRequest,
 )
+from pyboinc_simulator.campaign.run_files import RunFiles
 from pyboinc_simulator.campaign.simulated_run import MasterExit
 
 HASH_SEEDS = 1606055788, 3734457297
 """Two arbitrary values of PYTHONHASHSEED; they are fixed, so that runs can be repeated."""
+
+STREAMS = "stdout", "stderr"
 
 _STACK_TRACE_SECONDS = 0.1
 """How long a master is given to write its stack trace."""
@@ -108,9 +111,9 @@ class ForkServer:
 
 
 class MasterProcess:
-    """One process running *program* in a *copy* of the user's files.
+    """One process running *program* among the *files* of a run.
 
-    Its stdout and stderr go to files at the copy's top.  *debugger*, if given, holds the file
+    Its stdout and stderr go to files in *directory*.  *debugger*, if given, holds the file
     descriptors for the input and output of ``breakpoint()``.
 
     ``channel`` carries the master's requests to the simulated project, and its final report.
@@ -120,25 +123,29 @@ class MasterProcess:
         self,
         program: MasterProgram,
         server: ForkServer,
-        copy: WorkingCopy,
+        files: RunFiles,
+        directory: Path,
         start: MasterStart,
         debugger: Sequence[int] | None = None,
     ) -> None:
         self._server = server
-        self._copy = copy
+        self._workspace = workspace = files.workspace
+        self._name_of = files.name_of
         # The files are closed in wait() or kill().
-        streams = [(copy.top / name).open("w+b") for name in ("stdout", "stderr")]
-        stack, stack_for_master = _open_stack_file(copy.top)
+        streams = [(directory / name).open("w+b") for name in STREAMS]
+        stack, stack_for_master = _open_stack_file(directory)
         self._stack_file = stack
         self._files: list[IO[bytes]] = [*streams, stack]
         start = start._replace(flags=[*program.flags, *start.flags])
         request = StartRequest(
-            os.path.relpath(copy.directory / program.path.name, copy.working_directory),
+            os.path.relpath(files.directory / program.path.name, files.working_directory),
+            program.module,
+            str(program.console_script or ""),
             program.arguments,
-            str(copy.directory),
-            str(copy.original),
+            str(workspace.mirrored(files.directory)),
+            str(workspace.mirrored(files.working_directory)),
+            workspace.view.directory,
             tuple(start),
-            str(copy.working_directory),
         )
         self.channel, child_channel = open_channel()
         with child_channel, stack_for_master:
@@ -156,14 +163,14 @@ class MasterProcess:
         stack = self._stack_file.read().decode("utf-8", "replace")
         self._stack_file.seek(0)
         self._stack_file.truncate()
-        directory = re.escape(str(self._copy.directory))
-        match = re.search(rf'File "{directory}/(.*)", line (\d+)', stack)
-        return f"{match[1]}:{match[2]}" if match else ""
+        mirror = re.escape(self._workspace.view.mirror)
+        match = re.search(rf'File "({mirror}/.*)", line (\d+)', stack)
+        return f"{self._name_of(match[1])}:{match[2]}" if match else ""
 
     def wait(self, report: MasterReport) -> MasterExit:
         """Wait for the process, which has sent its *report*, to end.
 
-        Paths into the temporary copy are rewritten to point to the user's directory.
+        Paths into the mirror are rewritten to point to the user's directory.
         """
         code = self._server.receive_number()
         self._has_ended = True
@@ -172,6 +179,7 @@ class MasterProcess:
         # The number of lines that the master had printed when it handled its last result.
         progress_lines = len(self._decode(stdout[: report.progress_bytes]).splitlines())
         preparation_lines = len(self._decode(stdout[: report.preparation_bytes]).splitlines())
+        report = report._replace(own_output=self._workspace.as_original(report.own_output))
         return MasterExit(
             code,
             self._decode(stdout),
@@ -182,7 +190,7 @@ class MasterProcess:
         )
 
     def _decode(self, data: bytes) -> str:
-        return self._copy.as_original(data.decode("utf-8", "replace"))
+        return self._workspace.as_original(data.decode("utf-8", "replace"))
 
     def kill(self) -> None:
         """Kill the process, unless :meth:`wait` has already reaped it."""

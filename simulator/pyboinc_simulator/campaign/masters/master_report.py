@@ -15,7 +15,7 @@ import io
 import os
 import sys
 import traceback
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
@@ -75,8 +75,6 @@ class MasterReport(NamedTuple):
     """The step before which the simulation killed the master; None if it was not killed."""
     steps: Sequence[tuple[str, str, int]] = ()
     """For each kind of step: its name, its subject (such as a file), and how often it occurred."""
-    files_outside: Sequence[str] = ()
-    """The files that the master opened for writing outside its directory."""
     files_used: Mapping[str, Sequence[Any]] = {}
     """The fields of a :class:`FileUse` for each file that it wrote, by absolute path."""
     warnings: Sequence[str] = ()
@@ -284,7 +282,6 @@ class MasterObserver:
         self,
         killed_before: str | None,
         steps: list[tuple[str, str, int]],
-        files_outside: Iterable[str],
         timeouts: ResultTimeouts,
     ) -> MasterReport:
         files = {
@@ -295,7 +292,6 @@ class MasterObserver:
         return MasterReport(
             killed_before,
             steps,
-            list(files_outside),
             files,
             self._warnings,
             self._handler,

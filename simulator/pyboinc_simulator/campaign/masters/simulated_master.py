@@ -24,11 +24,11 @@ from pathlib import Path
 from threading import current_thread, main_thread
 from typing import Any, NamedTuple
 
-from pyboinc import file_events, process_hooks
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor import simulation_hooks
 from pyboinc.master.calls import CallRegistrar
-from pyboinc.master.program_runner import run
+from pyboinc.master.program_lookup import Program
+from pyboinc.master.program_runner import run_program
 from pyboinc.reuse.variables.random_states import restore_initial_random_states
 from pyboinc.utils.filesystem import disk
 from pyboinc.worker.channel import Channel
@@ -44,12 +44,11 @@ from pyboinc_simulator.campaign.masters.local_workers import (
 )
 from pyboinc_simulator.campaign.masters.master_report import MasterObserver
 from pyboinc_simulator.campaign.masters.master_writes import MasterWrites
-from pyboinc_simulator.campaign.masters.original_tree import OriginalTreeFinder
 from pyboinc_simulator.campaign.masters.result_timeouts import ResultTimeouts
 from pyboinc_simulator.campaign.scenario import Kind
 from pyboinc_simulator.probes import temporary_names
-from pyboinc_simulator.probes.slave_setup import ORIGINAL_VARIABLE, SCRATCH_VARIABLE
-from pyboinc_simulator.probes.write_guard import WriteGuard
+from pyboinc_simulator.repository import guard
+from pyboinc_simulator.repository.view import View, is_within
 
 _JOB_SPECIFIC_PATTERN = re.compile(
     r"[0-9]+_[0-9]+(?=\.(out|error)|$)"  # a job's name
@@ -101,15 +100,18 @@ class MasterStart(NamedTuple):
 
 
 class StartRequest(NamedTuple):
-    """Asks for a master that runs *program* from *directory*, a copy of the user's *original*."""
+    """Asks for a master that runs *program*.  The directories are in the mirror of the *view*."""
 
     program: str
+    module: str
+    console_script: str
     arguments: Sequence[str]
     directory: str
-    original: str
+    working_directory: str
+    view: str
+    """The directory of a ``View``."""
     start: Sequence[Any]
     """The fields of a :class:`MasterStart`."""
-    working_directory: str
 
 
 def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -> None:
@@ -118,16 +120,17 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     On ``STACK_SIGNAL``, the stack trace is written to the file descriptor *stack_descriptor*.
     """
     start = MasterStart(*request.start)
-    observer = MasterObserver(os.path.realpath(request.directory))
-    scratch = Path(request.directory).parent
+    view = View.load(request.view)
+    guard.install(view, is_job=False)
+    arguments = [guard.translate(argument) for argument in request.arguments]
+    observer = MasterObserver(request.directory)
+    scratch = Path(view.directory).parent
     if start.temporary_directory is not None:
         os.environ["TMPDIR"] = start.temporary_directory
-        scratch = Path(start.temporary_directory).parent
         if "tempfile" in sys.modules:
             vars(sys.modules["tempfile"])["tempdir"] = None
     if start.socket_directory != start.temporary_directory:
         _move_sockets_of_multiprocessing(start.socket_directory)
-    guard = WriteGuard(str(scratch), request.original)
     timeouts = ResultTimeouts(start.hold_seconds, observer.users_location)
     variables_log = scratch / f"changed-variables.{os.getpid()}"
     digests = dict(start.digests)
@@ -135,7 +138,7 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
         shared_large_files.reuse_in_master(Path(start.large_files), digests)
 
     def send_report(killed_before: str | None, steps: list[tuple[str, str, int]]) -> None:
-        report = observer.report(killed_before, steps, guard.files_outside, timeouts)
+        report = observer.report(killed_before, steps, timeouts)
         report = report._replace(changed_variables=changed_variables(variables_log))
         channel.send([LAST_MESSAGE, *report._replace(digests=dict(digests))])
 
@@ -146,11 +149,12 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
             change_local_time(Kind(start.time_change))
 
     on_results(0)
-    steps = _MasterStepCounter(kill_point, send_report, observer, on_results)
+    steps = _MasterStepCounter(kill_point, send_report, observer, on_results, view.mirror)
     # Watching each SQL statement takes time, so only the runs that need the writes do it.
     if kill_point and (kill_point.is_at_write or kill_point == FIRST_RESULT):
         locate = observer.callers_location
         observer.writes = MasterWrites(scratch, kill_point, locate, steps.die_before)
+        guard.FUNCTIONS.on_connect = observer.writes.on_connect
     if start.local_workers:
         use_workers(LocalWorkers(start.local_workers), variables_log)
         observer.record_own_output()
@@ -165,22 +169,18 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
         simulation_hooks.is_sampling = True
         exit_at_first_wait(steps.end)
     simulation_hooks.trial_modules = ["pyboinc_simulator.probes.preload"]
-    simulation_hooks.trial_variables = {
-        ORIGINAL_VARIABLE: request.original,
-        SCRATCH_VARIABLE: str(scratch),
-    }
+    simulation_hooks.trial_variables = {guard.VIEW_VARIABLE: view.directory}
     faulthandler.register(STACK_SIGNAL, stack_descriptor)
     fix_entropy(start.entropy)
     temporary_names.use_digits()
-    guard.patch_sqlite(observer.writes.on_connect if observer.writes else None)
-    process_hooks.subscribe(guard.on_audit_event, *file_events.AUDIT_EVENTS)
     observer.install()
-    sys.meta_path.append(OriginalTreeFinder(request.directory, request.original))
+    script = Path(request.console_script) if request.console_script else None
+    program = Program(Path(request.program), request.module, script)
     try:
         # When a resumed program imports PyBOINC, that resets `random` and `numpy.random` to their
-        # states in its first run.  Here the fork server has imported PyBOINC already, so `run` is
+        # states in its first run.  Here the fork server has imported PyBOINC already, so it is
         # given the function that does this.
-        run(Path(request.program), request.arguments, start.flags, restore_initial_random_states)
+        run_program(program, arguments, start.flags, restore_initial_random_states)
         if executor_sessions := sys.modules.get("pyboinc.executor.dispatch.session"):
             executor_sessions.finish_all()  # Python would also wait for their threads at exit
     except SystemExit as exit_:
@@ -220,7 +220,9 @@ class _MasterStepCounter:
         send_report: Callable[[str | None, list[tuple[str, str, int]]], None],
         observer: MasterObserver,
         on_results: Callable[[int], None],
+        mirror: str,
     ) -> None:
+        self._mirror = mirror
         self._kill_point = kill_point
         self._send_report = send_report
         self._observer = observer
@@ -233,7 +235,9 @@ class _MasterStepCounter:
     def count(self, step: str, path: str) -> None:
         """Count a step, and die if it is the one at the kill point."""
         subject = "*" if step == _RETURNED_FILE_STEP else path.removeprefix(self._root)
-        if subject.startswith("/"):
+        if is_within(subject, self._mirror):
+            subject = os.path.relpath(subject, self._root)
+        elif subject.startswith("/"):
             raise ConfigurationError(
                 f"the program uses a job directory outside its own ({path}), which a simulation "
                 "must not touch; omit directory=... when the program is simulated"

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from pyboinc.utils.messages.formatting import shorten_list
 from pyboinc_simulator.answers.lines import ChangeKind
-from pyboinc_simulator.campaign.masters.master_leftovers import Leftover
 from pyboinc_simulator.campaign.masters.master_writes import MasterWrite
+from pyboinc_simulator.campaign.run_files import Leftover
 from pyboinc_simulator.campaign.scenario import WRITE_KILL_KINDS, Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
 from pyboinc_simulator.checks.causes import leftover_fixes

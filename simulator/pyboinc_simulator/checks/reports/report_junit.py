@@ -8,7 +8,6 @@ could not test something that it should have, is a skipped case.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from pathlib import Path
 from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from pyboinc.utils.messages.formatting import printable
@@ -20,7 +19,7 @@ _COUNTED_TAGS = {"failures": "failure", "errors": "error", "skipped": "skipped"}
 
 
 def render(report: CheckReport) -> str:
-    program = report.options.program
+    program = str(report.options.program)
     properties = Element("properties")
     SubElement(properties, "property", name="seed", value=str(report.options.seed))
     cases = [_case_of(report, result) for result in report.results.values()]
@@ -30,23 +29,23 @@ def render(report: CheckReport) -> str:
     return _document(program, [properties, *cases], seconds)
 
 
-def render_error(program: Path, message: str) -> str:
+def render_error(program: str, message: str) -> str:
     """Return the document for a *program* that could not be simulated, as *message* explains."""
     return _document(program, [_error_case(program, message)], 0.0)
 
 
-def _error_case(program: Path, message: str) -> Element:
+def _error_case(program: str, message: str) -> Element:
     case = _case(program, "simulate", 0.0)
     SubElement(case, "error", message=message.partition("\n")[0]).text = message
     return case
 
 
-def _case(program: Path, name: str, seconds: float) -> Element:
-    return Element("testcase", classname=str(program), name=name, time=f"{seconds:.3f}")
+def _case(program: str, name: str, seconds: float) -> Element:
+    return Element("testcase", classname=program, name=name, time=f"{seconds:.3f}")
 
 
 def _case_of(report: CheckReport, result: CheckResult) -> Element:
-    case = _case(report.options.program, result.name, result.seconds)
+    case = _case(str(report.options.program), result.name, result.seconds)
     failing = list(filter(report.is_failing, result.findings))
     # The case also fails if this check saw a difference that another check's finding explains.
     failing += [finding for finding in result.explained_by if report.is_failing(finding)]
@@ -66,9 +65,9 @@ def _texts(report: CheckReport, findings: Iterable[Finding]) -> list[str]:
     return ["\n".join(finding_lines(report, finding)) for finding in findings]
 
 
-def _document(program: Path, children: Iterable[Element], seconds: float) -> str:
+def _document(program: str, children: Iterable[Element], seconds: float) -> str:
     root = Element("testsuites", name="pyboinc simulate")
-    suite = SubElement(root, "testsuite", name=str(program), time=f"{seconds:.3f}")
+    suite = SubElement(root, "testsuite", name=program, time=f"{seconds:.3f}")
     suite.extend(children)
     suite.set("tests", str(len(suite.findall("testcase"))))
     for attribute, tag in _COUNTED_TAGS.items():

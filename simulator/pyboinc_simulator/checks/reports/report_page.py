@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from html import escape
-from pathlib import Path
 
 from pyboinc.utils.messages.formatting import excerpt_line, pluralize, printable
 from pyboinc_simulator.checks.findings import CheckResult, Finding
@@ -44,16 +43,16 @@ def render(report: CheckReport, command: str) -> str:
             "<code>pyboinc docs testing</code> explains the checks.</footer>"
         ),
     ]
-    return _page(report.options.program, command, body)
+    return _page(str(report.options.program), command, body)
 
 
-def render_error(program: Path, message: str, command: str) -> str:
+def render_error(program: str, message: str, command: str) -> str:
     """Return the page for a *program* that could not be simulated, as *message* explains."""
     body = [f"<p>{_bold('error', 'not checked')}</p>", f"<pre>{escape(message)}</pre>"]
     return _page(program, command, body)
 
 
-def _page(program: Path, command: str, body: Iterable[str]) -> str:
+def _page(program: str, command: str, body: Iterable[str]) -> str:
     return printable(render_page(f"{program} on simulated volunteers", command, body, _STYLE))
 
 

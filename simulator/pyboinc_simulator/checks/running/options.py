@@ -11,12 +11,13 @@ from pyboinc.config import Settings
 from pyboinc.config.faults import FaultKind
 from pyboinc.config.limits import LIMIT_READERS
 from pyboinc.errors import ConfigurationError
+from pyboinc.master.program_lookup import Program
 from pyboinc.master.program_runner import read_source
 from pyboinc.utils.messages.formatting import shell_quote
 from pyboinc.worker.worker import choose_isolation
 from pyboinc_simulator.answers.sameness import Sameness
 from pyboinc_simulator.campaign.campaign import Campaign
-from pyboinc_simulator.campaign.copied_program import MasterProgram
+from pyboinc_simulator.campaign.master_program import MasterProgram
 from pyboinc_simulator.campaign.scenario import Scenario
 
 MASTER_SETTINGS = (*LIMIT_READERS, "max_output", "include", "outputs", "programs")
@@ -45,7 +46,7 @@ class Options:
     that repeats a finding does.  ``sameness`` says which answers count as the same.
     """
 
-    program: Path
+    program: Program
     settings: Settings
     hosts: Sequence[str]
     flags: Sequence[str] = ()
@@ -68,13 +69,13 @@ class Options:
     sample: int | None = None
 
     def __post_init__(self) -> None:
-        read_source(self.program)  # raises if the program can't be read
+        read_source(self.program.path)  # raises if the program can't be read
         faults = self.settings.fault_plan(self.seed)
         if FaultKind.DISK_FULL in faults.kinds:
             raise ConfigurationError(
                 "disk_full has no meaning in virtual time: a master whose disk is full ends with "
                 "exit code 2 until someone frees space; try that on the local emulator: python "
-                f"{self.program.name} --fault disk_full=..."
+                f"{self.program.path.name} --fault disk_full=..."
             )
 
     @property
@@ -82,7 +83,8 @@ class Options:
         # Pass only the settings that the user has given.  If a default were passed as a flag, the
         # master would mistake it for the user's choice.
         flags = tuple(config.as_argv(self.settings.given(MASTER_SETTINGS)))
-        return MasterProgram(self.program.absolute(), self.arguments, flags)
+        path, module, console_script = self.program
+        return MasterProgram(path.absolute(), self.arguments, flags, module, console_script)
 
     @property
     def may_debug(self) -> bool:
@@ -91,7 +93,7 @@ class Options:
 
     def command(self, flags: Sequence[str]) -> str:
         """Return the command that runs the same program and settings with further *flags*."""
-        words = ["pyboinc", "simulate", str(self.program)]
+        words = ["pyboinc", "simulate", *self.program.words]
         if list(self.hosts) != [str(self.settings.hosts)]:
             words += [word for hosts in self.hosts for word in ("--hosts", hosts)]
         if self.sample:
@@ -102,10 +104,14 @@ class Options:
         return shell_quote(*words)
 
 
-def make_campaign(options: Options) -> Campaign:
-    """Return the object that performs the program's runs; the caller has to close it."""
+def make_campaign(options: Options, is_command: bool = False) -> Campaign:
+    """Return the object that performs the program's runs; the caller has to close it.
+
+    *is_command* is as for :class:`Campaign`.
+    """
     settings = options.settings
     isolation = choose_isolation(settings.isolation)
-    campaign = Campaign(options.master_program, settings.workers, isolation, settings.max_output)
+    program = options.master_program
+    campaign = Campaign(program, settings.workers, isolation, settings.max_output, is_command)
     campaign.slaves.is_sampling = campaign.watchdog.is_sampling = options.sample is not None
     return campaign

@@ -6,7 +6,6 @@ pyboinc.toml.
 
 from __future__ import annotations
 
-import runpy
 from collections.abc import Callable, Sequence
 from math import inf
 from pathlib import Path
@@ -18,9 +17,10 @@ from pyboinc.config.faults.draws import new_seed
 from pyboinc.config.limits import TEN_YEARS
 from pyboinc.config.settings_file import simulate_table
 from pyboinc.errors import ConfigurationError
+from pyboinc.master.program_lookup import Program
 from pyboinc.utils.parsing.quantities import SECONDS
 from pyboinc_simulator.answers.lines import Tolerance
-from pyboinc_simulator.answers.sameness import Sameness
+from pyboinc_simulator.answers.sameness import Sameness, UsersFunction
 from pyboinc_simulator.campaign.scenario import Scenario
 from pyboinc_simulator.campaign.volunteers import Volunteers
 from pyboinc_simulator.checks.registry import read_names
@@ -57,14 +57,15 @@ _READERS: dict[str, Callable[[object], Any]] = {
 
 
 def read_options(
-    program: Path, arguments: Sequence[str], flags: Sequence[str], **overrides: Any
+    program: Program | Path, arguments: Sequence[str], flags: Sequence[str], **overrides: Any
 ) -> Options:
     """Return the options for *program* with its *arguments* and the settings in *flags*.
 
     *overrides* are further fields of :class:`Options`.  ``scenario``, and the fields that are also
     keys of ``[simulate]``, may be strings as the user wrote them.
     """
-    directory = program.absolute().parent
+    program = program if isinstance(program, Program) else Program(program)
+    directory = program.directory
     settings = config.load(directory, argv=flags)
     in_file, path = simulate_table(directory)
     values = {
@@ -113,23 +114,15 @@ def _take_sameness(values: dict[str, Any], path: Path) -> Sameness:
         raise ConfigurationError(
             f"[simulate] in {path} has both same_answer and a tolerance; remove one of them"
         )
-    return Sameness(function=_load_function(function, path))
+    return Sameness(function=_read_function(function, path))
 
 
-def _load_function(text: str, path: Path) -> Callable[..., object]:
+def _read_function(text: str, path: Path) -> UsersFunction:
     source = f"same_answer in [simulate] in {path}"
     file, _, name = text.rpartition(":")
     if not file.endswith(".py"):
         raise ConfigurationError(f'{source}: {text!r} names no function; write "FILE.py:FUNCTION"')
-    try:
-        function: object = runpy.run_path(str(path.parent / file)).get(name)
-    except Exception as error:  # noqa: BLE001  # the user's file may raise anything
-        raise ConfigurationError(
-            f"{source}: {file} cannot be loaded ({type(error).__name__}: {error}); fix that file"
-        ) from None
-    if not callable(function):
-        raise ConfigurationError(f"{source}: {file} has no function {name}; define it there")
-    return function
+    return UsersFunction(path.parent / file, name, source)
 
 
 def _read(name: str, value: object, source: str) -> Any:

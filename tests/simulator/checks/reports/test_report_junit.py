@@ -26,6 +26,7 @@ from quick_simulations import quick_simulations
 
 from pyboinc import config
 from pyboinc.cli.simulate import checking
+from pyboinc.master.program_lookup import Program
 from pyboinc.utils.messages.formatting import printable
 
 ERROR = Finding(
@@ -59,7 +60,7 @@ def report(tmp_path_factory: pytest.TempPathFactory) -> CheckReport:
         CheckResult("checkpoint", [replace(WARNING, check="checkpoint"), ERROR], ["1 job"]),
         CheckResult("determinism", not_checked=["there is no quorum"]),
     ]
-    options = Options(program, config.load(program.parent, argv=[]), ["20"], seed=7)
+    options = Options(Program(program), config.load(program.parent, argv=[]), ["20"], seed=7)
     baseline = SimulatedRun((MasterExit(0, "", ""),), Answer(("The answer is 55",)))
     return CheckReport(options, baseline, {result.name: result for result in results})
 
@@ -224,7 +225,7 @@ def test_files_say_why_nothing_was_simulated(workdir: Workdir, word: str, messag
 def interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
     """Press Ctrl-C as soon as the program is about to be simulated."""
 
-    def interrupt(options: Options) -> None:
+    def interrupt(options: Options, is_command: bool) -> None:
         raise KeyboardInterrupt
 
     monkeypatch.setattr(checking, "make_campaign", interrupt)

@@ -1,0 +1,18 @@
+"""Shows a simulated program its whole repository, and keeps it from changing the original.
+
+The program runs in a *mirror*: a temporary directory in which each file has its absolute path, so
+that ``/home/ada/study/fit.py`` is ``MIRROR/home/ada/study/fit.py``.  The mirror holds the
+repository, and the program's versions of any other files that it replaces.
+
+The simulator prepares the mirror:
+
+* ``survey.py`` finds the repository, and lists what a copy of it needs.
+* ``trees.py`` puts a directory tree into the mirror, as a copy or as an overlay.
+* ``workspace.py`` owns the mirror.  It finds what a run has changed, and undoes that.
+
+Each process that runs the user's code gets a ``View`` (``view.py``), and installs ``guard.py``:
+
+* ``redirection.py`` decides which file a path stands for.
+* ``file_functions.py`` applies that to Python's functions, and ``imports.py`` to modules.
+* ``mounts.py`` lets the kernel do the same for C code and subprocesses, where that is allowed.
+"""

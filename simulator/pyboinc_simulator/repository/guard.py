@@ -1,0 +1,191 @@
+"""Keeps a process that runs the user's code from changing the user's files.
+
+:func:`install` guards a master or a job for good, and with it the Pythons that it starts.
+:func:`applied` guards the simulator's own process, which imports the user's modules to read and
+validate outputs.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import cache
+from importlib.machinery import PathFinder
+from importlib.util import module_from_spec
+from pathlib import Path
+from typing import Any
+
+import pyboinc
+from pyboinc import file_events, process_hooks
+from pyboinc.errors import ConfigurationError
+from pyboinc.process_hooks import UNOBSERVED
+from pyboinc.utils.introspection.user_code import is_users_file
+from pyboinc_simulator.repository import mounts
+from pyboinc_simulator.repository.file_functions import FileFunctions
+from pyboinc_simulator.repository.imports import MirrorFinder
+from pyboinc_simulator.repository.redirection import Redirector
+from pyboinc_simulator.repository.view import Record, View
+
+VIEW_VARIABLE = "PYBOINC_SIMULATION_VIEW"
+"""The environment variable that gives a job the directory of its :class:`View`."""
+
+IS_HOOK_MODULE = True
+"""Tells ``process_hooks.walk_stack`` that this module's frames only pass calls on."""
+
+_CHANGING_OPERATIONS = (
+    file_events.OPEN,
+    file_events.DATABASE,
+    file_events.TRUNCATE,
+    file_events.REMOVE,
+    file_events.RENAME,
+)
+_OWN_DIRECTORIES = (
+    os.path.join(os.path.dirname(pyboinc.__file__), ""),
+    os.path.join(os.path.dirname(os.path.dirname(__file__)), ""),
+)
+
+
+class _Guard:
+    """The state of this process's guard."""
+
+    redirector: Redirector | None = None
+    is_for_users_code_only = False
+    is_covered = False
+    is_wrapped = False
+
+    def current(self) -> Redirector | None:
+        if self.redirector and self.is_for_users_code_only and not _is_called_by_user():
+            return None
+        return self.redirector
+
+
+_GUARD = _Guard()
+FUNCTIONS = FileFunctions(_GUARD.current)
+
+
+def _is_called_by_user() -> bool:
+    for frame in process_hooks.walk_stack(sys._getframe(1)):
+        file = frame.f_code.co_filename
+        if file.startswith(_OWN_DIRECTORIES):
+            return False
+        with UNOBSERVED:
+            if os.path.isabs(file) and is_users_file(file):
+                return True
+    return False
+
+
+def wrap_functions() -> None:
+    """Wrap Python's functions, so that the libraries imported from now on get the wrappers."""
+    if not _GUARD.is_wrapped:
+        _GUARD.is_wrapped = True
+        FUNCTIONS.install()
+        _watch_unwrapped_functions()
+
+
+def install(view: View, is_job: bool) -> None:
+    """Guard this process and its children, unless it is guarded already."""
+    if _GUARD.redirector is not None:
+        return
+    if view.has_mounts:
+        with UNOBSERVED:
+            _GUARD.is_covered = mounts.cover_originals(view)
+    _redirect(view, is_job)
+    for name, value in list(os.environ.items()):
+        if (translated := translate(value)) != value:
+            os.environ[name] = translated
+    os.environ.update(view.startup_variables(is_job))
+
+
+def _redirect(view: View, is_job: bool) -> MirrorFinder:
+    wrap_functions()
+    _GUARD.redirector = Redirector(view, is_job)
+    finder = MirrorFinder(_GUARD.redirector)
+    finder.install()
+    return finder
+
+
+def translate(text: str) -> str:
+    """Return *text* with the absolute paths into the repository changed to those in the mirror."""
+    with UNOBSERVED:
+        return _GUARD.redirector.translate(text) if _GUARD.redirector else text
+
+
+def both_paths(path: str) -> set[str]:
+    """Return *path*, with its counterpart in the mirror or in the repository if it has one."""
+    view = _GUARD.redirector.view if _GUARD.redirector else None
+    return {path, translate(path), view.real(path) if view else path}
+
+
+def start_up(namespace: dict[str, Any], is_job: bool) -> None:
+    """Guard a new Python, whose ``sitecustomize`` has the globals *namespace*."""
+    # Without its file, a pool does not take that module for one of the user's.
+    directory = Path(namespace.pop("__file__")).parent
+    sys.path[:] = [entry for entry in sys.path if entry != str(directory)]
+    _redirect(View.load(str(directory.parent)), is_job)
+    if (spec := PathFinder.find_spec("sitecustomize")) and spec.loader:
+        module = sys.modules[spec.name] = module_from_spec(spec)
+        spec.loader.exec_module(module)
+
+
+@contextmanager
+def applied(view: View) -> Iterator[None]:
+    """Guard what the user's code does in the ``with`` block, but not what PyBOINC does."""
+    search_path = list(sys.path)
+    _GUARD.is_for_users_code_only = True
+    finder = _redirect(view, is_job=False)
+    try:
+        yield
+    finally:
+        sys.meta_path.remove(finder)
+        sys.path[:] = search_path
+        _GUARD.redirector = None
+        _GUARD.is_for_users_code_only = _GUARD.is_wrapped = False
+        FUNCTIONS.uninstall()
+
+
+@cache
+def _watch_unwrapped_functions() -> None:
+    process_hooks.subscribe(_on_audit_event, *file_events.events_of(*_CHANGING_OPERATIONS))
+
+
+def _on_audit_event(name: str, arguments: tuple[Any, ...]) -> None:
+    """Notice a change that no wrapper has redirected.  In the repository, refuse it."""
+    if _GUARD.redirector is None or (event := file_events.decode(name, arguments)) is None:
+        return
+    is_entry = event.operation in (file_events.REMOVE, file_events.RENAME)
+    if not (is_entry or event.writes) or not (redirector := _GUARD.current()):
+        return
+    placed, FUNCTIONS.last_placed = FUNCTIONS.last_placed, ""
+    with UNOBSERVED:
+        for path in filter(None, (event.name, event.target_name)):
+            if path == placed or redirector.view.is_own_file(path):
+                continue
+            directory, last = os.path.split(path) if is_entry else (path, "")
+            _check_change(redirector, os.path.join(os.path.realpath(directory), last).rstrip("/"))
+
+
+def _check_change(redirector: Redirector, real: str) -> None:
+    view = redirector.view
+    if (
+        real.startswith(view.scratch)
+        or "__pycache__" in real.split(os.sep)
+        or not is_users_file(real)
+    ):
+        return
+    if not view.is_in_repository(real):
+        with suppress(OSError):
+            status = os.lstat(real)
+            if view.protects_outside and redirector.needs_protection(real, status):
+                redirector.note_unprotected(real, status)
+    elif not _GUARD.is_covered:
+        view.record(Record.REFUSED, real)
+        raise ConfigurationError(refusal_of(real))
+
+
+def refusal_of(real: str) -> str:
+    return (
+        f"the program changes {real} by its absolute path, in a way that a simulation cannot "
+        "redirect to its copy; let the program find it from the working directory or __file__"
+    )

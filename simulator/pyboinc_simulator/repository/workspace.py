@@ -1,0 +1,349 @@
+"""Owns the mirror of a repository: finds what a run has changed there, and undoes it."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import stat
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from itertools import chain
+from pathlib import Path
+
+from pyboinc.errors import ConfigurationError
+from pyboinc.slave.stamps import Stamp, stamp_as_numbers
+from pyboinc.system import overlays
+from pyboinc.utils.filesystem import rmtree
+from pyboinc.utils.introspection.user_code import is_users_file
+from pyboinc_simulator.repository import mounts, trees
+from pyboinc_simulator.repository.survey import Survey, byproducts_in, size_of, survey
+from pyboinc_simulator.repository.trees import CopiedTrees, OverlaidTree
+from pyboinc_simulator.repository.view import Record, View, is_special, is_within
+
+QUICK_FILES = 2_000
+QUICK_BYTES = 10**8
+"""A tree within these limits is always copied, since an overlay is not quite like a directory."""
+
+
+def is_quickly_copied(contents: Survey, tree: str) -> bool:
+    entries = contents.entries_in(tree)
+    is_small = len(entries) <= QUICK_FILES and size_of(entries) <= QUICK_BYTES
+    return is_small and not contents.lacks_part_of(tree)
+
+
+class Workspace:
+    """A mirror of the *roots*, for the program in *program_directory*.  Call :meth:`close`.
+
+    It is made in *directory*, which is a part of the simulation's *scratch* directory.  If it
+    *may_overlay*, this process may enter a mount namespace for good.  Unless the program
+    *is_simulated*, only the repository is protected, and only by Python.  For example::
+
+        workspace = Workspace(["/study"], "/study/scripts", scratch / "1", scratch)
+        workspace.begin_run()
+        ...  # run the program in workspace.mirrored("/study")
+        print(workspace.changes())
+    """
+
+    def __init__(
+        self,
+        roots: Sequence[str],
+        program_directory: str,
+        directory: Path,
+        scratch: Path,
+        may_overlay: bool = False,
+        is_simulated: bool = True,
+    ) -> None:
+        self._is_simulated = is_simulated
+        self.roots = list(roots)
+        self._program_directory = program_directory
+        self._parts: list[CopiedTrees | OverlaidTree] = []
+        self._shows_baseline = False
+        self._has_created = False
+        self._fetched: set[str] = set()
+        self._created: dict[str, Stamp | None] = {}
+        self._files_of_jobs = directory / "written-by-jobs"
+        directory.mkdir(parents=True, exist_ok=True)
+        self._survey = contents = survey(roots, program_directory, str(scratch))
+        self.view = View(str(directory), str(scratch), contents.trees, (), contents.installed)
+        self.is_light = all(is_quickly_copied(contents, tree) for tree in contents.trees)
+        """Whether a further copy takes little time."""
+        try:
+            self._fill(self._mount_overlays() if may_overlay else [])
+        except BaseException:
+            self.close()
+            raise
+
+    def _mount_overlays(self) -> list[str]:
+        contents = self._survey
+        overlaid = []
+        for tree in contents.trees:
+            if is_quickly_copied(contents, tree) or not _suits_overlay(contents, tree):
+                continue
+            self._find_byproducts_of_program()
+            with suppress(OSError):  # for example, the file system does not support it
+                if mounts.enter_namespace_for_overlays():
+                    self._parts.append(OverlaidTree(self.view, contents, tree))
+                    overlaid.append(tree)
+        return overlaid
+
+    def _find_byproducts_of_program(self) -> None:
+        """A simulated master must not resume a real run, however many files are beside it."""
+        directory = self._program_directory
+        if directory in self._survey.left_out:
+            names = byproducts_in(directory, set(os.listdir(directory)))
+            self._survey.byproducts.update(os.path.join(directory, name) for name in names)
+
+    def _fill(self, overlaid: list[str]) -> None:
+        """Copy all trees but the *overlaid* ones."""
+        scratch = self.view.scratch
+
+        def is_overlaid(path: str) -> bool:
+            return any(is_within(path, tree) for tree in overlaid)
+
+        directory = self._program_directory
+        if self._survey.lacks_part_of(directory) and not is_overlaid(directory):
+            self._survey = survey(self.roots, directory, scratch, is_whole=True)
+        contents = self._survey
+        # C code could not read a partial copy, but it can follow the link to the original.
+        self.large_links = [
+            tree
+            for tree in contents.trees
+            if tree not in (*self.roots, *overlaid) and contents.lacks_part_of(tree)
+        ]
+        """The targets of links that are too large to copy, and so count as outside."""
+        own_trees = [tree for tree in contents.trees if tree not in self.large_links]
+        own_trees += [tree for tree in overlaid if tree not in own_trees]
+
+        def is_copied(path: str) -> bool:
+            return any(is_within(path, tree) for tree in own_trees) and not is_overlaid(path)
+
+        self._originals = {path: each for path, each in contents.entries.items() if is_copied(path)}
+        require_space(self.view.directory, size_of(self._originals))
+        left_out = filter(is_copied, contents.left_out)
+        installed = [path for path in contents.installed if is_copied(path) or is_overlaid(path)]
+        has_mounts = self._is_simulated and mounts.can_mount()
+        self.view = view = View(
+            self.view.directory,
+            scratch,
+            own_trees,
+            left_out,
+            installed,
+            has_mounts,
+            protects_outside=self._is_simulated,
+        )
+        view.save()
+        self._copies = CopiedTrees(view, contents, list(self._originals), overlaid)
+        self._parts.append(self._copies)
+
+    def mirrored(self, real: Path | str) -> Path:
+        return Path(self.view.mirrored(str(real)))
+
+    def as_original(self, text: str) -> str:
+        """Return *text* with paths into the mirror changed to the user's own."""
+        view = self.view
+        for number, tree in reversed(list(enumerate(view.trees))):
+            text = text.replace(f"{view.aliases}/{number}", tree)
+        return text.replace(view.mirror, "")
+
+    @property
+    def has_overlays(self) -> bool:
+        return any(isinstance(part, OverlaidTree) for part in self._parts)
+
+    @property
+    def too_large(self) -> list[str]:
+        """The parts of the repository that are copied only when Python code uses them."""
+        return sorted(path for path in self.view.left_out if _is_readable_data(path))
+
+    @property
+    def needs_own_runs(self) -> bool:
+        """Whether runs rely on files that another workspace would lack, or would share."""
+        return self._has_created or bool(self._fetched or self.written_by_jobs())
+
+    def begin_run(self) -> None:
+        """Undo what earlier runs have done, except for what their jobs have written."""
+        self._reset()
+        self._remove_created()
+        for stored, status in trees.walk(str(self._files_of_jobs)):
+            target = self.view.mirrored(stored.removeprefix(str(self._files_of_jobs)))
+            with suppress(OSError):
+                if stat.S_ISREG(status.st_mode):
+                    os.makedirs(os.path.dirname(target), exist_ok=True)
+                    shutil.copy2(stored, target)
+
+    def end_run(self, is_baseline: bool) -> None:
+        self._shows_baseline = is_baseline
+        self._created = {path: Stamp.of(path) for path in self.view.recorded(Record.CREATED)}
+        self._has_created |= not all(map(self.is_hidden, self._created))
+        # A job is computed only once, but later runs need its files as well.
+        for real in self.view.recorded(Record.WRITTEN_BY_JOB):
+            stored = Path(f"{self._files_of_jobs}{real}")
+            if self.mirrored(real).is_file() and not stored.exists():
+                stored.parent.mkdir(parents=True, exist_ok=True)
+                shutil.copy2(self.mirrored(real), stored)
+
+    def show_baseline(self) -> None:
+        """Put back the files of the run that has last ended as the baseline."""
+        if not self._shows_baseline:
+            self._reset()
+            for part in self._parts:
+                part.bring_back()
+            self._shows_baseline = True
+
+    def _reset(self) -> None:
+        for part in self._parts:
+            part.reset(keeps_changes=self._shows_baseline)
+        self._shows_baseline = False
+        trees.remove(self.view.records_of(Record.REMOVED))
+
+    def _remove_created(self) -> None:
+        """Remove the new files outside, unless they are caches or somebody has changed them."""
+        for path in sorted(self.view.recorded(Record.CREATED), reverse=True):
+            if self.is_hidden(path):
+                continue
+            with suppress(OSError):
+                if os.path.isdir(path) and not os.path.islink(path):
+                    os.rmdir(path)
+                elif Stamp.of(path) == self._created.get(path, Stamp.of(path)):
+                    os.unlink(path)
+            if not os.path.isdir(path):
+                self.view.forget(Record.CREATED, path)
+        self._created = {}
+
+    def is_hidden(self, real: str) -> bool:
+        """Whether *real* belongs to a tool, as Git's files and the caches outside do."""
+        if self.view.is_in_repository(real):
+            return ".git" in real.split(os.sep)
+        parts = os.path.relpath(real, self._program_directory).split(os.sep)
+        return any(part.startswith(".") and part != os.pardir for part in parts)
+
+    def changes(self) -> dict[str, str]:
+        """Return where the master's version is of each real path that it may have changed."""
+        view = self.view
+        paths = (path for part in self._parts for path in part.touched())
+        touched = [view.real(path) for path in paths if not view.is_own_file(path)]
+        places = {real: view.mirrored(real) for real in (*touched, *view.recorded(Record.REMOVED))}
+        for real in view.recorded(Record.CREATED):
+            if os.path.lexists(real):
+                places.update((path, path) for path in (real, *dict(trees.walk(real))))
+        of_jobs = view.recorded(Record.WRITTEN_BY_JOB)
+        return {
+            real: place
+            for real, place in sorted(places.items())
+            if real not in of_jobs and not self.is_hidden(real)
+        }
+
+    def has_original(self, real: str, place: str) -> bool:
+        """Whether a run begins with the file *real*, whose version is now at *place*."""
+        is_byproduct = any(is_within(real, path) for path in self._survey.byproducts)
+        return place != real and os.path.lexists(real) and not is_byproduct
+
+    def undo(self, real: str, place: str) -> None:
+        """Undo one of the :meth:`changes`."""
+        trees.remove(place)
+        self.view.forget(Record.REMOVED, real)
+        if self.has_original(real, place) and (self.view.is_copied(real) or real in self._fetched):
+            os.makedirs(os.path.dirname(place), exist_ok=True)
+            trees.mirror_entry(self.view, real, place)
+
+    def can_fetch(self, real: str) -> bool:
+        """Whether the real file is one that a run gets only when Python code uses it."""
+        is_uncopied = not (self.view.is_copied(real) or real in self._survey.installed)
+        return is_uncopied and is_users_file(real) and real not in self._fetched
+
+    def fetch(self, paths: Iterable[str]) -> None:
+        """Give all later runs copies of these real files."""
+        for real in paths:
+            self._reset()
+            self._fetched.add(real)
+            require_space(self.view.directory, os.path.getsize(real))
+            self._copies.add(real)
+
+    def written_by_jobs(self) -> list[str]:
+        view = self.view
+        created = filter(os.path.isfile, view.recorded(Record.CREATED_BY_JOB))
+        written = view.recorded(Record.WRITTEN_BY_JOB)
+        stored = (real for real in written if os.path.isfile(f"{self._files_of_jobs}{real}"))
+        return sorted(real for real in {*created, *stored} if not self.is_hidden(real))
+
+    def changed_outside(self) -> list[str]:
+        """Return the files outside the repository that the program has really changed."""
+        stamps = self.view.recorded(Record.UNPROTECTED)
+        changed = [path for path, stamp in stamps.items() if _stamp_of(path) != stamp]
+        # What C code or a subprocess has put into a new directory might be somebody else's.
+        created = self.view.recorded(Record.CREATED)
+        for path, status in chain.from_iterable(map(trees.walk, created)):
+            if stat.S_ISREG(status.st_mode) and path not in created:
+                changed.append(path)
+        return sorted({path for path in changed if not self.is_hidden(path)})
+
+    def changed_originals(self) -> list[str]:
+        """Return the changed files of the repository, unless mounts keep the program from it."""
+        if self.view.has_mounts and not self.view.recorded(Record.NOT_MOUNTED):
+            return []
+        return [path for path in self._differences_from_start() if not self.is_hidden(path)]
+
+    def is_outdated(self) -> bool:
+        """Whether a run might now see other files than the earlier ones did."""
+        has_fetched = self._fetched or self.view.recorded(Record.FETCHED)
+        return bool(has_fetched or self._differences_from_start())
+
+    def _differences_from_start(self) -> list[str]:
+        """Return the copied files whose originals have been changed, added or removed since."""
+        changed = []
+        known = self._survey
+        for path, before in self._originals.items():
+            if _stamp_of(path) == stamp_as_numbers(before) or is_special(before):
+                continue
+            if not stat.S_ISDIR(before.st_mode):
+                changed.append(path)
+            elif path not in known.left_out and path not in known.git_stores:
+                changed += _new_entries(path, known)
+        return changed
+
+    def close(self) -> None:
+        self._remove_created()
+        for part in self._parts:
+            part.close()
+        self._parts = []
+        with suppress(OSError):
+            rmtree.remove(self.view.directory)
+
+
+def _new_entries(directory: str, known: Survey) -> Iterator[str]:
+    with suppress(OSError):
+        names = set(os.listdir(directory))
+        for name in sorted(names - byproducts_in(directory, names)):
+            path = os.path.join(directory, name)
+            if not (path in known.entries or path in known.left_out or path in known.installed):
+                yield path
+
+
+def _stamp_of(path: str) -> str:
+    try:
+        return stamp_as_numbers(os.lstat(path))
+    except OSError:
+        return ""
+
+
+def _is_readable_data(path: str) -> bool:
+    return (os.path.isfile(path) or os.path.isdir(path)) and os.access(path, os.R_OK)
+
+
+def _suits_overlay(contents: Survey, tree: str) -> bool:
+    """Whether the program could write in an overlay wherever it can in a copy."""
+    if not os.path.isdir(tree) or not os.access(tree, os.W_OK):
+        return False
+    entries = contents.entries_in(tree).items()
+    directories = (path for path, status in entries if stat.S_ISDIR(status.st_mode))
+    return all(overlays.can_copy_up(path) or not os.access(path, os.W_OK) for path in directories)
+
+
+def require_space(directory: Path | str, size: int) -> None:
+    free = shutil.disk_usage(directory).free
+    if size > free:
+        raise ConfigurationError(
+            f"a simulation copies the program's directory and a part of its repository, which have "
+            f"{size / 1e9:,.1f} GB, and there are {free / 1e9:,.1f} GB free in {directory}; move "
+            "the program into a directory without large data, or set TMPDIR to a place with more "
+            "free space"
+        )
