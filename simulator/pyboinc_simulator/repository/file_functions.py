@@ -71,7 +71,7 @@ class FileFunctions:
 
     def __init__(self, redirector: Callable[[], Redirector | None]) -> None:
         self._current = redirector
-        self._replaced: list[tuple[Any, str, Any]] = []
+        self._replaced: list[tuple[Any, str, Any, Any]] = []
         self.last_placed = ""
         """The path that a wrapper is about to change, which needs no further check."""
         self.on_connect: Callable[[sqlite3.Connection, Any], None] | None = None
@@ -99,15 +99,19 @@ class FileFunctions:
                 self._set(globber, name, staticmethod(getattr(os, name)))
 
     def uninstall(self) -> None:
+        """Restore the functions, except those that somebody has wrapped again in the meantime."""
         while self._replaced:
-            process_hooks.replace(*self._replaced.pop())
+            owner, name, original, replacement = self._replaced.pop()
+            if vars(owner)[name] is replacement:
+                process_hooks.replace(owner, name, original)
 
     def _wrap(self, owner: Any, name: str, wrapper: Callable[..., Any]) -> None:
-        self._replaced.append((owner, name, vars(owner)[name]))
+        original = vars(owner)[name]
         process_hooks.wrap(owner, name, partial(_without_own_frames, wrapper))
+        self._replaced.append((owner, name, original, vars(owner)[name]))
 
     def _set(self, owner: Any, name: str, value: Any) -> None:
-        self._replaced.append((owner, name, vars(owner)[name]))
+        self._replaced.append((owner, name, vars(owner)[name], value))
         setattr(owner, name, value)
 
     def _place(self, file: Any, access: Access, follows_link: bool, directory: Any = None) -> Any:

@@ -239,6 +239,8 @@ class Workspace:
 
     def undo(self, real: str, place: str) -> None:
         """Undo one of the :meth:`changes`."""
+        if os.path.realpath(os.path.dirname(place)) != os.path.dirname(place):
+            return  # the program has replaced a directory by a link, perhaps to real files
         trees.remove(place)
         self.view.forget(Record.REMOVED, real)
         if self.has_original(real, place) and (self.view.is_copied(real) or real in self._fetched):

@@ -195,6 +195,18 @@ def test_leftovers_are_undone_and_the_job_directory_stays(study):
         assert read_tree(app) == {"fit.py": "", "jobs/": "", "jobs/.pyboinc/": "", "jobs/new/": ""}
 
 
+def test_undoing_follows_no_link_that_has_replaced_a_directory(study):
+    disk = study.parent / "disk/data"
+    with mirror_of(study) as files:
+        data = files.workspace.mirrored(study / "data")
+        shutil.rmtree(data)
+        data.symlink_to(disk)
+        files.find_leftovers(undone=["../data/a"])
+        next_run(files, was_baseline=True)
+        files.workspace.show_baseline()
+    assert read_tree(disk) == read_tree(study / "data")
+
+
 def test_links_lead_to_the_copies_of_their_targets(study):
     disk = study.parent / "disk"
     links = {"near": "../data/a", "absolute": study / "data/b", "far": "../../disk/data"}
