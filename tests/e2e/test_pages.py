@@ -18,6 +18,7 @@ import runpy
 import sys
 import tempfile
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import NamedTuple
 from unittest.mock import Mock
@@ -198,6 +199,7 @@ def test_simulate_page_has_valid_settings(tmp_path: Path) -> None:
     assert (checks.ignore, checks.strict, checks.time_budget) == (("failed-job",), True, 120)
     assert tolerance.sameness.tolerance.relative == 0.02
     expected, actual = (Answer((f"p = {p} +- 0.0079 after 14 batches",)) for p in (0.2013, 0.21))
+    function.sameness.function.load(nullcontext)
     assert not function.sameness.compare(expected, actual).change
 
 

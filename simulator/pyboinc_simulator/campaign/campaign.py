@@ -418,7 +418,8 @@ class Campaign:
 
     def close(self) -> None:
         self._end_processes()
-        self.files.workspace.close()
+        # A test may still look at a file that it has told the program to write.
+        self.files.workspace.close(keeps_new_files=not self._is_command)
         self._scratch_directory.close()
 
 

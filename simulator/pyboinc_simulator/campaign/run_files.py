@@ -170,13 +170,7 @@ class RunFiles:
         """
         words = set(_WORD_PATTERN.findall(error[-_MAX_ERROR_CHARACTERS:]))
         paths = {os.path.normpath(self.working_directory / word) for word in words}
-        missing = [
-            real
-            for real in sorted(paths)
-            if self._is_near(real) and os.path.isfile(real) and self.workspace.can_fetch(real)
-        ]
-        self.workspace.fetch(missing)
-        return bool(missing)
+        return self.workspace.fetch(filter(self._is_near, sorted(paths)))
 
     def to_keep(self) -> dict[str, str]:
         """Return the paths of the changed files, and of a small program's others, by their names.

@@ -84,6 +84,7 @@ def require_jobs(experiments: Experiments) -> None:
         raise ConfigurationError(
             f"{program} made no job, so there is nothing to simulate. If it skips work whose "
             "results are in its directory, simulate it in a copy without them"
+            + "".join(f"\n{line}" for line in _advice(experiments))
         )
 
 

@@ -132,10 +132,20 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
 
 
 def _deliberate_stop(compared: ComparedRun) -> str:
-    """Return the line at which the restarted master has stopped, if it did so loudly."""
+    """Return the line at which the restarted master has stopped, if it did so loudly.
+
+    A master that has first made a file wrong has only noticed a bug, which stays one.
+    """
     if compared.run is None or not compared.breakage:
         return ""
     last = compared.run.last_exit
+    wrong_files = compared.run.answer.files.keys() & {
+        difference.where
+        for difference in compared.comparison.differences
+        if difference.change is ChangeKind.VALUE
+    }
+    if last.results_handled and wrong_files:
+        return ""
     has_said_why = bool(last.stderr.strip() or last.stdout.strip())
     return last.report.deliberate_stop if last.exit_code > 0 and has_said_why else ""
 

@@ -40,6 +40,11 @@ def gaps(campaign: Campaign) -> list[str]:
             f"{names}: outside the repository, and really written in a way that a simulation "
             "cannot undo; give the program a path inside the repository"
         )
+    if names := _listed(workspace.view.recorded(Record.NOT_GATHERED)):
+        found.append(
+            f"{names}: outside the repository and too large to copy, so a subprocess has not seen "
+            "what the program has replaced there; give the program an empty directory"
+        )
     if names := _listed(filter(is_compared, workspace.written_by_jobs())):
         found.append(
             f"{names}: written by a job outside its working directory, and so not compared; let "

@@ -2,7 +2,12 @@
 
 The program runs in a *mirror*: a temporary directory in which each file has its absolute path, so
 that ``/home/ada/study/fit.py`` is ``MIRROR/home/ada/study/fit.py``.  The mirror holds the
-repository, and the program's versions of any other files that it replaces.
+repository, and the program's versions of any other files that it replaces.  For example::
+
+    with closing(Workspace(["/study"], "/study", scratch / "files", scratch)) as workspace:
+        with guard.applied(workspace.view):
+            os.remove("/study/results.csv")
+        print(list(workspace.changes()))  # ["/study/results.csv"], which still exists
 
 The simulator prepares the mirror:
 

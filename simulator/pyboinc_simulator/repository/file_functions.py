@@ -237,12 +237,21 @@ class FileFunctions:
             command = self._translate(command)
         else:
             command = list(map(self._translate, command))
-        if directory is not None:
-            directory = self._place(directory, Access.EXAMINE, True)
-        elif (placed := self._place(os.curdir, Access.EXAMINE, True)) != os.curdir:
-            directory = placed
+        directory = self._working_directory(directory)
         first = executable, preexec_fn, close_fds, pass_fds, directory
         return real(process, command, *first, *others)
+
+    def _working_directory(self, given: Any) -> Any:
+        """Return where to start a subprocess instead of in *given*, which may be None."""
+        if UNOBSERVED.depth or not (redirector := self._current()):
+            return given
+        with UNOBSERVED:
+            if (path := _path_of(given or os.curdir)) is None:
+                return given
+            if redirector.gather(real := os.path.realpath(path)):
+                return redirector.view.mirrored(real)
+            target = redirector.place(path, Access.EXAMINE)
+        return given if target == path else target
 
     def _wrap_sqlite(self) -> None:
         functions = self

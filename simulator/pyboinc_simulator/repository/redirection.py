@@ -22,6 +22,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from enum import Enum, auto
 from functools import lru_cache
+from itertools import islice
 from pathlib import Path
 
 from pyboinc.jobs.jobdir.paths import CHECKPOINT_FILE, STATE_DIRECTORY
@@ -32,6 +33,8 @@ from pyboinc_simulator.repository.view import Record, View, is_special, is_withi
 
 MAX_FETCHED_BYTES = 10**8
 """A larger uncopied file is read in place.  Outside the repository it is updated in place too."""
+
+MAX_GATHERED_FILES = 2_000
 
 _STATE_OF_REAL_RUNS = frozenset({STATE_DIRECTORY, CHECKPOINT_FILE})
 _PLACEHOLDER_TIME = 10**9
@@ -310,9 +313,44 @@ class Redirector:
             return view.mirror + path
         real = self._resolve(path, follows_link=False)
         mirrored = view.mirrored(real)
-        if view.is_complete(real) or os.path.isfile(mirrored):
+        is_removed = self._has_removals() and view.detail_of(Record.REMOVED, real) is not None
+        if view.is_complete(real) or os.path.isfile(mirrored) or is_removed or self.gather(real):
             return os.path.join(mirrored, "") if path.endswith("/") else mirrored
         return path
+
+    def gather(self, real: str) -> bool:
+        """Complete the mirror's part of a directory outside in which the program has changed files.
+
+        A subprocess would otherwise read their originals.  Return whether it can use the mirror.
+        """
+        view = self.view
+        mirrored = view.mirrored(real)
+        if not os.path.isdir(mirrored) or view.is_in_repository(real) or not view.protects_outside:
+            return False
+        if any(is_within(path, real) for path in (*view.trees, view.scratch)):
+            return False
+        changed = *view.recorded(Record.FETCHED), *view.recorded(Record.REMOVED)
+        if not any(is_within(path, real) for path in changed):
+            return False
+        missing = list(islice(self._uncopied_below(real), MAX_GATHERED_FILES + 1))
+        size = sum(status.st_size for _, status in missing)
+        if len(missing) > MAX_GATHERED_FILES or size > MAX_FETCHED_BYTES:
+            view.record(Record.NOT_GATHERED, real)
+            return False
+        for path, status in missing:
+            with suppress(OSError):  # the subprocess could not read it either
+                self._fetch(path, status)
+        return True
+
+    def _uncopied_below(self, real: str) -> Iterator[tuple[str, os.stat_result]]:
+        for path in (os.path.join(real, name) for name in self._uncopied_names(real)):
+            status = self._status_of_original(path, is_outside=True)
+            if status is None or is_special(status) or os.path.isfile(self.view.mirrored(path)):
+                continue
+            if not os.path.lexists(self.view.mirrored(path)):
+                yield path, status
+            if stat.S_ISDIR(status.st_mode):
+                yield from self._uncopied_below(path)
 
 
 def _is_worth_fetching(status: os.stat_result, access: Access) -> bool:

@@ -9,6 +9,7 @@ links lead to belongs to it as well.  Each of these directories or files is a *t
 from __future__ import annotations
 
 import os
+import shutil
 import stat
 from collections import deque
 from collections.abc import Collection, Iterator, Sequence
@@ -23,7 +24,7 @@ from pyboinc_simulator.repository.view import is_within, with_parents
 
 MAX_FILES = 10_000
 MAX_BYTES = 10**9
-"""How much is copied besides the program's own directory, at most."""
+"""How much is copied besides the program's own directory, at most, and if there is room."""
 
 MAX_TREES = 100
 """Each tree needs mounts in every process, so further links count as leading outside."""
@@ -224,7 +225,8 @@ class _Surveyor:
             for path, status in entries.items()
             if stat.S_ISREG(status.st_mode) and not (exempt and is_within(path, exempt))
         }
-        excess = sum(sizes.values()) - MAX_BYTES
+        room = shutil.disk_usage(self._scratch).free // 2 if self._scratch else MAX_BYTES
+        excess = sum(sizes.values()) - min(MAX_BYTES, room)
         for path in sorted(sizes, key=sizes.__getitem__, reverse=True):
             if excess <= 0:
                 break

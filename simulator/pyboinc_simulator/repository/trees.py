@@ -10,7 +10,7 @@ import os
 import shutil
 import stat
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -102,11 +102,12 @@ class CopiedTrees:
                 self._copy(real)
         self._signatures = self._read_signatures()
 
-    def add(self, real: str) -> None:
-        """Copy one more file.  The mirror must have no changes."""
-        self._added.add(real)
-        os.makedirs(os.path.dirname(self._view.mirrored(real)), exist_ok=True)
-        self._copy(real)
+    def add(self, files: Iterable[str]) -> None:
+        """Copy more real *files*.  The mirror must have no changes."""
+        for real in files:
+            self._added.add(real)
+            os.makedirs(os.path.dirname(self._view.mirrored(real)), exist_ok=True)
+            self._copy(real)
         self._signatures = self._read_signatures()
 
     def _copy(self, real: str) -> None:

@@ -64,6 +64,8 @@ class Record(StrEnum):
     """The program has opened this original for writing."""
     REFUSED = "refused"
     """The program was kept from changing this original."""
+    NOT_GATHERED = "not-gathered"
+    """A subprocess has got this real directory, which lacks what the program has changed there."""
     NOT_MOUNTED = "not-mounted"
     """The kernel has not protected this tree in some process."""
 

@@ -18,7 +18,7 @@ from pyboinc.utils.introspection.user_code import is_users_file
 from pyboinc_simulator.repository import mounts, trees
 from pyboinc_simulator.repository.survey import Survey, byproducts_in, size_of, survey
 from pyboinc_simulator.repository.trees import CopiedTrees, OverlaidTree
-from pyboinc_simulator.repository.view import Record, View, is_special, is_within
+from pyboinc_simulator.repository.view import Record, View, is_special, is_within, with_parents
 
 QUICK_FILES = 2_000
 QUICK_BYTES = 10**8
@@ -174,6 +174,9 @@ class Workspace:
         self._shows_baseline = is_baseline
         self._created = {path: Stamp.of(path) for path in self.view.recorded(Record.CREATED)}
         self._has_created |= not all(map(self.is_hidden, self._created))
+        for real, stamp in self.view.recorded(Record.REMOVED).items():
+            if os.path.isfile(real) and _stamp_of(real) != stamp:  # by C code or a subprocess
+                self.view.record(Record.UNPROTECTED, real, stamp)
         # A job is computed only once, but later runs need its files as well.
         for real in self.view.recorded(Record.WRITTEN_BY_JOB):
             stored = Path(f"{self._files_of_jobs}{real}")
@@ -224,7 +227,9 @@ class Workspace:
         places = {real: view.mirrored(real) for real in (*touched, *view.recorded(Record.REMOVED))}
         for real in view.recorded(Record.CREATED):
             if os.path.lexists(real):
-                places.update((path, path) for path in (real, *dict(trees.walk(real))))
+                for path in (real, *dict(trees.walk(real))):
+                    if not os.path.isfile(places.get(path, "")):  # or a subprocess has got a copy
+                        places[path] = path
         of_jobs = view.recorded(Record.WRITTEN_BY_JOB)
         return {
             real: place
@@ -235,7 +240,9 @@ class Workspace:
     def has_original(self, real: str, place: str) -> bool:
         """Whether a run begins with the file *real*, whose version is now at *place*."""
         is_byproduct = any(is_within(real, path) for path in self._survey.byproducts)
-        return place != real and os.path.lexists(real) and not is_byproduct
+        if place == real or is_byproduct or not os.path.lexists(real):
+            return False
+        return self.view.is_copied(real) or self.view.detail_of(Record.CREATED, real) is None
 
     def undo(self, real: str, place: str) -> None:
         """Undo one of the :meth:`changes`."""
@@ -247,18 +254,28 @@ class Workspace:
             os.makedirs(os.path.dirname(place), exist_ok=True)
             trees.mirror_entry(self.view, real, place)
 
-    def can_fetch(self, real: str) -> bool:
-        """Whether the real file is one that a run gets only when Python code uses it."""
-        is_uncopied = not (self.view.is_copied(real) or real in self._survey.installed)
-        return is_uncopied and is_users_file(real) and real not in self._fetched
+    def fetch(self, named: Iterable[str]) -> bool:
+        """Give all later runs copies of those real paths that are *named* and not copied yet.
 
-    def fetch(self, paths: Iterable[str]) -> None:
-        """Give all later runs copies of these real files."""
-        for real in paths:
-            self._reset()
-            self._fetched.add(real)
-            require_space(self.view.directory, os.path.getsize(real))
-            self._copies.add(real)
+        A program that names a second file of a directory which was left out gets all of that.
+        Return whether anything was added.
+        """
+        wanted = set()
+        for real in named:
+            if self.view.is_copied(real) or real in self._fetched or not is_users_file(real):
+                continue
+            top = next(filter(self.view.left_out.__contains__, with_parents(real)), None)
+            if top and (os.path.isdir(real) or any(is_within(path, top) for path in self._fetched)):
+                wanted.update(path for path, _ in trees.walk(top) if os.path.isfile(path))
+            elif os.path.isfile(real):
+                wanted.add(real)
+        if not (wanted := wanted - self._fetched):
+            return False
+        require_space(self.view.directory, sum(map(os.path.getsize, wanted)))
+        self._reset()
+        self._copies.add(wanted)
+        self._fetched |= wanted
+        return True
 
     def written_by_jobs(self) -> list[str]:
         view = self.view
@@ -302,8 +319,10 @@ class Workspace:
                 changed += _new_entries(path, known)
         return changed
 
-    def close(self) -> None:
-        self._remove_created()
+    def close(self, keeps_new_files: bool = False) -> None:
+        """Remove the mirror, and unless it *keeps_new_files* what the last run has made outside."""
+        if not keeps_new_files:
+            self._remove_created()
         for part in self._parts:
             part.close()
         self._parts = []

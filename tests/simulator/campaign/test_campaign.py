@@ -231,7 +231,7 @@ def test_dead_fork_server_is_reported() -> None:
     os.kill(process.pid, signal.SIGKILL)
     process.wait()
     with pytest.raises(BackendError, match="that starts masters has died"):
-        server.start_master(StartRequest("app_master.py", (), ".", ".", (), "."), [0, 1, 2])
+        server.start_master(StartRequest("app_master.py", "", "", (), ".", ".", ".", ()), [0, 1, 2])
     server.close()
 
 

@@ -158,3 +158,11 @@ def test_deliberate_stop_after_a_restart_passes_strict_without_a_fix(tmp_path: P
     line = files["app_master.py"].splitlines().index(guard) + 1
     assert (report["passed"], finding["fix"]) == (True, "")
     assert finding["location"] == f"app_master.py:{line}"
+
+
+@pytest.mark.slow
+def test_stop_after_a_restart_has_duplicated_rows_is_an_error(tmp_path: Path) -> None:
+    handler = 'print(output, file=open("rows.csv", "a"))'
+    files = make_program(handler=handler, end='assert len(open("rows.csv").readlines()) == 1')
+    (finding,) = findings_of(tmp_path, files, "master-restart", "the master is killed at its end")
+    assert finding["severity"] == "error"

@@ -262,6 +262,45 @@ def test_subprocess_and_library_get_the_copy_for_an_absolute_path(study):
     assert read_tree(study) == original
 
 
+@pytest.mark.parametrize("command", ["cat a d/a", "cat {0}/a {0}/d/a", "cd {0} && cat a d/a"])
+def test_subprocess_sees_what_the_program_has_replaced_outside(study, command):
+    data = study.parent / "disk/data"
+    with mirror_of(study) as files:
+        with running(files):
+            (data / "a").write_text("new ")
+            (data / "b").unlink()
+            printed = subprocess.check_output(
+                f"{command.format(data)}; echo more >> {data}/b",
+                shell=True,
+                cwd=study if "{0}" in command else data,
+            )
+        assert printed == b"new third"
+        written = {str(data / "a"): b"new ", str(data / "b"): b"more\n"}
+        assert contents_of(files.written(())) == written
+    assert read_tree(data) == read_tree(study.parent / "expected")
+
+
+def test_removed_file_outside_that_is_really_written_again_is_named(study):
+    file = study.parent / "disk/data/a"
+    with mirror_of(study) as files:
+        with running(files):
+            file.unlink()
+        append(file)
+        files.end(is_baseline=True)
+        assert files.workspace.changed_outside() == [str(file)]
+
+
+def test_second_missed_file_brings_its_whole_directory(study, monkeypatch):
+    monkeypatch.setattr(survey, "MAX_FILES", 5)
+    with mirror_of(study) as files:
+        data = files.workspace.mirrored(study / "data")
+        assert files.fetch_files_named_in("unable to open 'data/a'")
+        assert os.listdir(data) == ["a"]
+        assert files.fetch_files_named_in(f"cat: {study}/data/b: No such file")
+        assert (data / "d/a").exists()
+        assert not files.fetch_files_named_in("data/b app/fit.py nothing")
+
+
 def test_write_that_cannot_be_redirected_is_refused_inside_and_named_outside(study):
     outside = study.parent / "disk/data/a"
     with mirror_of(study) as files:
