@@ -130,6 +130,10 @@ class HostDetails(NamedTuple):
     change_times: Mapping[str, int]
     """Of what it has written; see ``in_place/visibility.py``."""
     log_records: list[dict[str, Any]]
+    stand_in_changes: Mapping[str, bool] = {}
+    """Whether each changed path in a stand-in exists; see ``in_place/left_files.py``."""
+    ended_at: int = 0
+    """In nanoseconds, by the host's clock."""
 
 
 class CallRecord(NamedTuple):

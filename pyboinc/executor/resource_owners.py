@@ -8,6 +8,7 @@ program free them.  It keeps only the *owners*: the objects with ``__del__`` or 
 from __future__ import annotations
 
 import gc
+import io
 import sys
 import weakref
 from collections.abc import Iterable
@@ -21,7 +22,7 @@ _CONTAINER_TYPES = frozenset({tuple, list, dict, set, frozenset})
 _CODE_TYPES = type, FunctionType, ModuleType, FrameType  # these lead to the whole program
 
 _MAX_INSTANCES = 2_000
-"""A value with more is kept whole, because each call's search would take too long."""
+"""A search ends after this many objects that refer to others, or each call would take too long."""
 
 
 class OwnerFinder:
@@ -56,21 +57,30 @@ def _search(value: object) -> list[object]:
                 level += gc.get_referents(item)
             elif issubclass(cls, _CODE_TYPES):
                 continue
-            elif (instances := instances + 1) > _MAX_INSTANCES:
-                return [value]
             elif _has_finalizer(item):
                 owners.append(item)
             else:
-                level += gc.get_referents(item)
+                referents = gc.get_referents(item)
                 if cls is array_type:  # the garbage collector does not look into it
-                    level += [item.base, *(item.flat if item.dtype.kind == "O" else ())]
+                    referents += [item.base, *(item.flat if item.dtype.kind == "O" else ())]
+                if referents and (instances := instances + 1) > _MAX_INSTANCES:
+                    return owners
+                level += referents
     return owners
+
+
+def _has_destructor(cls: type) -> bool:
+    """That of a stream in memory releases nothing but its data."""
+    destructor = getattr(cls, "__del__", None)
+    if issubclass(cls, io.BytesIO | io.StringIO):
+        return destructor not in (io.BytesIO.__del__, io.StringIO.__del__)
+    return destructor is not None
 
 
 def _has_finalizer(item: object) -> bool:
     references = (each for each in weakref.getweakrefs(item) if type(each) is weakref.ref)
     callbacks = (each.__callback__ for each in references)
-    return hasattr(type(item), "__del__") or any(
+    return _has_destructor(type(item)) or any(
         # The pool itself watches the arrays that it has saved.
         callback is not None and getattr(callback, "__module__", "") != ArrayMap.__module__
         for callback in callbacks

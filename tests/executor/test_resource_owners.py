@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import io
 import sys
 import weakref
+from datetime import date
 from functools import partial
 from types import SimpleNamespace
 
@@ -70,10 +72,27 @@ def test_data_is_not_kept():
     assert OwnerFinder().owners_in([array, Holder([array[1:], b"text"]), print, Deletes]) == []
 
 
-def test_value_with_too_many_objects_is_kept_whole(monkeypatch):
+@pytest.mark.parametrize("stream_type", [io.BytesIO, io.StringIO])
+def test_stream_in_memory_is_kept_only_for_a_finalizer_of_its_own(stream_type):
+    class Deleting(Deletes, stream_type):
+        pass
+
+    owner = Deleting()
+    assert OwnerFinder().owners_in([stream_type(), Holder(stream_type()), owner]) == [owner]
+
+
+def test_search_of_too_many_objects_keeps_only_the_owners_found(monkeypatch):
     monkeypatch.setattr(resource_owners, "_MAX_INSTANCES", 2)
-    value = [SimpleNamespace() for _ in range(3)]
-    assert OwnerFinder().owners_in([value]) == [value]
+    owner = Deletes()
+    value = [SimpleNamespace() for _ in range(3)], owner
+    assert OwnerFinder().owners_in([value]) == [owner]
+
+
+def test_objects_that_refer_to_nothing_do_not_end_the_search(monkeypatch):
+    monkeypatch.setattr(resource_owners, "_MAX_INSTANCES", 2)
+    owner = Deletes()
+    value = [date(2000, 1, day) for day in range(1, 9)], [[owner]]
+    assert OwnerFinder().owners_in([value]) == [owner]
 
 
 SCRIPT = """

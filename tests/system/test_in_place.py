@@ -219,3 +219,26 @@ def test_run_stops_when_a_program_needs_the_scripts_temporary_file(shared_with_t
     scratch, printed = run.stdout.split()
     assert (run.code, printed) == (2, "works"), run
     assert f"{scratch}/input is not shared with {HOST_NAME}" in run.stderr
+
+
+WITH_LEFT_FILES = """
+import os, subprocess, tempfile, pyboinc
+
+def touch(path):
+    subprocess.run(["touch", path], check=True)
+
+if __name__ == "__main__":
+    with pyboinc.Pool() as pool:
+        for is_needed in False, True:
+            with tempfile.TemporaryDirectory(dir="/tmp") as scratch:
+                pool.apply(touch, [f"{scratch}/left"])
+                print(os.listdir(scratch) if is_needed else scratch)
+"""
+
+
+def test_file_left_by_a_call_stops_only_a_script_that_needs_it(shared_with_trials, environ):
+    workdir = Workdir(shared_with_trials / "study", {"study.py": WITH_LEFT_FILES})
+    run = finish(workdir.start(environ=environ, command=STUDY), 240)
+    (scratch,) = run.stdout.split()
+    assert run.code == 2 and run.stderr.count(f"{scratch}/left") == 1, run
+    assert run.stderr.count("the script needs /tmp/") == 1, run

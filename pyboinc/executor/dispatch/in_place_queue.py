@@ -14,6 +14,7 @@ from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.dispatch.review_log import ReviewLog
 from pyboinc.executor.in_place import leases, temporary_paths, visibility
 from pyboinc.executor.in_place.function import InPlaceFunction
+from pyboinc.executor.in_place.left_files import LEFT_FILES
 from pyboinc.executor.in_place.permits import Permit, Permits
 from pyboinc.executor.in_place.stand_ins import UnsharedPath
 from pyboinc.executor.job_output import JobOutput
@@ -106,6 +107,7 @@ class InPlaceQueue(CallQueue):
         error = output.exceptions.get(position)
         if isinstance(error, UnsharedPath):  # a script may ignore a call's exception
             raise UnsharedPath(f"{self.name}() cannot run in place: {error}")
+        LEFT_FILES.update(details.name, details.ended_at, details.stand_in_changes)
         self._await_files(details)
         self._warn_of_file_on_host(details)
         if error is not None and type(error) not in self._shown_exceptions:
@@ -131,7 +133,9 @@ class InPlaceQueue(CallQueue):
         shared = str(self._batch.directory.path), self.working_directory
         if self._has_left_file:
             return
-        if path := visibility.first_left_on_host(details.change_times, shared):
+        left = (path for path, exists in details.stand_in_changes.items() if exists)
+        written = visibility.first_left_on_host(details.change_times, shared)
+        if path := written or min(left, default=None):
             self._has_left_file = True
             self._batch.show_note_once(
                 Alert(

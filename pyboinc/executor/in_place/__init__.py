@@ -17,5 +17,6 @@ The modules are:
     checkpoints.py     on a host: lets a call resume on any other
     temporary_paths.py in the program: lists its temporary files, which hosts may lack
     stand_ins.py       on a host: notices a call that needs one of those
+    left_files.py      in the program: notices that the script needs a file left in a stand-in
     visibility.py      waits until a network file system shows what a call has written
 """

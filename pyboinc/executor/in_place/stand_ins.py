@@ -2,8 +2,8 @@
 
 ``/tmp`` is seldom shared.  A host that lacks one of the script's temporary paths gets a *stand-in*
 there: the same directories, and files of the same sizes without their contents.  The kernel reports
-what any process does with it.  A call may use it for files of its own that it removes again.  It
-*needs* the real path if it opens one of the script's files, or leaves a file for the script.
+what any process does with it.  A call that opens one of the script's files *needs* the real path.
+Files of its own are reported to the program, where ``left_files.py`` sees if the script needs them.
 
 Stand-ins have the sticky bit.  All jobs of a run on one host share them, and the last removes them.
 """
@@ -13,37 +13,40 @@ from __future__ import annotations
 import fcntl
 import os
 import stat
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import filterfalse
-from time import sleep
-from typing import Any
+from typing import Any, NamedTuple
 
 from pyboinc import process_hooks
 from pyboinc.errors import ConfigurationError
-from pyboinc.executor.in_place.temporary_paths import DIRECTORY, TemporaryPath
+from pyboinc.executor.in_place.temporary_paths import DIRECTORY, SHARING_ADVICE, TemporaryPath
 from pyboinc.jobs.jobdir.locks import is_open_file_at
 from pyboinc.system.inotify import Inotify, InotifyEvent, parse_events
 
 _DIRECTORY_MODE = 0o700 | stat.S_ISVTX
 _FILE_MODE = 0o600 | stat.S_ISVTX
 
-_EVENTS = InotifyEvent.OPEN | InotifyEvent.CREATE | InotifyEvent.MOVED_TO
-_POLL_SECONDS = 0.1
-
-# The bytes of the lock file, of which each has a lock of its own.
-_JOBS = 0
-_CALLS = 1
+_REMOVALS = InotifyEvent.DELETE | InotifyEvent.MOVED_FROM
+_EVENTS = InotifyEvent.OPEN | InotifyEvent.CREATE | InotifyEvent.MOVED_TO | _REMOVALS
 
 
 class UnsharedPath(ConfigurationError):
     """A call has needed a temporary path of the script's that its host lacks."""
 
 
-def _error_for(path: str, problem: str) -> UnsharedPath:
+class StandInUse(NamedTuple):
+    """What all calls on this host have done since a job's previous call ended."""
+
+    error: UnsharedPath | None
+    changes: dict[str, bool]
+    """Whether each path that they may have written or removed exists now."""
+
+
+def _error_for(path: str) -> UnsharedPath:
     return UnsharedPath(
-        f"the script's temporary path {path} is not shared with {os.uname().nodename}, {problem}; "
-        "make such paths on a disk that the hosts share, as by setting TMPDIR to a directory there"
+        f"the script's temporary path {path} is not shared with {os.uname().nodename}, "
+        f"where a call has opened it; {SHARING_ADVICE}"
     )
 
 
@@ -81,27 +84,30 @@ def _create(path: str, size: int) -> None:
 
 
 class _RunLock:
-    """The locks that the jobs of one *run* share on this host.  They end with their process."""
+    """The lock that the jobs of one *run* share on this host.  It ends with their processes."""
 
     def __init__(self, run: str) -> None:
         self.path = f"/tmp/.pyboinc-{run}.lock"
         self._descriptor = -1
 
-    def share(self, byte: int) -> None:
+    def open(self) -> None:
+        if self._descriptor < 0:
+            self._descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+
+    def share(self) -> None:
         while True:
-            if self._descriptor < 0:
-                self._descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-            fcntl.lockf(self._descriptor, fcntl.LOCK_SH, 1, byte)
+            self.open()
+            fcntl.lockf(self._descriptor, fcntl.LOCK_SH)
             if is_open_file_at(self._descriptor, self.path):
                 return
             self.close()  # the last job has just removed it
 
-    def release(self, byte: int) -> None:
-        fcntl.lockf(self._descriptor, fcntl.LOCK_UN, 1, byte)
+    def release(self) -> None:
+        fcntl.lockf(self._descriptor, fcntl.LOCK_UN)
 
-    def try_exclusive(self, byte: int) -> bool:
+    def try_exclusive(self) -> bool:
         try:
-            fcntl.lockf(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, byte)
+            fcntl.lockf(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
             return False
         return True
@@ -130,15 +136,15 @@ class StandInUser:
 
     def enter(self) -> None:
         with suppress(OSError):  # the worker reports it
-            self._lock.share(_JOBS)
+            self._lock.share()
             self._has_entered = True
 
     def leave(self) -> None:
         if not self._has_entered:
             return
         self._has_entered = False
-        self._lock.release(_JOBS)  # first, or two jobs that end together would both see the other
-        if self._lock.try_exclusive(_JOBS):
+        self._lock.release()  # first, or two jobs that end together would both see the other
+        if self._lock.try_exclusive():
             for top in set(self._lock.recorded()):
                 for path in _entries(top):
                     _remove(path)
@@ -187,7 +193,7 @@ class StandIns:
         )
 
     def _prepare(self) -> None:
-        self._lock.share(_CALLS)
+        self._lock.open()  # the job's task holds it
         self._lock.record([top for top in self._tops if not os.path.lexists(top)])
         for top, (_, _, sizes) in self._tops.items():
             os.makedirs(os.path.dirname(top), 0o700, exist_ok=True)
@@ -210,55 +216,36 @@ class StandIns:
                     for file in filter(os.path.isfile, _entries(top)):
                         _remove(file)
 
-    def begin_call(self) -> None:
-        if self._tops:
-            self._lock.share(_CALLS)
-
-    def end_call(self) -> UnsharedPath | None:
-        """Return an error if a call on this host has needed the script's path."""
+    def end_call(self) -> StandInUse:
+        """A file may be that of a call that still runs, whose end then reports its removal."""
         if not self._tops:
-            return None
-        self._lock.release(_CALLS)
-        opened, created = self._read_events()
-        if read := min(filter(self._is_scripts_file, opened), default=None):
-            return _error_for(read, "where a call has opened it")
-        if left := self._first_left(created):
-            name = os.path.basename(left)
-            return _error_for(os.path.dirname(left), f"where a call has left {name} in it")
-        return None
+            return StandInUse(None, {})
+        opened, changed = self._read_events()
+        read = min(filter(self._is_scripts_file, opened), default=None)
+        changes = {path: os.path.lexists(path) for path in changed}
+        return StandInUse(_error_for(read) if read else None, changes)
 
     def _is_scripts_file(self, path: str) -> bool:
         sizes = (each.sizes.get(path, DIRECTORY) for each in self._tops.values())
         return any(size != DIRECTORY for size in sizes)
 
     def _read_events(self) -> tuple[set[str], set[str]]:
-        """Return the paths that were opened, and those that were created."""
+        """Return the paths that were opened, and those of calls' files that may have changed."""
         opened: set[str] = set()
-        created: set[str] = set()
+        changed: set[str] = set()
         with suppress(BlockingIOError):
             while data := os.read(self._inotify.descriptor, 1 << 14):
                 for watch, mask, name in parse_events(data):
                     if mask & InotifyEvent.Q_OVERFLOW:  # anything may have happened
                         paths = [path for top in self._tops for path in _entries(top)]
                         opened.update(paths)
-                        created.update(filterfalse(_is_stand_in, paths))
+                        changed.update(filterfalse(_is_stand_in, paths))
                     elif not mask & InotifyEvent.IGNORED:
                         path = os.path.join(self._watched[watch], os.fsdecode(name)).rstrip("/")
                         if mask & InotifyEvent.OPEN:
                             opened.add(path)
-                        elif mask & InotifyEvent.MOVED_TO or not _is_stand_in(path):
-                            created.add(path)  # and not by another job, which has newer stand-ins
+                        if mask & InotifyEvent.MOVED_TO or not _is_stand_in(path):
+                            changed.add(path)  # and not by another job, which has newer stand-ins
         own = tuple(f"{top}/" for top in self._own)
-        exempt = {path for path in opened | created if path.startswith(own)}
-        return opened - exempt, created - exempt
-
-    def _first_left(self, created: Collection[str]) -> str | None:
-        """Another job's call may have made the paths, so wait until they or the calls are gone."""
-        while created:
-            are_calls_over = self._lock.try_exclusive(_CALLS)
-            left = [path for path in created if os.path.lexists(path)]
-            self._lock.release(_CALLS)
-            if are_calls_over or not left:
-                return min(left, default=None)
-            sleep(_POLL_SECONDS)
-        return None
+        exempt = {path for path in opened | changed if path.startswith(own)}
+        return opened - exempt, changed - exempt

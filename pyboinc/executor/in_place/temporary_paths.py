@@ -26,6 +26,10 @@ _RANDOM_LENGTH = 8
 DIRECTORY = -1
 """The size of a directory in a :class:`TemporaryPath`."""
 
+SHARING_ADVICE = (
+    "make such paths on a disk that the hosts share, as by setting TMPDIR to a directory there"
+)
+
 _made: dict[str, bool] = {}  # whether each path has a random name, oldest first
 
 
@@ -72,8 +76,8 @@ def list_for_job(job_directory: str, is_named: Callable[[bytes], bool]) -> list[
     existing = {
         path: None
         for path in reversed(made)
-        if os.path.lexists(path) and not _is_within(path, job_directory)
-        if not any(_is_within(root, path) for root in roots)
+        if os.path.lexists(path) and not is_within(path, job_directory)
+        if not any(is_within(root, path) for root in roots)
     }
     tops = [p for p in existing if existing.keys().isdisjoint(map(str, PurePath(p).parents))]
     if len(tops) > _FEW_PATHS:
@@ -111,7 +115,7 @@ def _is_private(entry: os.DirEntry[str]) -> bool:
     return False
 
 
-def _is_within(path: str, directory: str) -> bool:
+def is_within(path: str, directory: str) -> bool:
     return f"{path}/".startswith(os.path.join(directory, ""))
 
 

@@ -72,8 +72,6 @@ class _InPlaceRunner(LocalRunner):
         self.remove_checkpoint()
         self._call = ResumableCall(job, position, count, self.permit, key, self.process.recorder)
         self._began_at = time.time()
-        with self.process.recorder.paused():
-            self.stand_ins.begin_call()
         slave.set_current(self._call)
 
     def _end_call(
@@ -81,16 +79,18 @@ class _InPlaceRunner(LocalRunner):
     ) -> CallRecord:
         records, dropped = self.log_records.take()
         sys.stderr.write(records_left_out(dropped))
+        ended_at = time.time_ns()
         with recorder.paused():
-            if error := self.stand_ins.end_call():
-                outcome = CallOutcome.of_error(error)
+            error, changes = self.stand_ins.end_call()
+        if error:
+            outcome = CallOutcome.of_error(error)
         record = super()._end_call(recorder, view, outcome)
         root = os.path.dirname(self.state_directory)
         with recorder.paused():
             times = visibility.change_times(os.path.join(root, name) for name in record.writes)
         return record._replace(
             warnings=(*record.warnings, *self.stand_ins.warnings),
-            on_host=HostDetails(os.uname().nodename, times, records),
+            on_host=HostDetails(os.uname().nodename, times, records, changes, ended_at),
         )
 
     def _must_stop(self, call_log: CallLogWriter) -> bool:

@@ -9,9 +9,8 @@ import os
 import secrets
 import shutil
 import subprocess
-import sys
 import tempfile
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -47,7 +46,7 @@ def listed(*named):
 
 @contextmanager
 def job_without(*removed):
-    """Yield the stand-ins of a job whose first call has begun, and the name of its run."""
+    """Yield the stand-ins of a job, and the name of its run."""
     paths = listed()
     for path in removed:
         shutil.rmtree(path) if path.is_dir() else path.unlink()
@@ -56,7 +55,6 @@ def job_without(*removed):
     user.enter()
     watcher = StandIns(paths, run)
     try:
-        watcher.begin_call()
         yield watcher, run
     finally:
         watcher.close()
@@ -65,22 +63,23 @@ def job_without(*removed):
 
 
 @pytest.mark.parametrize(
-    ("command", "problem"),
+    ("command", "problem", "left"),
     [
-        ("true", None),
-        ("test $(stat -c %s sub/input) = 5 && test $(ls) = sub", None),
-        ("mkdir own; echo 1 > own/a; cat own/a; rm -r own", None),
-        ("cat sub/input", "sub/input is not shared"),
-        ("echo 1 > sub/input", "where a call has opened it"),
-        ("touch sub/output", "where a call has left output in it"),
-        ("mv sub/input renamed", "where a call has left renamed in it"),
+        ("true", None, []),
+        ("test $(stat -c %s sub/input) = 5 && test $(ls) = sub", None, []),
+        ("mkdir own; echo 1 > own/a; cat own/a; rm -r own", None, []),
+        ("cat sub/input", "sub/input is not shared", []),
+        ("echo 1 > sub/input", "where a call has opened it", []),
+        ("touch sub/output", None, ["sub/output"]),
+        ("mv sub/input renamed", None, ["renamed"]),
     ],
 )
-def test_program_that_needs_the_scripts_directory_is_noticed(folder, command, problem):
+def test_program_that_needs_the_scripts_directory_is_noticed(folder, command, problem, left):
     with job_without(folder) as (watcher, _):
         subprocess.run(command, shell=True, cwd=folder, check=True, capture_output=True)
-        error = watcher.end_call()
+        error, changes = watcher.end_call()
     assert problem in str(error) if problem else error is None
+    assert list(filter(changes.get, changes)) == [str(folder / name) for name in left]
     assert folder.exists() == command.startswith("touch"), "only what a call has left stays"
 
 
@@ -88,15 +87,15 @@ def test_single_file_has_a_stand_in(tmp_path):
     descriptor, name = tempfile.mkstemp(dir=tmp_path)
     os.close(descriptor)
     with job_without(Path(name)) as (watcher, _):
-        assert watcher.end_call() is None
+        assert watcher.end_call() == (None, {})
         Path(name).write_text("result")
-        assert name in str(watcher.end_call())
+        assert name in str(watcher.end_call().error)
 
 
 def test_shared_directory_is_left_alone(folder):
     with job_without() as (watcher, _):
         (folder / "output").write_text((folder / "sub/input").read_text())
-        assert watcher.end_call() is None
+        assert watcher.end_call() == (None, {})
     assert (folder / "sub/input").read_text() == "12345"
 
 
@@ -108,28 +107,26 @@ def test_directory_of_a_fixed_name_is_the_hosts_own_if_a_call_makes_it(tmp_path,
             os.makedirs(folder, exist_ok=True)
             assert not (folder / "sub/input").exists()
         (folder / "output").touch()
-        assert (watcher.end_call() is None) == is_made_by_call
+        assert (not watcher.end_call().changes) == is_made_by_call
 
 
-OTHER_CALL = """
-import fcntl, os, sys
-lock, path = sys.argv[1:]
-fcntl.lockf(os.open(lock, os.O_RDWR), fcntl.LOCK_SH, 1, 1)
-os.mknod(path)
-print(flush=True)
-sys.stdin.read()
-os.remove(path)
-"""
+def test_call_ends_while_another_still_has_a_scratch_file(folder):
+    scratch = folder / "scratch"
+    paths = listed()
+    with job_without(folder) as (short, run), closing(StandIns(paths, run)) as long:
+        scratch.touch()
+        assert short.end_call() == (None, {str(scratch): True})
+        scratch.unlink()
+        assert long.end_call() == (None, {str(scratch): False})
 
 
-def test_file_of_a_call_that_still_runs_is_not_taken_for_a_result(folder, monkeypatch):
-    with job_without(folder) as (watcher, run):
-        command = sys.executable, "-Ic", OTHER_CALL, stand_ins._RunLock(run).path, folder / "a"
-        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
-            other.stdout.readline()
-            monkeypatch.setattr(stand_ins, "sleep", lambda _: other.stdin.close() or other.wait())
-            assert watcher.end_call() is None
-            assert other.stdin.closed
+def test_file_that_an_earlier_run_has_left_is_reported_when_it_is_written_again(folder):
+    paths = listed()
+    with job_without(folder) as (_, run):
+        (folder / "output").touch()
+        with closing(StandIns(paths, run)) as later:
+            (folder / "output").write_text("new")
+            assert later.end_call() == (None, {str(folder / "output"): True})
 
 
 def test_host_says_so_if_it_cannot_check_all_paths(folder, monkeypatch):
