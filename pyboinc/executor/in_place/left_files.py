@@ -114,7 +114,7 @@ def _may_match(path: str, pattern: str) -> bool:
 def _is_by_script(event: FileEvent) -> bool:
     """Whether the script sees the outcome.  A glob's listings are judged by its pattern instead."""
     for frame in process_hooks.walk_stack(sys._getframe()):
-        module = frame.f_globals.get("__name__", "")
+        module: str = frame.f_globals.get("__name__", "")
         package = module.partition(".")[0]
         if package in sys.stdlib_module_names:
             is_in_glob = package == "glob" or frame.f_code.co_name in ("glob", "rglob")

@@ -260,7 +260,7 @@ class Workspace:
         A program that names a second file of a directory which was left out gets all of that.
         Return whether anything was added.
         """
-        wanted = set()
+        wanted: set[str] = set()
         for real in named:
             if self.view.is_copied(real) or real in self._fetched or not is_users_file(real):
                 continue
