@@ -18,6 +18,7 @@ from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobs.backend_api import Backend
 from pyboinc.jobs.jobdir import JobDirectory
+from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
 from pyboinc.utils.parsing.spelling import nearest
 
 if TYPE_CHECKING:
@@ -36,7 +37,8 @@ _LONG_NAMES = {"lab": BUILT_IN_LAB, "ssh": BUILT_IN_SSH}
 
 
 def _open_class(name: str, directory: JobDirectory, settings: Settings) -> Backend:
-    opener: Opener = resolve_name(f"pyboinc.backends.{name}")
+    with unshadowed_imports():
+        opener: Opener = resolve_name(f"pyboinc.backends.{name}")
     return opener(directory, settings)
 
 
@@ -56,7 +58,8 @@ _BUILT_IN: dict[str, Opener] = {
 
 
 def _installed_backends() -> EntryPoints:
-    from importlib.metadata import entry_points  # slow to import
+    with unshadowed_imports():
+        from importlib.metadata import entry_points  # slow to import
 
     return entry_points(group="pyboinc.backends")
 

@@ -12,6 +12,7 @@ import functools
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, _base
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, Literal, NamedTuple
 
@@ -44,6 +45,15 @@ FUNCTION_TYPES = FunctionType, BuiltinFunctionType, type, _CACHED_FUNCTION_TYPE
 
 WRAPPER_ATTRIBUTES = frozenset({*functools.WRAPPER_ASSIGNMENTS, "__wrapped__"})
 """The attributes that ``functools.update_wrapper`` sets."""
+
+
+class CallVerdict(Enum):
+    """What becomes of a call whose job has ended; see ``remote/call_review.py``."""
+
+    ACCEPT = auto()
+    RESEND = auto()
+    HOLD = auto()
+    FOLLOW_UP = auto()
 
 
 @dataclass(eq=False, slots=True)

@@ -14,7 +14,6 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Sequence
-from importlib.abc import InspectLoader
 from pathlib import Path
 from types import ModuleType
 from typing import NoReturn
@@ -26,6 +25,7 @@ from pyboinc.master.program_lookup import Program
 from pyboinc.shipping.analysis.imports import imports_in
 from pyboinc.shipping.analysis.job_files import spelt_as_on_disk
 from pyboinc.shipping.analysis.program_modules import package_name_of
+from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
 from pyboinc.shipping.analysis.syntax import parse
 from pyboinc.utils.messages.formatting import shorten_list
 from pyboinc.utils.parsing.spelling import nearest
@@ -109,6 +109,9 @@ def _run_module(program: Program, arguments: Sequence[str], prepare: Callable[[]
     prepare()
 
     def execute() -> None:
+        with unshadowed_imports():  # slow to import, and only this rare kind of program needs it
+            from importlib.abc import InspectLoader
+
         spec = importlib.util.find_spec(program.module + ".__main__" * is_package)
         if spec is None or not isinstance(spec.loader, InspectLoader):
             raise ModuleNotFoundError(f"No module named {program.module!r}", name=program.module)

@@ -33,3 +33,9 @@ def report_raised_calls(errors: Sequence[str]) -> None:
     if errors:
         example = " ".join(errors[0].split())[:_MAX_EXAMPLE_LENGTH]
         sys.stderr.write(f"{_PREFIX}{len(errors)}, first {example}\n")
+
+
+def failed_import_in(stderr: str) -> str:
+    """Return the class of the ``ImportError`` that has ended a job; "" if none has."""
+    match = re.search(f"^{IMPORT_FAILED}(\\w{{1,100}})", stderr, re.MULTILINE)
+    return match[1] if match else ""

@@ -4,29 +4,27 @@ from __future__ import annotations
 
 import math
 import time
-from collections import defaultdict
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from functools import cached_property
+from typing import TYPE_CHECKING
 
 from pyboinc import system
 from pyboinc.config import Settings
 from pyboinc.config.limits import MAX_PRIORITY, Limits
 from pyboinc.errors import ConfigurationError, EncodeError, PyboincError
 from pyboinc.executor.dispatch.call_queue import CallQueue
-from pyboinc.executor.dispatch.in_place_queue import InPlaceQueue
 from pyboinc.executor.dispatch.inbox import Submission
 from pyboinc.executor.dispatch.pool_batch import PoolBatch
-from pyboinc.executor.dispatch.remote_queue import RemoteCallQueue
-from pyboinc.executor.in_place.function import InPlaceFunction
 from pyboinc.executor.job_sizes import InPlaceJobSizes, JobSizes, LocalJobSizes
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.local.recording.unwatched_files import FolderListing
 from pyboinc.executor.program_calls import PoolCall
-from pyboinc.executor.remote.host_only_failures import KnownSymptoms
-from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.refusals import copy_error
-from pyboinc.executor.remote.trials.findings import TrialFindings
 from pyboinc.jobs.backend_api import Backend
+
+if TYPE_CHECKING:
+    from pyboinc.executor.dispatch.host_route import HostQueues
 
 _ACTIVE_HOST_SECONDS = 3_600.0
 """A host counts as available if it has contacted the project within this time."""
@@ -69,8 +67,6 @@ class CallGrouper:
         self._sizes_in_place = InPlaceJobSizes(batch.settings, batch.hosts, self._count_cores)
         self.queues: dict[FunctionSnapshot, CallQueue] = {}
         self.functions_of_phase: set[FunctionSnapshot] = set()
-        self._findings: dict[Hashable, TrialFindings] = {}
-        self._symptoms: dict[str, KnownSymptoms] = defaultdict(KnownSymptoms)  # by function
         self._listing = None if system.CAN_WATCH_FILES else FolderListing(str(batch.directory.path))
 
     def set_workers(self, workers: int | None) -> None:
@@ -206,23 +202,15 @@ class CallGrouper:
         batch = self._batch
         batch.calls.guard.refresh()
         batch.calls.archives.add_function(function.local_archive)
-        jobs = batch.jobs
-        if isinstance(function, RemoteFunction):
-            # In a notebook, hosts may be repaired between two pools.
-            is_script = batch.caller.program is not None
-            symptoms = self._symptoms[function.name] if is_script else KnownSymptoms()
-            return RemoteCallQueue(
-                function,
-                jobs.earlier,
-                jobs.review_log,
-                batch,
-                batch.unpack,
-                self._findings,
-                symptoms,
-            )
-        if isinstance(function, InPlaceFunction):
-            return InPlaceQueue(function, jobs.earlier, jobs.review_log, batch)
-        return CallQueue(function, jobs.earlier, jobs.review_log)
+        if function.runs_on_hosts:
+            return self._host_queues.new_queue(function)
+        return CallQueue(function, batch.jobs.earlier, batch.jobs.review_log)
+
+    @cached_property
+    def _host_queues(self) -> HostQueues:
+        from pyboinc.executor.dispatch.host_route import HostQueues  # the snapshot has loaded it
+
+        return HostQueues(self._batch)
 
     def _record_job(self, queue: CallQueue, calls: list[PoolCall]) -> None:
         batch = self._batch

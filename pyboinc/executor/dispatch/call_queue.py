@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import count
 from operator import attrgetter
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from pyboinc.errors import JobsFailed
 from pyboinc.executor import simulation_hooks
@@ -18,17 +18,17 @@ from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.job_sizes import CallTime, JobSizes
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.pickles import dumps, save_pickle
-from pyboinc.executor.program_calls import SHARED_FUNCTION, PoolCall, encode_job_input
-from pyboinc.executor.remote.call_review import CallVerdict
-from pyboinc.executor.remote.packing.requirements import Requirements
-from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
-from pyboinc.executor.remote.results.doubts import ArchiveDoubts
+from pyboinc.executor.program_calls import SHARED_FUNCTION, CallVerdict, PoolCall, encode_job_input
 from pyboinc.jobs.backend_api import Job
 from pyboinc.jobs.jobdir.paths import PARTS_DIRECTORY
 from pyboinc.jobs.jobdir.spool import SpooledCall
 from pyboinc.shipping.archive.packing import PackedArchive
 from pyboinc.slave.file_report import FileReport
 from pyboinc.utils.messages.formatting import Alert
+
+if TYPE_CHECKING:
+    from pyboinc.executor.remote.packing.requirements import Requirements
+    from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 
 MAX_INPUT_BYTES = 4 << 20
 
@@ -208,6 +208,8 @@ class CallQueue:
 
     def earlier_warnings(self, archive: str) -> list[str]:
         """Return what earlier runs have found out about the files of *archive*'s jobs on hosts."""
+        from pyboinc.executor.remote.results.doubts import ArchiveDoubts  # only for hosts' results
+
         return [
             Alert(f"{warning}; this run reuses those results, unless you set PYBOINC_FRESH=1")
             for warning in ArchiveDoubts(self._state_directory, archive).warnings().values()
@@ -216,6 +218,8 @@ class CallQueue:
     @property
     def derived_outputs(self) -> DerivedOutputs:
         """What trials have shown about the files that the function's calls write."""
+        from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs  # likewise
+
         return DerivedOutputs()
 
     def prepare_job(self, calls: Sequence[_OwnCall]) -> tuple[PackedArchive, bytes]:

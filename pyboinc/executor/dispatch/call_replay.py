@@ -15,7 +15,6 @@ This is unrelated to the replay of a resumed master, which passes results to its
 from __future__ import annotations
 
 import os
-import pdb
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -30,6 +29,7 @@ from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.local.job_server import begin_job
 from pyboinc.executor.local.local_runner import LocalRunner
 from pyboinc.jobs.jobdir import JobDirectory
+from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
 from pyboinc.worker.processes import exit_after
 
 SLOT_VARIABLE = "PYBOINC_REPLAY"
@@ -57,6 +57,9 @@ class ReplayRunner(LocalRunner):
 
     def _on_error(self, error: BaseException) -> None:
         if Path(os.environ[SLOT_VARIABLE], DEBUG_FILE).exists():
+            with unshadowed_imports():
+                import pdb  # slow to import
+
             pdb.post_mortem(error.__traceback__)
 
     def _take_printed(self) -> tuple[str, str]:

@@ -5,7 +5,8 @@ that exists returns a wrong result without it, and raises nothing.  So each call
 *reviewed*, and is sent again if it has missed a file that it can get.  Likewise, a cached result is
 not used if the settings now name files that its job did not get, or did not return.
 
-Jobs that ran in forks of the program had all the user's files, and pass every check here.
+Jobs that ran in forks of the program had all the user's files, and pass every check here.  So a
+pool that has only such jobs does not load this module.
 """
 
 from __future__ import annotations
@@ -22,8 +23,7 @@ from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.dispatch.job_state import PendingJob
 from pyboinc.executor.dispatch.review_log import JobStatus, ReviewLog
 from pyboinc.executor.job_output import JobOutput, UnloadedPickle
-from pyboinc.executor.program_calls import PoolCall
-from pyboinc.executor.remote.call_review import CallVerdict
+from pyboinc.executor.program_calls import CallVerdict, PoolCall
 from pyboinc.executor.remote.function_programs import programs_for_archive
 from pyboinc.executor.remote.package_requests import changed_modules
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
@@ -46,14 +46,18 @@ class HostResults:
     """The results of hosts for *batch*.  *earlier* returns the cache, which settings replace."""
 
     def __init__(
-        self, batch: MasterBatch, earlier: Callable[[], EarlierResults], summary: PlacementSummary
+        self,
+        batch: MasterBatch,
+        earlier: Callable[[], EarlierResults],
+        summary: PlacementSummary,
+        log: ReviewLog,
     ) -> None:
         self._summary = summary
         self._batch = batch
         self._earlier = earlier
         self._directory = batch.directory
         self._returned_files = ReturnedFiles(batch.directory, batch.warn_once)
-        self.log = ReviewLog(batch.directory)
+        self.log = log
         self._reasons: dict[int, str | None] = {}  # by sequence
         self._current_programs: dict[str, NeededPrograms] = {}  # by archive
         self._changed_modules: dict[str, list[str]] = {}  # by archive
@@ -67,8 +71,6 @@ class HostResults:
 
     def check_output(self, job: PendingJob, output: JobOutput) -> None:
         """Raise ``RejectedResult`` if *output* has a file that must not be put in place."""
-        if job.queue.jobs_need_copy and not output.returned_files:
-            return
         if sent := self.log.sent_job(job.sequence):
             self._returned_files.check(sent, job.queue, output)
         elif output.returned_files:
@@ -141,8 +143,9 @@ class HostResults:
         ]
         lost = self._returned_files.put_in_place(files, position, is_new=not job.is_cached)
         for file in files:
-            if file.display_name not in lost and str(file.path) in RETURNED_PATHS:
-                self._summary.add(file)
+            is_placed = file.display_name not in lost and str(file.path) in RETURNED_PATHS
+            if is_placed and not file.match.patterns:
+                self._summary.add(file.display_name)
         for name, problem in lost.items():
             if output.result_or_error(position) is None and may_be_result(name):
                 error = SlaveError(describe_loss(job.queue.name, name, problem))

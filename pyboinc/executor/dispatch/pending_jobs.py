@@ -15,23 +15,20 @@ from __future__ import annotations
 import math
 import time
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from pyboinc.errors import SlaveError
+from pyboinc.errors import EncodeError, SlaveError
 from pyboinc.executor.cache.earlier_results import CacheEntry, EarlierResults
 from pyboinc.executor.cache.stored_jobs import StoredJobs
 from pyboinc.executor.dispatch.call_queue import CallQueue
-from pyboinc.executor.dispatch.host_results import HostResults
 from pyboinc.executor.dispatch.job_state import PendingJob
 from pyboinc.executor.dispatch.private_changes import PrivateChanges
 from pyboinc.executor.dispatch.result_delivery import ResultDelivery
-from pyboinc.executor.dispatch.review_log import JobStatus
+from pyboinc.executor.dispatch.review_log import JobStatus, ReviewLog
 from pyboinc.executor.exceptions import JobsFailed
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.local.finished_calls import CallLogs
-from pyboinc.executor.program_calls import PoolCall
-from pyboinc.executor.remote.call_review import CallVerdict
-from pyboinc.executor.remote.host_only_failures import failed_import_in
+from pyboinc.executor.program_calls import CallVerdict, PoolCall
 from pyboinc.executor.remote.results.placement_summary import PlacementSummary
 from pyboinc.jobs.backend_api import Backend, Failure, Job, failure_to_bytes
 from pyboinc.jobs.backend_api.attempts import INCONCLUSIVE, NO_REPLY
@@ -40,7 +37,12 @@ from pyboinc.jobs.jobdir import OUTPUT, OutcomeFile
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.reporting.failures_text import group_by_cause
 from pyboinc.master.reporting.next_command import directory_suffix
+from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
+from pyboinc.slave.raised_calls import failed_import_in
 from pyboinc.utils.messages.formatting import pluralize, printable_line
+
+if TYPE_CHECKING:
+    from pyboinc.executor.dispatch.host_results import HostResults
 
 _MAX_TIMEOUTS = 3
 """How often a local job with a single call may time out before the call fails."""
@@ -68,8 +70,9 @@ class PendingJobs:
         self._call_logs = CallLogs(batch.directory.state)
         self._jobs: dict[int, PendingJob] = {}
         self._delivery = ResultDelivery(batch, lambda: self.earlier)
-        self._hosts = HostResults(batch, lambda: self.earlier, summary)
-        self.review_log = self._hosts.log
+        self.review_log = ReviewLog(batch.directory)
+        self._summary = summary
+        self._host_results: HostResults | None = None
         self._private = PrivateChanges(batch, self._jobs, self._retry)
         self._provisional: dict[int, PendingJob] = {}  # those among the jobs that await a trial
         self._held: list[PendingJob] = []  # finished jobs, each with its calls that await a trial
@@ -80,6 +83,17 @@ class PendingJobs:
 
     def __len__(self) -> int:
         return len(self._jobs)
+
+    @property
+    def _hosts(self) -> HostResults:
+        if self._host_results is None:
+            with unshadowed_imports():  # a local pool needs it only to reuse the results of hosts
+                from pyboinc.executor.dispatch.host_results import HostResults
+
+            self._host_results = HostResults(
+                self._batch, lambda: self.earlier, self._summary, self.review_log
+            )
+        return self._host_results
 
     # Both are replaced when the pool gets other settings.
 
@@ -165,7 +179,8 @@ class PendingJobs:
         calls = queue.new_calls
         queue.new_calls = []
         if calls and self.earlier.job_count:
-            self._hosts.forget_reasons()
+            if self._host_results is not None:
+                self._host_results.forget_reasons()
             queue.matcher.begin_check(calls)
             calls = [call for call in calls if not self._try_to_reuse(queue, call)]
             self._report_stale_results(queue)
@@ -204,6 +219,8 @@ class PendingJobs:
         """Claim an earlier call that has the result of *call*, and had the right files."""
         problem = None
         while earlier := queue.matcher.claim(call, self._failed_jobs):
+            if not self.review_log.was_sent(earlier.call.sequence):
+                return earlier
             is_finished = earlier.result is not None
             problem = self._hosts.reason_not_to_reuse(
                 queue, earlier.call.sequence, call, is_finished
@@ -260,7 +277,9 @@ class PendingJobs:
 
     def check_output(self, sequence: int, output: JobOutput) -> None:
         """Raise ``RejectedResult`` if a job's *output* has a file that must not be put in place."""
-        self._hosts.check_output(self._jobs[sequence], output)
+        job = self._jobs[sequence]
+        if output.returned_files or not job.queue.jobs_need_copy:
+            self._hosts.check_output(job, output)
 
     def handle_outcome(self, arrival: OutcomeFile, outcome: Any) -> None:
         """Deliver the results of a finished job, or retry the calls of a failed job."""
@@ -305,7 +324,8 @@ class PendingJobs:
                 self._delivery.deliver(job.queue, call, JobOutput([None], {0: error}), 0)
         if held:
             self._held.append(replace(job, calls=held))
-        elif job.details and verdicts:  # the program may change its files once it has a result
+        elif job.details and verdicts and not job.queue.jobs_need_copy:
+            # This comes first, because the program may change its files once it has a result.
             self._hosts.examine_job(job, job.details, output)
         is_whole = bool(verdicts) and len(job.calls) == len(verdicts)
         self._deliver_output(job.sequence, output)
@@ -318,6 +338,9 @@ class PendingJobs:
     ) -> CallVerdict | SlaveError:
         if job.queue.jobs_need_copy and not job.is_cached:
             return CallVerdict.ACCEPT
+        is_unusable = isinstance(output.exceptions.get(position), EncodeError)
+        if job.queue.jobs_need_copy and not (is_unusable or self.review_log.was_sent(job.sequence)):
+            return job.queue.review(job.sequence, output, position, job.calls[position], True)
         try:
             return self._hosts.review(job, output, position)
         except SlaveError as error:

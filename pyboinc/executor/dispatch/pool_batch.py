@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from subprocess import CompletedProcess
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from pyboinc.backends.finding import backend_name, find_backend
 from pyboinc.errors import ConfigurationError, DirectoryBusy, PyboincError
@@ -24,11 +24,8 @@ from pyboinc.executor.cache.earlier_results import EarlierResults
 from pyboinc.executor.cache.outdated_results import find_outdated
 from pyboinc.executor.cache.stored_jobs import StoredArchive
 from pyboinc.executor.ctrl_c import CTRL_C
-from pyboinc.executor.dispatch.in_place_queue import stop_earlier_run
 from pyboinc.executor.dispatch.pending_jobs import PendingJobs
-from pyboinc.executor.in_place.permits import Permits
 from pyboinc.executor.job_output import JobOutput, unpack_output
-from pyboinc.executor.remote.results.host_pickles import HostPickles
 from pyboinc.executor.remote.results.placement_summary import PlacementSummary
 from pyboinc.executor.signatures import create_secret_key
 from pyboinc.jobs.backend_api import Backend
@@ -42,10 +39,14 @@ from pyboinc.master.calls import CallRegistrar
 from pyboinc.master.reporting.next_command import directory_suffix
 from pyboinc.master.reporting.notes import notes_on_hosts
 from pyboinc.master.resuming.program_variables import ProgramVariables
+from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import format_size
 from pyboinc.utils.messages.log import say
 from pyboinc.worker import copy_socket
+
+if TYPE_CHECKING:
+    from pyboinc.executor.remote.results.host_pickles import HostPickles
 
 _RANDOM_SALT_FILE = "random_salt"
 _WORKER_COUNTS_FILE = "worker_counts"
@@ -153,6 +154,8 @@ class PoolBatch(MasterBatch):
     def end_run_in_place(self) -> None:
         """Stop any jobs on hosts that are out of reach, and remove the copy of the environment."""
         if self.runs_in_place and self._jobs is not None:
+            from pyboinc.executor.in_place.permits import Permits  # a snapshot has loaded it
+
             with suppress(PyboincError), closing(JobDirectory(self.directory.path)) as directory:
                 if directory.state.is_dir():
                     directory.master_lock.acquire()  # or else they may be another run's
@@ -206,15 +209,15 @@ class PoolBatch(MasterBatch):
         directory.close()  # it is open if only the settings are new
         self.open()
         if previous is None:
-            stop_earlier_run(self)
-        pickles = HostPickles(directory, self.settings)
-        pickles.check_hosts(self.hosts())
+            self._stop_earlier_run_in_place()
+        pickles = self._check_hosts_for_pickles()
         self.is_open = True
         self.save_worker_counts()
         self.calls.classes.add_installed([CompletedProcess])  # see Definitions.classes
         previous_results = None if previous is None else previous.earlier
         earlier = EarlierResults(directory, self.unpack, self.settings.reuse, previous_results)
-        earlier.stored.load_pickles = pickles.load_if_trusted
+        if pickles is not None:
+            earlier.stored.load_pickles = pickles.load_if_trusted
         earlier.stored.allow_classes = self._allow_classes
         if self.phase == 1:
             create_secret_key(directory.state)
@@ -231,6 +234,26 @@ class PoolBatch(MasterBatch):
             self._discard_unused_results()
         self.outcomes.unpack = self.unpack
         self.outcomes.check = self.jobs.check_output
+
+    def _stop_earlier_run_in_place(self) -> None:
+        paths = self.directory.paths.private_lab
+        if any(path.exists() for path in (paths.jobs, paths.programs, paths.checkpoints)):
+            with unshadowed_imports():  # a local pool loads no code for hosts
+                from pyboinc.executor.dispatch.in_place_queue import stop_earlier_run
+
+            stop_earlier_run(self)
+
+    def _check_hosts_for_pickles(self) -> HostPickles | None:
+        """Return the loader of hosts' pickles; None if it would have nothing to load or refuse."""
+        hosts = self.hosts()
+        if hosts.are_private and not self.settings.trust_results:
+            return None
+        with unshadowed_imports():  # a local pool loads no code for hosts
+            from pyboinc.executor.remote.results.host_pickles import HostPickles
+
+        pickles = HostPickles(self.directory, self.settings)
+        pickles.check_hosts(hosts)
+        return pickles
 
     def _discard_unused_results(self) -> None:
         """Reuse nothing more in this run.  Later runs may reuse the jobs that it has used."""

@@ -13,13 +13,12 @@ from typing import Any
 from pyboinc import system
 from pyboinc.executor.dispatch.call_replay import ReplayRunner
 from pyboinc.executor.dispatch.session import Session
-from pyboinc.executor.in_place.function import InPlaceFunction, uses_shared_object
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot, LiveFunction
 from pyboinc.executor.local.local_runner import LocalRunner, TrialRunner
 from pyboinc.executor.local.workers import WorkerOptions
 from pyboinc.executor.program_calls import split_callable
-from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.reuse.keys.function_keys import function_name
+from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
 from pyboinc.utils.messages.log import say
 from pyboinc.worker.local_gpus import device_for
 
@@ -89,7 +88,10 @@ class PoolSnapshots:
         session = self._session
         batch = session.master.batch
         is_local = session.is_local
-        if self._lacks_private_files and is_local:
+        if not is_local:
+            with unshadowed_imports():  # a local pool loads no code for hosts
+                from pyboinc.executor.dispatch.host_route import RemoteFunction
+        elif self._lacks_private_files:
             _warn_of_real_files("a pool with a GPU" if self._has_gpu else "this system")
         # A *runner* executes calls on this computer.  If the jobs go to other computers, it
         # is needed only for the trial.
@@ -138,8 +140,10 @@ class PoolSnapshots:
         live.runner.random_streams.replace_system_seeds(batch.random_salt)
         return live
 
-    def _snapshot_in_place(self, function: Callable[..., Any]) -> InPlaceFunction | None:
+    def _snapshot_in_place(self, function: Callable[..., Any]) -> FunctionSnapshot | None:
         """Return None unless hosts share the disk, and the calls may use the real files."""
+        from pyboinc.executor.dispatch.host_route import InPlaceFunction, uses_shared_object
+
         session = self._session
         batch = session.master.batch
         if not batch.decide_on_place():

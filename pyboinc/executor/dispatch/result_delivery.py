@@ -19,9 +19,9 @@ from pyboinc.executor.inherited_files import write_logs
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.local.local_runner import writable_directories
 from pyboinc.executor.program_calls import CallRecord, PoolCall
-from pyboinc.executor.remote.results.messages import show_messages
 from pyboinc.master.batch import MasterBatch
 from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
 from pyboinc.slave.calls.results.call_report import CallReport
 from pyboinc.utils.messages.formatting import Alert
 
@@ -54,15 +54,21 @@ class ResultDelivery:
         if output.records:
             _show_printed(output.records[position], call.is_reused)
             if details := output.records[position].on_host:
-                show_messages(CallReport(records=details.log_records), str(self._directory.path))
+                self._show_messages(CallReport(records=details.log_records))
         if position in output.reports:
-            show_messages(output.reports[position], str(self._directory.path))
+            self._show_messages(output.reports[position])
         owners = list(call.owners)  # as in Python's pools, they outlive the future's callbacks
         if position in output.exceptions:
             call.future.set_exception(output.exceptions[position])
         else:
             call.future.set_result(output.results[position])
         del owners
+
+    def _show_messages(self, report: CallReport) -> None:
+        with unshadowed_imports():  # only the results of hosts have reports
+            from pyboinc.executor.remote.results.messages import show_messages
+
+        show_messages(report, str(self._directory.path))
 
     def _warn_of_repeated_update(self, queue: CallQueue, output: JobOutput, position: int) -> None:
         path = self._earlier().changes.record_computed(output, position)

@@ -8,12 +8,17 @@ job and repeats the trial.
 from __future__ import annotations
 
 from enum import Enum
+from functools import cached_property
+from typing import TYPE_CHECKING
 
-from pyboinc.executor.remote.call_review import CallVerdict
-from pyboinc.executor.remote.packing.requirements import TrialState
-from pyboinc.executor.remote.results.sent_jobs import SentJobs
+from pyboinc.executor.cache.stored_jobs import read_archive
+from pyboinc.executor.program_calls import CallVerdict
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.jobs.jobdir.text_log import TextLog
+from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
+
+if TYPE_CHECKING:
+    from pyboinc.executor.remote.results.sent_jobs import SentJob, SentJobs
 
 _WORDS = {CallVerdict.ACCEPT: "kept", CallVerdict.RESEND: "resent"}
 _VERDICTS = {word: verdict for verdict, word in _WORDS.items()}
@@ -33,11 +38,31 @@ class ReviewLog:
     def __init__(self, directory: JobDirectory) -> None:
         self._directory = directory
         self._log = TextLog(directory.paths.reviews)
-        self.sent_job = SentJobs(directory).get
+        self._is_for_hosts: dict[str, bool] = {}  # by archive
+
+    def was_sent(self, sequence: int) -> bool:
+        """Whether the job was packed for hosts, in this run or an earlier one."""
+        archive = self._directory.spool.call(sequence).bundle
+        if archive not in self._is_for_hosts:
+            manifest = read_archive(self._directory.bundle_path(archive)).manifest
+            self._is_for_hosts[archive] = "needs" in manifest
+        return self._is_for_hosts[archive]
+
+    def sent_job(self, sequence: int) -> SentJob | None:
+        """Return the job; None if it has run in a fork of the program."""
+        may_be_sent = any(self._is_for_hosts.values()) or self.was_sent(sequence)
+        return self._sent_jobs.get(sequence) if may_be_sent else None
+
+    @cached_property
+    def _sent_jobs(self) -> SentJobs:
+        with unshadowed_imports():  # a local pool loads no code for hosts
+            from pyboinc.executor.remote.results.sent_jobs import SentJobs
+
+        return SentJobs(self._directory)
 
     def status_of(self, sequence: int) -> JobStatus:
         job = self.sent_job(sequence)
-        if job is None or job.requirements.trial is not TrialState.RUNNING:
+        if job is None or not job.is_provisional:
             return JobStatus.CONFIRMED
         return JobStatus(self._log.get(self._key(sequence)))
 

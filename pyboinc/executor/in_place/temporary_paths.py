@@ -61,7 +61,8 @@ def _usual_directories() -> set[str]:
     return {"/tmp", "/var/tmp", "/dev/shm", chosen.rstrip("/")}
 
 
-process_hooks.subscribe(_note, "tempfile.mkdtemp", "tempfile.mkstemp", "os.mkdir")
+def start_watching() -> None:
+    process_hooks.subscribe(_note, "tempfile.mkdtemp", "tempfile.mkstemp", "os.mkdir")
 
 
 def list_for_job(job_directory: str, is_named: Callable[[bytes], bool]) -> list[TemporaryPath]:

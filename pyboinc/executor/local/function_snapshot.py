@@ -144,6 +144,8 @@ class FunctionSnapshot:
     """
 
     runs_on_hosts = False
+    is_packed = False
+    """Whether jobs start from an archive with the program, rather than from its state here."""
     slave_source = ""
     """What a host runs for a job with the ``local_archive``; empty if no host can."""
 

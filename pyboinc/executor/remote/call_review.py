@@ -23,11 +23,11 @@ import glob
 import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from enum import Enum, auto
 from functools import cached_property
 
 from pyboinc.errors import SlaveError
 from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.program_calls import CallVerdict as CallVerdict  # noqa: PLC0414
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.function_programs import programs_of, require
@@ -52,13 +52,6 @@ from pyboinc.slave.files_left import may_be_result
 from pyboinc.utils.messages.shell_errors import not_found_by_shell
 
 _MAX_NAMES = 200  # of one call; each costs a search
-
-
-class CallVerdict(Enum):
-    ACCEPT = auto()
-    RESEND = auto()
-    HOLD = auto()
-    FOLLOW_UP = auto()
 
 
 @dataclass

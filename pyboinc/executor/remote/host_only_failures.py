@@ -12,7 +12,6 @@ held until its symptoms are judged, so that its files are not in the way of the 
 from __future__ import annotations
 
 import os
-import re
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -45,7 +44,6 @@ from pyboinc.slave.calls.observers.symptoms import (
     RAISED,
     Symptom,
 )
-from pyboinc.slave.raised_calls import IMPORT_FAILED
 from pyboinc.utils.messages.formatting import Alert
 from pyboinc.worker.host_view import is_users_own_path
 
@@ -260,9 +258,3 @@ def _lacked_paths(returned: ReturnedCall, seconds: float | None) -> list[Symptom
 def longest_time(attempts: Iterable[Attempt]) -> float | None:
     """Return an upper bound for the duration of a job's calls; None if there is none."""
     return float(max((attempt.elapsed for attempt in attempts), default=0)) or None
-
-
-def failed_import_in(stderr: str) -> str:
-    """Return the class of the ``ImportError`` that has ended a job; "" if none has."""
-    match = re.search(f"^{IMPORT_FAILED}(\\w{{1,100}})", stderr, re.MULTILINE)
-    return match[1] if match else ""

@@ -24,6 +24,13 @@ _LAST_LINES = 2  # a client may add a line of its own to the slave's last
 PROGRAM_EXIT_STATUSES = range(1, 190)
 """Exit statuses chosen by a program, as opposed to a BOINC client that aborts it."""
 
+LIMITS_BY_EXIT_STATUS = {196: "disk", 197: "delay_bound", 198: "memory"}
+"""The limit that a task has exceeded if it ends with this status (BOINC's ``lib/error_numbers.h``).
+
+To BOINC, 197 means that a time limit was exceeded.  The only time limit of PyBOINC's jobs is the
+deadline (delay bound), at which a slave terminates itself with this status.
+"""
+
 _VARYING_PARTS_PATTERN = re.compile(
     r"0x[0-9a-fA-F]+|'[^']*'|\"[^\"]*\"|[0-9]+(?:\.[0-9]+)?(?:e[+-]?[0-9]+)?"
 )

@@ -34,13 +34,6 @@ _ADVICE_ON_OUTPUT_SIZE = (
     "BOINC project, its administrator must run: pyboinc setup PROJECT_DIR --output-limit BYTES)"
 )
 
-LIMITS_BY_EXIT_STATUS = {196: "disk", 197: "delay_bound", 198: "memory"}
-"""The limit that a task has exceeded if it ends with this status (BOINC's ``lib/error_numbers.h``).
-
-To BOINC, 197 means that a time limit was exceeded.  The only time limit of PyBOINC's jobs is the
-deadline (delay bound), at which a slave terminates itself with this status.
-"""
-
 
 class TaskReport(NamedTuple):
     """The slave's stderr, the client's message, and how the slave ended.

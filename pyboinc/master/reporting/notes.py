@@ -17,7 +17,7 @@ from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.shipping.analysis.argument_readers import environment_variables_read, reads_arguments
-from pyboinc.shipping.app_versions import operating_system_of
+from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
 from pyboinc.shipping.archive.packing import PackedArchive
 from pyboinc.shipping.validation.output_rules import load_user_rules
 from pyboinc.utils.messages.formatting import Remark
@@ -60,6 +60,11 @@ def notes_on_hosts(
     """Yield warnings about the operating systems for which *backend* has app versions."""
     # may_mix says whether the instances of one job may run on different systems.
     platforms, may_mix = backend.platforms()
+    if not platforms:
+        return
+    with unshadowed_imports():  # a local run has no app versions, and so does not load their code
+        from pyboinc.shipping.app_versions import operating_system_of
+
     systems = sorted({operating_system_of(platform) for platform in platforms})
     if "Windows" in systems:
         archives = calls.archives.of_all()

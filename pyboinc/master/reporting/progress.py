@@ -12,7 +12,6 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from html import escape
 from typing import TYPE_CHECKING, Any, TextIO
 
 from pyboinc.config import Settings
@@ -25,6 +24,7 @@ from pyboinc.jobs.backend_api.pace import (
     percent_text,
     rate_text,
 )
+from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
 from pyboinc.slave.remedies import without_advice
 from pyboinc.utils.credentials import redact
 from pyboinc.utils.introspection.ipython import is_notebook
@@ -311,6 +311,9 @@ class NotebookBar:
         self._handle: Any = None  # IPython's DisplayHandle, set by the first draw
 
     def draw(self, fraction: float, text: str, details: Iterable[tuple[str, str]] = ()) -> None:
+        with unshadowed_imports():  # only notebooks need it
+            from html import escape
+
         text = ", ".join([text, *(detail for detail, _style in details)])
         filled = round(min(1.0, fraction) * _NOTEBOOK_BAR_WIDTH)
         data = {

@@ -35,6 +35,7 @@ from typing import Any
 from pyboinc.codec.bound_methods import hidden_function
 from pyboinc.codec.class_checks import PLAIN_TYPES, class_attribute, imported_attribute
 from pyboinc.reuse.keys import compiled_code, stand_ins
+from pyboinc.reuse.keys.assumed_modules import loaded_module
 from pyboinc.reuse.keys.hashing import DIGEST_BYTES, HashingFile, digest, text_of
 from pyboinc.reuse.keys.package_versions import hash_of_package
 from pyboinc.reuse.variables.reachable_variables import attributes_of
@@ -344,7 +345,8 @@ class Dependencies:
         is_notebook = not is_importable(module_name)
         for name in sorted(names):  # closures with one name are numbered in this order
             # Fall back to sys.modules, because a function may import a module locally.
-            value: Any = read_global(namespace, name, sys.modules.get(name))
+            fallback = sys.modules.get(name) if name in namespace else loaded_module(name)
+            value: Any = read_global(namespace, name, fallback)
             has_failed_import = is_lazy_import(namespace.get(name))
             if has_failed_import or (name not in namespace and value is None):
                 self.unbound_names.add(name)

@@ -15,8 +15,7 @@ from typing import NamedTuple
 
 from pyboinc.config.limits import RESOURCE_LIMITS, Limits, limit_message
 from pyboinc.config.soft_limits import DEFAULTS
-from pyboinc.jobs.backend_api.causes import parse_stderr
-from pyboinc.jobs.backend_api.client_stderr import LIMITS_BY_EXIT_STATUS
+from pyboinc.jobs.backend_api.causes import LIMITS_BY_EXIT_STATUS, parse_stderr
 from pyboinc.jobs.backend_api.hosts import is_emulated
 from pyboinc.jobs.jobdir.spool import SpooledCall, read_input, read_input_chunks
 from pyboinc.jobs.project import Outcome, Result, Results, Workunit

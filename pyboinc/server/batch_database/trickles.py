@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import re
-from html import unescape
 from typing import NamedTuple
 
 from pyboinc.errors import RejectedResult
@@ -42,6 +41,8 @@ class Trickle(NamedTuple):
 
 def parse(instance: int, time: float, content: str) -> Trickle:
     """Parse the *content* of a trickle file: an optional variety tag, followed by text."""
+    from html import unescape  # slow to import, and few slaves send trickles
+
     variety = ""
     text = content
     if match := _VARIETY_PATTERN.match(content):

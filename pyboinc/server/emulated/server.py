@@ -31,6 +31,7 @@ The server's messages have one or more of these keys:
 
 from __future__ import annotations
 
+import gc
 import os
 import sched
 import sys
@@ -393,4 +394,5 @@ def main(arguments: list[str]) -> int:
 
 
 if __name__ == "__main__":
+    gc.freeze()  # the master waits for our exit, at which Python would take all modules apart
     sys.exit(main(sys.argv[1:]))

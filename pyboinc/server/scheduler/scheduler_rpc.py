@@ -23,8 +23,7 @@ from operator import attrgetter
 
 from pyboinc.config.soft_limits import exhausted_message, is_soft
 from pyboinc.errors import RejectedResult
-from pyboinc.jobs.backend_api.causes import cause_of_end
-from pyboinc.jobs.backend_api.client_stderr import LIMITS_BY_EXIT_STATUS
+from pyboinc.jobs.backend_api.causes import LIMITS_BY_EXIT_STATUS, cause_of_end
 from pyboinc.jobs.project import (
     AbortRequest,
     ClientState,

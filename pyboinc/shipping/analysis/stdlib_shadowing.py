@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import sys
+from _thread import get_ident
 from importlib.machinery import PathFinder
 
 TYPE_CHECKING = False  # type checkers treat it as true; this avoids importing typing
@@ -22,6 +23,9 @@ if TYPE_CHECKING:
 _STANDARD_LIBRARY = os.path.dirname(os.__file__)
 _PYBOINC = os.path.abspath(f"{__file__}/../../..")
 _LIBRARY_PREFIXES = (_PYBOINC, _STANDARD_LIBRARY, "<frozen ")
+
+_ORIGINAL_SEARCH_PATH = list(sys.path)
+_importing_threads: list[int] = []  # once for each `unshadowed_imports` that a thread is in
 
 
 def install_shadowing_hooks() -> None:
@@ -49,8 +53,21 @@ def install_shadowing_hooks() -> None:
     sys.excepthook = excepthook
 
 
+class unshadowed_imports:  # it is used like `contextlib.suppress`
+    """A context for PyBOINC's late imports, in which standard modules are found as at the start.
+
+    By then the program may have put a directory on ``sys.path`` that has a ``csv.py`` or the like.
+    """
+
+    def __enter__(self) -> None:
+        _importing_threads.append(get_ident())
+
+    def __exit__(self, *_: object) -> None:
+        _importing_threads.remove(get_ident())
+
+
 class _StandardModuleFinder:
-    """An import hook for a main program that is named like a standard module, such as random.py.
+    """An import hook for :class:`unshadowed_imports`, and for a main program such as random.py.
 
     It makes ``import random`` load the standard module, rather than run the program a second time.
     """
@@ -59,11 +76,16 @@ class _StandardModuleFinder:
     def find_spec(
         name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        program = getattr(sys.modules.get("__main__"), "__file__", None) or ""
-        if name not in sys.stdlib_module_names or os.path.basename(program) != f"{name}.py":
+        if name not in sys.stdlib_module_names:
             return None
+        is_late = get_ident() in _importing_threads
+        entries = _ORIGINAL_SEARCH_PATH if is_late else sys.path
+        program = getattr(sys.modules.get("__main__"), "__file__", None) or ""
+        if os.path.basename(program) != f"{name}.py":
+            is_searched = is_late and name not in sys.builtin_module_names
+            return PathFinder.find_spec(name, entries, target) if is_searched else None
         directory = os.path.dirname(os.path.realpath(program))
-        other_entries = [entry for entry in sys.path if os.path.realpath(entry) != directory]
+        other_entries = [entry for entry in entries if os.path.realpath(entry) != directory]
         return PathFinder.find_spec(name, other_entries, target)
 
 

@@ -38,8 +38,8 @@ from pyboinc.jobs.backend_api.attempts import (
     mark_uncompared_as_success,
     without_host_numbers,
 )
+from pyboinc.jobs.backend_api.causes import LIMITS_BY_EXIT_STATUS
 from pyboinc.jobs.backend_api.client_stderr import (
-    LIMITS_BY_EXIT_STATUS,
     TaskReport,
     read_task_report,
 )

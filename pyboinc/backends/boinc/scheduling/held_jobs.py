@@ -30,8 +30,8 @@ from pyboinc.backends.boinc.create_work import HELD_TARGET
 from pyboinc.backends.boinc.database import as_text
 from pyboinc.backends.boinc.files.archives import Archives
 from pyboinc.backends.boinc.project import Project
+from pyboinc.jobs.backend_api.causes import LIMITS_BY_EXIT_STATUS
 from pyboinc.jobs.backend_api.client_stderr import (
-    LIMITS_BY_EXIT_STATUS,
     TaskReport,
     read_task_report,
 )

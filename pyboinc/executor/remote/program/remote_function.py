@@ -102,6 +102,7 @@ class RemoteFunction(FunctionSnapshot):
     """
 
     runs_on_hosts = True
+    is_packed = True
 
     def __init__(self, live: LiveFunction, number: int, call_counts: Counter[bytes]) -> None:
         super().__init__(live, number, call_counts)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 
-from pyboinc.executor.remote.results.received_file import ReceivedFile
 from pyboinc.utils.messages.formatting import pluralize, printable_line, shorten_list
 
 
@@ -14,9 +13,8 @@ class PlacementSummary:
     def __init__(self) -> None:
         self._names: set[str] = set()
 
-    def add(self, file: ReceivedFile) -> None:
-        if not file.match.patterns:
-            self._names.add(file.display_name)
+    def add(self, name: str) -> None:
+        self._names.add(name)
 
     def take_line(self) -> str | None:
         """Describe the files since the last call; return None if there are none."""

@@ -17,7 +17,7 @@ from pyboinc.executor.cache.stored_jobs import (
     read_archive,
     read_attachments,
 )
-from pyboinc.executor.remote.packing.requirements import Requirements
+from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.shipping.analysis.file_digests import file_digest
@@ -37,6 +37,11 @@ class SentJob:
     requirements: Requirements
     script_directory: str
     read_attachments: Callable[[], Mapping[str, bytes]]
+
+    @property
+    def is_provisional(self) -> bool:
+        """Whether it was sent while its function's trial was still running."""
+        return self.requirements.trial is TrialState.RUNNING
 
     @cached_property
     def attachments(self) -> Mapping[str, bytes]:

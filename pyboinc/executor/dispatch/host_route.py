@@ -1,0 +1,54 @@
+"""The entry to the code for jobs on other computers, which a local pool does not load.
+
+A pool imports this module when it finds that a function's jobs are not local, before it forks the
+program.  That loads all of this code at once.  So the trials inherit it, and an upgrade of PyBOINC
+during a long run cannot mix two releases.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Hashable
+
+import pyboinc.executor.dispatch.host_results
+import pyboinc.executor.remote.results.host_pickles
+import pyboinc.executor.remote.results.messages  # noqa: F401  # the first result needs these three
+from pyboinc.executor.dispatch.call_queue import CallQueue
+from pyboinc.executor.dispatch.in_place_queue import InPlaceQueue
+from pyboinc.executor.dispatch.pool_batch import PoolBatch
+from pyboinc.executor.dispatch.remote_queue import RemoteCallQueue
+from pyboinc.executor.in_place.function import InPlaceFunction, uses_shared_object
+from pyboinc.executor.local.function_snapshot import FunctionSnapshot
+from pyboinc.executor.remote.host_only_failures import KnownSymptoms
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
+from pyboinc.executor.remote.trials.findings import TrialFindings
+
+__all__ = ["HostQueues", "InPlaceFunction", "RemoteFunction", "uses_shared_object"]
+
+
+class HostQueues:
+    """Makes the queues of *batch* whose jobs go to hosts, and keeps what they learn for others."""
+
+    def __init__(self, batch: PoolBatch) -> None:
+        self._batch = batch
+        self._findings: dict[Hashable, TrialFindings] = {}
+        self._symptoms: dict[str, KnownSymptoms] = defaultdict(KnownSymptoms)  # by function
+
+    def new_queue(self, function: FunctionSnapshot) -> CallQueue:
+        batch = self._batch
+        jobs = batch.jobs
+        if isinstance(function, InPlaceFunction):
+            return InPlaceQueue(function, jobs.earlier, jobs.review_log, batch)
+        assert isinstance(function, RemoteFunction)
+        # In a notebook, hosts may be repaired between two pools.
+        is_script = batch.caller.program is not None
+        symptoms = self._symptoms[function.name] if is_script else KnownSymptoms()
+        return RemoteCallQueue(
+            function,
+            jobs.earlier,
+            jobs.review_log,
+            batch,
+            batch.unpack,
+            self._findings,
+            symptoms,
+        )
