@@ -46,7 +46,8 @@ WARM = (
     "shipping.archive.packing backends.boinc.backend backends.local server.emulated.server "
     "cli.cancel cli.clean cli.config cli.doctor cli.errors "
     "cli.init cli.replay.job_replay cli.rerun cli.run cli.status master.exits "
-    "executor.dispatch.session master.functions slave.volunteer worker.worker "
+    "executor.dispatch.host_route executor.dispatch.session master.functions "
+    "slave.volunteer worker.worker "
     "master.reporting.progress master.reporting.terminal_bar server.serve.server"
 )
 """Modules of pyboinc that a master or a command imports when it needs them."""
