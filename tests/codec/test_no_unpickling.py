@@ -108,6 +108,9 @@ ALLOWED = {
     ("pyboinc/executor/local/finished_calls.py", "pickle.load"): (
         "what the program's own workers have saved in a directory that only this user can write to"
     ),
+    ("pyboinc/executor/local/finished_calls.py", "pickle.loads"): (
+        "the same, in the format whose records have checksums"
+    ),
     ("pyboinc/executor/dispatch/session.py", "multiprocessing.*"): "only registers an exit handler",
     ("benchmarks/programs/maps_of_pools.py", "multiprocessing.Pool"): (
         "the other side of the comparison, on the benchmark's own numbers"

@@ -17,6 +17,7 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -362,8 +363,11 @@ def test_suspended_batch_continues_without_loss(tmp_path: Path) -> None:
     time.sleep(3.5)
     for pid in process_ids:
         os.kill(pid, signal.SIGCONT)
-    with open(workdir / "go", "w"):
-        pass
+    # A blocking open would wait forever if the slave had been killed after all.
+    while master.poll() is None:
+        with suppress(OSError):
+            os.close(os.open(workdir / "go", os.O_WRONLY | os.O_NONBLOCK))
+        time.sleep(0.01)  # the polling interval
     run = finish(master)
     assert (run.stdout, run.code) == ("The answer is 0\n", 0), run
     assert workdir.select("select count(*) from result") == [(1,)]

@@ -144,7 +144,7 @@ def test_warning_is_a_failure_when_strict(report: CheckReport) -> None:
 def test_xml_is_well_formed_for_any_text(report: CheckReport, text: str) -> None:
     xml = report_junit.render(fill_with_text(report, text))
     assert printable(text) in (find_element(xml, ".//failure").text or "")
-    xml = report_junit.render_error(Path(text), text)
+    xml = report_junit.render_error(text, text)
     assert (find_element(xml, ".//error").text or "") == printable(text)
 
 
