@@ -244,7 +244,7 @@ def test_only_the_job_directory_spells_its_paths() -> None:
     """A path such as ``.pyboinc/spool`` comes from ``JobPaths``; messages may still name one."""
     is_path = re.compile(r"(\S*/)?\.pyboinc(/\S*)?").fullmatch
     # `disk` is in a lower layer than `JobPaths`, and so can't import it.
-    allowed = {"pyboinc.jobs.jobdir.paths", "pyboinc.utils.filesystem.disk"}
+    allowed = {"pyboinc.jobs.state_names", "pyboinc.utils.filesystem.disk"}
     violations = [
         f"{module.name}, line {node.lineno}"
         for module in MODULES

@@ -235,7 +235,7 @@ def check_write_guard(way: Way, file: Path, job: Path) -> bool:
 
 def check_foreign_host(way: Way, file: Path, job: Path) -> bool:
     if way.use in (Use.CHANGES_UNOPENED, Use.REMOVES):
-        return True  # it only hides files from a job; the write guard protects them
+        return True  # it only hides files from a job; the guard protects them
     observations = job / "observations"
     order = SimpleNamespace(
         slot=str(job),
@@ -245,6 +245,7 @@ def check_foreign_host(way: Way, file: Path, job: Path) -> bool:
         observations_file=observations,
         clock_readings=0,
         only_lines=None,
+        libraries=(),
     )
     foreign_host.INSTALLERS[Trait.NO_FILES](Observer(order))
     with suppress(FileNotFoundError):

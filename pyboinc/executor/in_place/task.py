@@ -23,7 +23,8 @@ from pyboinc.executor.in_place import leases
 from pyboinc.executor.in_place.permits import Permit, Permits
 from pyboinc.executor.in_place.stand_ins import StandInUser
 from pyboinc.executor.local.finished_calls import CallLogs
-from pyboinc.jobs.jobdir.paths import STATE_DIRECTORY, JobPaths
+from pyboinc.jobs.jobdir.paths import JobPaths
+from pyboinc.jobs.state_names import STATE_DIRECTORY
 from pyboinc.slave.boinc_api import Task
 from pyboinc.slave.cores import variables_for
 from pyboinc.slave.stdout import TAIL_FILE

@@ -24,7 +24,7 @@ from typing import Any, Protocol, TextIO
 from pyboinc import slave
 from pyboinc.executor.local.private_files.collisions import watch_for_collisions
 from pyboinc.executor.local.private_files.private_view import PrivateView, create_private_view
-from pyboinc.jobs.jobdir.paths import STATE_DIRECTORY
+from pyboinc.jobs.state_names import STATE_DIRECTORY
 from pyboinc.slave.calls.worker_name import name_as_worker
 from pyboinc.system import lifetimes
 from pyboinc.system.process_table import memory_used

@@ -16,7 +16,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyboinc.errors import JobDirectoryError, RejectedResult
-from pyboinc.jobs.jobdir.paths import CHECKPOINT_FILE, STATE_DIRECTORY, JobPaths
+from pyboinc.jobs.jobdir.paths import JobPaths
+from pyboinc.jobs.state_names import CHECKPOINT_FILE, STATE_DIRECTORY
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.filesystem.spellings import is_other_spelling
 

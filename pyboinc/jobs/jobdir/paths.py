@@ -9,21 +9,17 @@ from __future__ import annotations
 from functools import cached_property
 from pathlib import Path
 
+from pyboinc.jobs.state_names import CHECKPOINT_FILE, STATE_DIRECTORY
 from pyboinc.slave.large_files import LARGE_FILES_DIRECTORY
 
-STATE_DIRECTORY = ".pyboinc"
-"""The subdirectory of a job directory in which PyBOINC keeps everything but the outcomes."""
-
 CALL_LOGS_DIRECTORY = "calls"
-"""The subdirectory of that with the calls that a pool's running jobs have finished."""
+"""The subdirectory of the state directory with the finished calls of a pool's running jobs."""
 
 PARTS_DIRECTORY = "parts"
 """The one with a pool's large values, and its records about functions."""
 
 ARCHIVES_DIRECTORY = "bundles"
 """The name of a directory of slaves' archives: in the state directory, a lab or a slot."""
-
-CHECKPOINT_FILE = "pyboinc_checkpoint"
 
 
 class JobPaths:

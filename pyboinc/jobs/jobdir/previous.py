@@ -11,12 +11,8 @@ from pathlib import Path
 
 from pyboinc.jobs.jobdir.outcomes import OutcomeFile
 from pyboinc.jobs.jobdir.ownership import OUTCOME_DIRECTORIES, names_of_outcomes
-from pyboinc.jobs.jobdir.paths import (
-    ARCHIVES_DIRECTORY,
-    CALL_LOGS_DIRECTORY,
-    CHECKPOINT_FILE,
-    JobPaths,
-)
+from pyboinc.jobs.jobdir.paths import ARCHIVES_DIRECTORY, CALL_LOGS_DIRECTORY, JobPaths
+from pyboinc.jobs.state_names import CHECKPOINT_FILE
 from pyboinc.slave.files import READ_BY_SLAVES
 from pyboinc.utils.filesystem import disk
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.jobs.jobdir.paths import STATE_DIRECTORY
+from pyboinc.jobs.state_names import STATE_DIRECTORY
 from pyboinc.shipping.analysis.job_files import unreadable_file_error
 from pyboinc.shipping.analysis.path_evaluator import PathEvaluator
 from pyboinc.shipping.analysis.path_patterns import MODULE_DIRECTORY

@@ -20,7 +20,7 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from pyboinc.jobs.jobdir import ownership
-from pyboinc.jobs.jobdir.paths import STATE_DIRECTORY
+from pyboinc.jobs.state_names import STATE_DIRECTORY
 from pyboinc.slave.stamps import Stamp
 
 MAX_STORED_BYTES = 8 << 20

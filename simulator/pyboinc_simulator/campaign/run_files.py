@@ -16,7 +16,7 @@ from enum import Enum, auto
 from pathlib import Path
 
 from pyboinc.jobs.jobdir.ownership import OUTCOME_DIRECTORIES
-from pyboinc.jobs.jobdir.paths import STATE_DIRECTORY
+from pyboinc.jobs.state_names import STATE_DIRECTORY
 from pyboinc.slave.stamps import Stamp
 from pyboinc_simulator.answers import files_written
 from pyboinc_simulator.answers.files_written import REMOVED, WrittenFile

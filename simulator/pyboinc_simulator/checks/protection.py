@@ -11,7 +11,7 @@ from pyboinc_simulator.answers.ignored_files import is_compared
 from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.repository.guard import refusal_of
 from pyboinc_simulator.repository.survey import MAX_BYTES, MAX_FILES
-from pyboinc_simulator.repository.view import Record, is_within
+from pyboinc_simulator.repository.view import RecordKind, is_within
 
 _MAX_NAMES_SHOWN = 5
 _LIMIT = f"the limit of {MAX_FILES:,} files and {MAX_BYTES / 1e9:g} GB"
@@ -26,7 +26,7 @@ def gaps(campaign: Campaign) -> list[str]:
     workspace = campaign.files.workspace
     found = [
         f"a write was refused, so no check can compare it: {refusal_of(path)}"
-        for path in list(workspace.view.recorded(Record.REFUSED))[:1]
+        for path in list(workspace.view.recorded(RecordKind.REFUSED))[:1]
     ]
     originals = (path for path in campaign.changed_originals if not _is_own_output(campaign, path))
     if names := _listed(originals):
@@ -40,7 +40,7 @@ def gaps(campaign: Campaign) -> list[str]:
             f"{names}: outside the repository, and really written in a way that a simulation "
             "cannot undo; give the program a path inside the repository"
         )
-    if names := _listed(workspace.view.recorded(Record.NOT_GATHERED)):
+    if names := _listed(workspace.view.recorded(RecordKind.NOT_GATHERED)):
         found.append(
             f"{names}: outside the repository and too large to copy, so a subprocess has not seen "
             "what the program has replaced there; give the program an empty directory"

@@ -23,7 +23,7 @@ from urllib.parse import quote
 from pyboinc import file_events, process_hooks
 from pyboinc.process_hooks import UNOBSERVED
 from pyboinc.system.descriptors import path_of_descriptor
-from pyboinc_simulator.repository.redirection import Access, Redirector
+from pyboinc_simulator.repository.redirection import FileAccess, Redirector
 from pyboinc_simulator.repository.view import is_within
 
 IS_HOOK_MODULE = True
@@ -39,7 +39,7 @@ _ALIASES_OF_OPEN = {"bz2": "_builtin_open", "tarfile": "bltn_open", "tokenize": 
 class _Parameter(NamedTuple):
     """A function's parameter for a path, and the keyword for the directory that it starts in."""
 
-    access: Access
+    access: FileAccess
     follows_link: bool = True
     position: int = 0
     name: str = "path"
@@ -47,22 +47,22 @@ class _Parameter(NamedTuple):
 
 
 _OS_FUNCTIONS = {
-    **dict.fromkeys(("stat", "access", "chdir"), (_Parameter(Access.EXAMINE),)),
-    **dict.fromkeys(("getxattr", "listxattr"), (_Parameter(Access.EXAMINE),)),
-    **dict.fromkeys(("lstat", "readlink"), (_Parameter(Access.EXAMINE, False),)),
-    **dict.fromkeys(("truncate", "chmod", "chown", "utime"), (_Parameter(Access.UPDATE),)),
-    **dict.fromkeys(("setxattr", "removexattr", "chflags"), (_Parameter(Access.UPDATE),)),
-    **dict.fromkeys(("mkdir", "mkfifo"), (_Parameter(Access.UPDATE, False),)),
-    **dict.fromkeys(("remove", "unlink", "rmdir"), (_Parameter(Access.REMOVE, False),)),
-    "symlink": (_Parameter(Access.UPDATE, False, 1, "dst"),),
+    **dict.fromkeys(("stat", "access", "chdir"), (_Parameter(FileAccess.EXAMINE),)),
+    **dict.fromkeys(("getxattr", "listxattr"), (_Parameter(FileAccess.EXAMINE),)),
+    **dict.fromkeys(("lstat", "readlink"), (_Parameter(FileAccess.EXAMINE, False),)),
+    **dict.fromkeys(("truncate", "chmod", "chown", "utime"), (_Parameter(FileAccess.UPDATE),)),
+    **dict.fromkeys(("setxattr", "removexattr", "chflags"), (_Parameter(FileAccess.UPDATE),)),
+    **dict.fromkeys(("mkdir", "mkfifo"), (_Parameter(FileAccess.UPDATE, False),)),
+    **dict.fromkeys(("remove", "unlink", "rmdir"), (_Parameter(FileAccess.REMOVE, False),)),
+    "symlink": (_Parameter(FileAccess.UPDATE, False, 1, "dst"),),
     "link": (
-        _Parameter(Access.UPDATE, True, 0, "src", "src_dir_fd"),
-        _Parameter(Access.UPDATE, False, 1, "dst", "dst_dir_fd"),
+        _Parameter(FileAccess.UPDATE, True, 0, "src", "src_dir_fd"),
+        _Parameter(FileAccess.UPDATE, False, 1, "dst", "dst_dir_fd"),
     ),
 }
 _RENAME_PARAMETERS = (
-    _Parameter(Access.MOVE, False, 0, "src", "src_dir_fd"),
-    _Parameter(Access.REPLACE, False, 1, "dst", "dst_dir_fd"),
+    _Parameter(FileAccess.MOVE, False, 0, "src", "src_dir_fd"),
+    _Parameter(FileAccess.REPLACE, False, 1, "dst", "dst_dir_fd"),
 )
 
 
@@ -114,9 +114,13 @@ class FileFunctions:
         self._replaced.append((owner, name, vars(owner)[name], value))
         setattr(owner, name, value)
 
-    def _place(self, file: Any, access: Access, follows_link: bool, directory: Any = None) -> Any:
+    def _place(
+        self, file: Any, access: FileAccess, follows_link: bool, directory: Any = None
+    ) -> Any:
         """Return what to pass instead of *file*, which need not be a path at all."""
         if UNOBSERVED.depth or isinstance(file, int) or not (redirector := self._current()):
+            return file
+        if redirector.is_unredirected(file) and not access.changes:
             return file
         with UNOBSERVED:
             path = _path_of(file, directory)  # if it is invalid, the function itself reports that
@@ -149,7 +153,7 @@ class FileFunctions:
         try:
             return real(*values, **keywords)
         except OSError as error:
-            discards = parameters[-1].access in (Access.REPLACE, Access.REMOVE)
+            discards = parameters[-1].access in (FileAccess.REPLACE, FileAccess.REMOVE)
             if discards and error.errno != errno.EXDEV:  # `_rename` has another way
                 self._after_failure(error.filename2 or error.filename)
             raise
@@ -161,15 +165,17 @@ class FileFunctions:
 
     def _open(self, real: Any, /, *arguments: Any, **keywords: Any) -> Any:
         mode = str(arguments[1] if len(arguments) > 1 else keywords.get("mode", "r"))
-        access = Access.READ if set(mode).isdisjoint("ax+") else Access.UPDATE
-        parameter = _Parameter(Access.REPLACE if "w" in mode else access, name="file")
+        access = FileAccess.READ if set(mode).isdisjoint("ax+") else FileAccess.UPDATE
+        parameter = _Parameter(FileAccess.REPLACE if "w" in mode else access, name="file")
         return self._call((parameter,), real, *arguments, **keywords)
 
     def _os_open(self, real: Any, /, *arguments: Any, **keywords: Any) -> Any:
         flags = arguments[1] if len(arguments) > 1 else keywords.get("flags", 0)
-        access = Access.UPDATE if flags & (os.O_WRONLY | os.O_RDWR | os.O_CREAT) else Access.READ
+        access = (
+            FileAccess.UPDATE if flags & (os.O_WRONLY | os.O_RDWR | os.O_CREAT) else FileAccess.READ
+        )
         if flags & os.O_TRUNC:
-            access = Access.REPLACE
+            access = FileAccess.REPLACE
         parameter = _Parameter(access, follows_link=not flags & os.O_NOFOLLOW)
         return self._call((parameter,), real, *arguments, **keywords)
 
@@ -203,12 +209,12 @@ class FileFunctions:
         return directory, list(map(os.fsencode, names)) if is_binary else names
 
     def _listdir(self, real: Any, /, path: Any = None) -> Any:
-        names = real(self._place(path, Access.EXAMINE, True))
+        names = real(self._place(path, FileAccess.EXAMINE, True))
         merged = self._merged_names(path)
         return names if merged is None else merged[1]
 
     def _scandir(self, real: Any, /, path: Any = None) -> Any:
-        placed = self._place(path, Access.EXAMINE, True)
+        placed = self._place(path, FileAccess.EXAMINE, True)
         entries = real(placed)
         merged = self._merged_names(path)
         if merged is None and placed is path:
@@ -250,7 +256,7 @@ class FileFunctions:
                 return given
             if redirector.gather(real := os.path.realpath(path)):
                 return redirector.view.mirrored(real)
-            target = redirector.place(path, Access.EXAMINE)
+            target = redirector.place(path, FileAccess.EXAMINE)
         return given if target == path else target
 
     def _wrap_sqlite(self) -> None:
@@ -280,7 +286,7 @@ class FileFunctions:
         event = file_events.decode("sqlite3.connect", (database,))
         if event is None:
             return database
-        path = self._place(event.name, Access.UPDATE if event.writes else Access.READ, True)
+        path = self._place(event.name, FileAccess.UPDATE if event.writes else FileAccess.READ, True)
         if path == event.name:
             return database
         address = os.fsdecode(database)
@@ -303,6 +309,8 @@ def _without_own_frames(wrapper: Callable[..., Any], /, *arguments: Any, **keywo
 
 def _path_of(file: Any, directory: Any = None) -> str | None:
     """Return *file* as a string, joined to the descriptor *directory*; None if it is invalid."""
+    if type(file) is str and file.startswith("/"):  # the usual case
+        return None if "\0" in file else file
     with suppress(OSError, TypeError, ValueError):
         name = os.fsdecode(file)
         if name and directory is not None:

@@ -26,7 +26,7 @@ from pyboinc_simulator.repository import mounts
 from pyboinc_simulator.repository.file_functions import FileFunctions
 from pyboinc_simulator.repository.imports import MirrorFinder
 from pyboinc_simulator.repository.redirection import Redirector
-from pyboinc_simulator.repository.view import Record, View
+from pyboinc_simulator.repository.view import RecordKind, View
 
 VIEW_VARIABLE = "PYBOINC_SIMULATION_VIEW"
 """The environment variable that gives a job the directory of its :class:`View`."""
@@ -118,6 +118,11 @@ def both_paths(path: str) -> set[str]:
     return {path, translate(path), view.real(path) if view else path}
 
 
+def original_of(path: str) -> str:
+    """Return where code that is ``UNOBSERVED`` finds *path* as it was before the simulation."""
+    return _GUARD.redirector.view.original(os.path.normpath(path)) if _GUARD.redirector else path
+
+
 def start_up(namespace: dict[str, Any], is_job: bool) -> None:
     """Guard a new Python, whose ``sitecustomize`` has the globals *namespace*."""
     # Without its file, a pool does not take that module for one of the user's.
@@ -180,7 +185,7 @@ def _check_change(redirector: Redirector, real: str) -> None:
             if view.protects_outside and redirector.needs_protection(real, status):
                 redirector.note_unprotected(real, status)
     elif not _GUARD.is_covered:
-        view.record(Record.REFUSED, real)
+        view.record(RecordKind.REFUSED, real)
         raise ConfigurationError(refusal_of(real))
 
 

@@ -14,7 +14,7 @@ from importlib.util import spec_from_file_location
 from types import ModuleType
 
 from pyboinc.process_hooks import UNOBSERVED
-from pyboinc_simulator.repository.redirection import Access, Redirector
+from pyboinc_simulator.repository.redirection import FileAccess, Redirector
 from pyboinc_simulator.repository.view import is_within
 
 IS_HOOK_MODULE = True
@@ -71,7 +71,7 @@ class MirrorFinder:
             if isinstance(spec.loader, ExtensionFileLoader):
                 return spec
             file = spec.origin or os.path.join(original, name.rpartition(".")[2])
-            self._redirector.place(directory + file.removeprefix(original), Access.READ)
+            self._redirector.place(directory + file.removeprefix(original), FileAccess.READ)
             importlib.invalidate_caches()
         return None
 

@@ -9,7 +9,7 @@ from functools import cache
 
 from pyboinc import system
 from pyboinc.system import covers, overlays
-from pyboinc_simulator.repository.view import Record, View
+from pyboinc_simulator.repository.view import RecordKind, View
 
 
 @cache
@@ -44,7 +44,7 @@ def cover_originals(view: View) -> bool:
         os.chdir(working_directory)  # or relative paths would still lead to the originals
         overlays.drop_capabilities()
     except OSError:
-        view.record(Record.NOT_MOUNTED, view.trees[0])
+        view.record(RecordKind.NOT_MOUNTED, view.trees[0])
         return False
     return True
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import errno
 import os
+import posix
 import re
 import shutil
 import stat
@@ -22,14 +23,14 @@ from collections.abc import Iterator
 from contextlib import suppress
 from enum import Enum, auto
 from functools import lru_cache
-from itertools import islice
+from itertools import filterfalse, islice
 from pathlib import Path
 
-from pyboinc.jobs.jobdir.paths import CHECKPOINT_FILE, STATE_DIRECTORY
+from pyboinc.jobs.state_names import CHECKPOINT_FILE, STATE_DIRECTORY
 from pyboinc.slave.stamps import stamp_as_numbers
 from pyboinc.utils.filesystem.spellings import respell_below
 from pyboinc.utils.introspection.user_code import is_users_file
-from pyboinc_simulator.repository.view import Record, View, is_special, is_within, with_parents
+from pyboinc_simulator.repository.view import RecordKind, View, is_special, is_within, with_parents
 
 MAX_FETCHED_BYTES = 10**8
 """A larger uncopied file is read in place.  Outside the repository it is updated in place too."""
@@ -40,10 +41,12 @@ _STATE_OF_REAL_RUNS = frozenset({STATE_DIRECTORY, CHECKPOINT_FILE})
 _PLACEHOLDER_TIME = 10**9
 """Marks the empty file that stands for an original which is about to be replaced or removed."""
 
+_MAX_REMEMBERED_PATHS = 20_000
+
 _SQLITE_SUFFIXES = "-wal", "-journal"
 
 
-class Access(Enum):
+class FileAccess(Enum):
     """What an operation does to a file."""
 
     EXAMINE = auto()
@@ -57,7 +60,18 @@ class Access(Enum):
 
     @property
     def changes(self) -> bool:
-        return self not in (Access.EXAMINE, Access.READ)
+        return self not in _READING
+
+
+_READING = FileAccess.EXAMINE, FileAccess.READ
+
+
+def _is_link(path: str) -> bool:
+    """Like ``os.path.islink``, without the cost of the wrapper around ``os.lstat``."""
+    try:
+        return stat.S_ISLNK(posix.lstat(path).st_mode)
+    except OSError:
+        return False
 
 
 class Redirector:
@@ -71,10 +85,21 @@ class Redirector:
         self._is_job = is_job
         self._resolve_directory = lru_cache(maxsize=1024)(self._real_path)
         self._tops = [*map(view.mirrored, view.trees), view.scratch]
+        self._folded_trees = [(tree, tree.casefold()) for tree in (view.mirror, *view.trees)]
+        self._unredirected = self._fixed_directories()
         trees = "".join(f"{re.escape(tree)}|" for tree in view.trees)
         self._path_pattern = re.compile(rf"""(?<![\w./~}})-])(?:{trees}/(?!/))[^\s:"';,\0]*""")
 
-    def place(self, path: str, access: Access, follows_link: bool = True) -> str:
+    def _fixed_directories(self) -> set[str]:
+        """Return the directories through which ``os.path.realpath`` passes for most paths."""
+        directories = {directory for top in self._tops for directory in with_parents(top)}
+        return set(filterfalse(self.view.is_in_repository, directories))
+
+    def is_unredirected(self, path: object) -> bool:
+        """Whether *path* is known to need no :meth:`place` for reading.  This uses no files."""
+        return type(path) is str and path in self._unredirected
+
+    def place(self, path: str, access: FileAccess, follows_link: bool = True) -> str:
         """Prepare for an *access* to *path*, and return the path that the operation must use."""
         if access.changes:
             self._resolve_directory.cache_clear()  # a write must never rest on an outdated link
@@ -86,11 +111,11 @@ class Redirector:
             target = self._place_uncopied(real, access, is_mirrored) or path
         else:
             target = path if is_mirrored else view.mirrored(real)
-            if access is Access.MOVE and not view.is_complete(real):
+            if access is FileAccess.MOVE and not view.is_complete(real):
                 self._fetch_tree(real)
         if self._is_job and access.changes and (is_mirrored or target != path):
-            view.record(Record.WRITTEN_BY_JOB, real)
-        if access is Access.UPDATE and (is_mirrored or target != path):
+            view.record(RecordKind.WRITTEN_BY_JOB, real)
+        if access is FileAccess.UPDATE and (is_mirrored or target != path):
             _touch_status(view.mirrored(real))
         return target
 
@@ -114,12 +139,13 @@ class Redirector:
 
     def _resolve(self, path: str, follows_link: bool) -> str:
         directory, name = os.path.split(path)
-        if name in ("", os.curdir, os.pardir) or (follows_link and os.path.islink(path)):
+        if name in ("", os.curdir, os.pardir) or (follows_link and _is_link(path)):
             resolved = self._real_path(path)
         else:
             resolved = os.path.join(self._resolve_directory(directory), name)
-        for tree in self.view.mirror, *self.view.trees:
-            if not resolved.startswith(tree) and resolved.casefold().startswith(tree.casefold()):
+        folded = resolved.casefold()
+        for tree, folded_tree in self._folded_trees:
+            if folded.startswith(folded_tree) and not resolved.startswith(tree):
                 resolved = str(respell_below(Path(tree), Path(resolved)))
         return resolved
 
@@ -130,16 +156,18 @@ class Redirector:
             return path if path in self._tops else os.path.realpath(path)
         for name in path.removeprefix(top).split(os.sep)[1:]:
             top = os.path.join(top, name)
-            if name in ("", os.curdir, os.pardir) or os.path.islink(top):
+            if name in ("", os.curdir, os.pardir) or _is_link(top):
                 return os.path.realpath(path)
         return path
 
-    def _place_uncopied(self, real: str, access: Access, is_mirrored: bool) -> str | None:
+    def _place_uncopied(self, real: str, access: FileAccess, is_mirrored: bool) -> str | None:
         """Return the path to use for a file that has no copy from the start; None for its own."""
         view = self.view
         mirrored = view.mirrored(real)
         is_outside = not (is_mirrored or view.is_in_repository(real))
         if not (is_mirrored or is_users_file(real)):  # for example, an environment in a checkout
+            if len(self._unredirected) < _MAX_REMEMBERED_PATHS and not _is_link(real):
+                self._unredirected.add(real)
             return None
         has_copy = os.path.lexists(mirrored)
         if is_outside and not (access.changes or has_copy or self._has_removals()):
@@ -148,20 +176,22 @@ class Redirector:
         if is_outside and self._is_used_in_place(real, access, status, has_copy):
             return None
         if status is not None and not has_copy:
-            if access is not Access.EXAMINE and stat.S_ISREG(status.st_mode):
-                view.record(Record.FETCHED, real)
+            if access is not FileAccess.EXAMINE and stat.S_ISREG(status.st_mode):
+                view.record(RecordKind.FETCHED, real)
             is_read_in_place = not (is_mirrored and _is_worth_fetching(status, access))
             if is_special(status) or (is_read_in_place and not access.changes):
                 return view.original(real) if is_mirrored or view.has_mounts else None
-            self._fetch(real, status, has_content=access not in (Access.REPLACE, Access.REMOVE))
+            self._fetch(
+                real, status, has_content=access not in (FileAccess.REPLACE, FileAccess.REMOVE)
+            )
         elif access.changes and not has_copy:
             self._fetch_parent(real, is_outside)
-        if status is not None and access in (Access.REMOVE, Access.MOVE):
+        if status is not None and access in (FileAccess.REMOVE, FileAccess.MOVE):
             self._hide_original(real, status, access)
         return None if is_mirrored else mirrored
 
     def _has_removals(self) -> bool:
-        return os.path.isdir(self.view.records_of(Record.REMOVED))
+        return os.path.isdir(self.view.records_of(RecordKind.REMOVED))
 
     def _status_of_original(self, real: str, is_outside: bool = False) -> os.stat_result | None:
         """Return None if the original does not exist, or must seem not to."""
@@ -172,11 +202,11 @@ class Redirector:
         except OSError:
             return None
         # With another stamp, C code or a subprocess has written the file again.
-        is_removed = self.view.detail_of(Record.REMOVED, real) == stamp_as_numbers(status)
+        is_removed = self.view.detail_of(RecordKind.REMOVED, real) == stamp_as_numbers(status)
         return None if is_removed else status
 
     def _is_used_in_place(
-        self, real: str, access: Access, status: os.stat_result | None, has_copy: bool
+        self, real: str, access: FileAccess, status: os.stat_result | None, has_copy: bool
     ) -> bool:
         """Whether an *access* to a file outside the repository goes to the real file."""
         if not self.view.protects_outside:
@@ -187,17 +217,19 @@ class Redirector:
         if not os.path.lexists(real):
             if self._is_only_in_mirror(os.path.dirname(real)):
                 return False
-            if access in (Access.UPDATE, Access.REPLACE) and not _is_exempt(real):
-                self.view.record(Record.CREATED_BY_JOB if self._is_job else Record.CREATED, real)
+            if access in (FileAccess.UPDATE, FileAccess.REPLACE) and not _is_exempt(real):
+                self.view.record(
+                    RecordKind.CREATED_BY_JOB if self._is_job else RecordKind.CREATED, real
+                )
             return True
         if status is None:
             return False
         if not access.changes or not self.needs_protection(real, status):
             return True
-        if access is Access.UPDATE and status.st_size > MAX_FETCHED_BYTES:
+        if access is FileAccess.UPDATE and status.st_size > MAX_FETCHED_BYTES:
             self.note_unprotected(real, status)
             return True
-        return is_directory and access in (Access.UPDATE, Access.REPLACE)
+        return is_directory and access in (FileAccess.UPDATE, FileAccess.REPLACE)
 
     def _is_only_in_mirror(self, directory: str) -> bool:
         """Whether the program has moved, replaced or removed this directory outside."""
@@ -213,12 +245,12 @@ class Redirector:
         return all(
             self.view.detail_of(kind, path) is None
             for path in with_parents(real)
-            for kind in (Record.CREATED, Record.CREATED_BY_JOB)
+            for kind in (RecordKind.CREATED, RecordKind.CREATED_BY_JOB)
         )
 
     def note_unprotected(self, real: str, status: os.stat_result) -> None:
-        if self.view.detail_of(Record.UNPROTECTED, real) is None:
-            self.view.record(Record.UNPROTECTED, real, stamp_as_numbers(status))
+        if self.view.detail_of(RecordKind.UNPROTECTED, real) is None:
+            self.view.record(RecordKind.UNPROTECTED, real, stamp_as_numbers(status))
 
     def _fetch_parent(self, real: str, is_outside: bool) -> None:
         parent = os.path.dirname(real)
@@ -255,20 +287,20 @@ class Redirector:
             resolved = self._resolve(os.path.abspath(path), follows_link=False)
             if status.st_mtime_ns == _PLACEHOLDER_TIME and is_within(resolved, self.view.mirror):
                 os.unlink(path)
-                self.view.forget(Record.REMOVED, self.view.real(resolved))
+                self.view.forget(RecordKind.REMOVED, self.view.real(resolved))
 
-    def _hide_original(self, real: str, status: os.stat_result, access: Access) -> None:
+    def _hide_original(self, real: str, status: os.stat_result, access: FileAccess) -> None:
         if stat.S_ISDIR(status.st_mode):
-            if access is Access.MOVE:
+            if access is FileAccess.MOVE:
                 self._fetch_tree(real)
             elif any(self._uncopied_names(real)):
                 raise OSError(errno.ENOTEMPTY, os.strerror(errno.ENOTEMPTY), real)
-        self.view.record(Record.REMOVED, real, stamp_as_numbers(status))
+        self.view.record(RecordKind.REMOVED, real, stamp_as_numbers(status))
 
     def _fetch_tree(self, real: str) -> None:
         """Copy all that is below the directory *real*, and hide the originals."""
         for name in self.names_in(real):
-            self.place(self.view.mirrored(os.path.join(real, name)), Access.MOVE, False)
+            self.place(self.view.mirrored(os.path.join(real, name)), FileAccess.MOVE, False)
 
     def merged_directory(self, path: str) -> str | None:
         """Return the real path of the directory *path*, if it takes :meth:`names_in` to list it."""
@@ -277,9 +309,9 @@ class Redirector:
         if not real or view.is_complete(real):
             return None
         if is_mirrored or view.is_in_repository(real):
-            return real if os.path.isdir(self.place(path, Access.EXAMINE)) else None
+            return real if os.path.isdir(self.place(path, FileAccess.EXAMINE)) else None
         is_changed = view.protects_outside and os.path.isdir(view.mirrored(real))
-        return real if is_changed and os.path.isdir(self.place(path, Access.EXAMINE)) else None
+        return real if is_changed and os.path.isdir(self.place(path, FileAccess.EXAMINE)) else None
 
     def names_in(self, real: str) -> list[str]:
         """Return the entries of a directory, which are partly in the mirror and partly not."""
@@ -313,7 +345,7 @@ class Redirector:
             return view.mirror + path
         real = self._resolve(path, follows_link=False)
         mirrored = view.mirrored(real)
-        is_removed = self._has_removals() and view.detail_of(Record.REMOVED, real) is not None
+        is_removed = self._has_removals() and view.detail_of(RecordKind.REMOVED, real) is not None
         if view.is_complete(real) or os.path.isfile(mirrored) or is_removed or self.gather(real):
             return os.path.join(mirrored, "") if path.endswith("/") else mirrored
         return path
@@ -329,13 +361,13 @@ class Redirector:
             return False
         if any(is_within(path, real) for path in (*view.trees, view.scratch)):
             return False
-        changed = *view.recorded(Record.FETCHED), *view.recorded(Record.REMOVED)
+        changed = *view.recorded(RecordKind.FETCHED), *view.recorded(RecordKind.REMOVED)
         if not any(is_within(path, real) for path in changed):
             return False
         missing = list(islice(self._uncopied_below(real), MAX_GATHERED_FILES + 1))
         size = sum(status.st_size for _, status in missing)
         if len(missing) > MAX_GATHERED_FILES or size > MAX_FETCHED_BYTES:
-            view.record(Record.NOT_GATHERED, real)
+            view.record(RecordKind.NOT_GATHERED, real)
             return False
         for path, status in missing:
             with suppress(OSError):  # the subprocess could not read it either
@@ -353,12 +385,12 @@ class Redirector:
                 yield from self._uncopied_below(path)
 
 
-def _is_worth_fetching(status: os.stat_result, access: Access) -> bool:
+def _is_worth_fetching(status: os.stat_result, access: FileAccess) -> bool:
     """Whether to copy a file that is only read, so that it seems to be where the program says."""
     if stat.S_ISDIR(status.st_mode):
         return True
     is_small = stat.S_ISREG(status.st_mode) and status.st_size <= MAX_FETCHED_BYTES
-    return access is Access.READ and is_small
+    return access is FileAccess.READ and is_small
 
 
 def _is_exempt(real: str) -> bool:

@@ -15,7 +15,7 @@ from functools import cached_property
 from hashlib import sha256
 from pathlib import Path
 
-from pyboinc.jobs.jobdir.paths import STATE_DIRECTORY
+from pyboinc.jobs.state_names import STATE_DIRECTORY
 
 VIEW_FILE = "view.json"
 
@@ -48,7 +48,7 @@ def with_parents(path: str) -> Iterable[str]:
         yield (path := parent)
 
 
-class Record(StrEnum):
+class RecordKind(StrEnum):
     """What a process can record about a real path."""
 
     REMOVED = "removed"
@@ -91,6 +91,7 @@ class View:
         self.directory = directory
         self.scratch = scratch
         self.trees = list(trees)
+        self._tree_prefixes = tuple(os.path.join(tree, "") for tree in self.trees)
         self.left_out = frozenset(left_out)
         self.installed = frozenset(installed)
         self.has_mounts = has_mounts
@@ -147,7 +148,7 @@ class View:
         return isinstance(path, str) and _IN_STATE in path and path.startswith(self.mirror)
 
     def is_in_repository(self, real: str) -> bool:
-        if not any(is_within(real, tree) for tree in self.trees) or is_within(real, self.scratch):
+        if not f"{real}/".startswith(self._tree_prefixes) or is_within(real, self.scratch):
             return False
         return not self.installed or self.installed.isdisjoint(with_parents(real))
 
@@ -165,30 +166,30 @@ class View:
     def _incomplete_directories(self) -> set[str]:
         return {parent for path in self.left_out for parent in with_parents(path)}
 
-    def records_of(self, kind: Record) -> str:
+    def records_of(self, kind: RecordKind) -> str:
         return f"{self.directory}/records/{kind}"
 
-    def record(self, kind: Record, real: str, detail: str = "") -> None:
+    def record(self, kind: RecordKind, real: str, detail: str = "") -> None:
         file = self._record_file(kind, real)
         with suppress(OSError):  # a job with a host's view of the files cannot reach the records
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_bytes(os.fsencode(f"{real}\0{detail}"))
 
-    def detail_of(self, kind: Record, real: str) -> str | None:
+    def detail_of(self, kind: RecordKind, real: str) -> str | None:
         """Return the detail that was recorded with *real*; None if there is no such record."""
         try:
             return os.fsdecode(self._record_file(kind, real).read_bytes()).partition("\0")[2]
         except OSError:
             return None
 
-    def recorded(self, kind: Record) -> dict[str, str]:
+    def recorded(self, kind: RecordKind) -> dict[str, str]:
         """Return the details of all records of this *kind*, sorted by their real paths."""
         texts = (os.fsdecode(file.read_bytes()) for file in Path(self.records_of(kind)).glob("*"))
         # A process that is killed while it records leaves an empty file.
         return dict(sorted(text.partition("\0")[::2] for text in texts if text))
 
-    def forget(self, kind: Record, real: str) -> None:
+    def forget(self, kind: RecordKind, real: str) -> None:
         self._record_file(kind, real).unlink(missing_ok=True)
 
-    def _record_file(self, kind: Record, real: str) -> Path:
+    def _record_file(self, kind: RecordKind, real: str) -> Path:
         return Path(self.records_of(kind), sha256(os.fsencode(real)).hexdigest())

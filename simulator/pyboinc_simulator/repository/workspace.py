@@ -18,7 +18,7 @@ from pyboinc.utils.introspection.user_code import is_users_file
 from pyboinc_simulator.repository import mounts, trees
 from pyboinc_simulator.repository.survey import Survey, byproducts_in, size_of, survey
 from pyboinc_simulator.repository.trees import CopiedTrees, OverlaidTree
-from pyboinc_simulator.repository.view import Record, View, is_special, is_within, with_parents
+from pyboinc_simulator.repository.view import RecordKind, View, is_special, is_within, with_parents
 
 QUICK_FILES = 2_000
 QUICK_BYTES = 10**8
@@ -172,13 +172,13 @@ class Workspace:
 
     def end_run(self, is_baseline: bool) -> None:
         self._shows_baseline = is_baseline
-        self._created = {path: Stamp.of(path) for path in self.view.recorded(Record.CREATED)}
+        self._created = {path: Stamp.of(path) for path in self.view.recorded(RecordKind.CREATED)}
         self._has_created |= not all(map(self.is_hidden, self._created))
-        for real, stamp in self.view.recorded(Record.REMOVED).items():
+        for real, stamp in self.view.recorded(RecordKind.REMOVED).items():
             if os.path.isfile(real) and _stamp_of(real) != stamp:  # by C code or a subprocess
-                self.view.record(Record.UNPROTECTED, real, stamp)
+                self.view.record(RecordKind.UNPROTECTED, real, stamp)
         # A job is computed only once, but later runs need its files as well.
-        for real in self.view.recorded(Record.WRITTEN_BY_JOB):
+        for real in self.view.recorded(RecordKind.WRITTEN_BY_JOB):
             stored = Path(f"{self._files_of_jobs}{real}")
             if self.mirrored(real).is_file() and not stored.exists():
                 stored.parent.mkdir(parents=True, exist_ok=True)
@@ -196,11 +196,11 @@ class Workspace:
         for part in self._parts:
             part.reset(keeps_changes=self._shows_baseline)
         self._shows_baseline = False
-        trees.remove(self.view.records_of(Record.REMOVED))
+        trees.remove(self.view.records_of(RecordKind.REMOVED))
 
     def _remove_created(self) -> None:
         """Remove the new files outside, unless they are caches or somebody has changed them."""
-        for path in sorted(self.view.recorded(Record.CREATED), reverse=True):
+        for path in sorted(self.view.recorded(RecordKind.CREATED), reverse=True):
             if self.is_hidden(path):
                 continue
             with suppress(OSError):
@@ -209,7 +209,7 @@ class Workspace:
                 elif Stamp.of(path) == self._created.get(path, Stamp.of(path)):
                     os.unlink(path)
             if not os.path.isdir(path):
-                self.view.forget(Record.CREATED, path)
+                self.view.forget(RecordKind.CREATED, path)
         self._created = {}
 
     def is_hidden(self, real: str) -> bool:
@@ -224,13 +224,15 @@ class Workspace:
         view = self.view
         paths = (path for part in self._parts for path in part.touched())
         touched = [view.real(path) for path in paths if not view.is_own_file(path)]
-        places = {real: view.mirrored(real) for real in (*touched, *view.recorded(Record.REMOVED))}
-        for real in view.recorded(Record.CREATED):
+        places = {
+            real: view.mirrored(real) for real in (*touched, *view.recorded(RecordKind.REMOVED))
+        }
+        for real in view.recorded(RecordKind.CREATED):
             if os.path.lexists(real):
                 for path in (real, *dict(trees.walk(real))):
                     if not os.path.isfile(places.get(path, "")):  # or a subprocess has got a copy
                         places[path] = path
-        of_jobs = view.recorded(Record.WRITTEN_BY_JOB)
+        of_jobs = view.recorded(RecordKind.WRITTEN_BY_JOB)
         return {
             real: place
             for real, place in sorted(places.items())
@@ -242,14 +244,14 @@ class Workspace:
         is_byproduct = any(is_within(real, path) for path in self._survey.byproducts)
         if place == real or is_byproduct or not os.path.lexists(real):
             return False
-        return self.view.is_copied(real) or self.view.detail_of(Record.CREATED, real) is None
+        return self.view.is_copied(real) or self.view.detail_of(RecordKind.CREATED, real) is None
 
     def undo(self, real: str, place: str) -> None:
         """Undo one of the :meth:`changes`."""
         if os.path.realpath(os.path.dirname(place)) != os.path.dirname(place):
             return  # the program has replaced a directory by a link, perhaps to real files
         trees.remove(place)
-        self.view.forget(Record.REMOVED, real)
+        self.view.forget(RecordKind.REMOVED, real)
         if self.has_original(real, place) and (self.view.is_copied(real) or real in self._fetched):
             os.makedirs(os.path.dirname(place), exist_ok=True)
             trees.mirror_entry(self.view, real, place)
@@ -279,17 +281,17 @@ class Workspace:
 
     def written_by_jobs(self) -> list[str]:
         view = self.view
-        created = filter(os.path.isfile, view.recorded(Record.CREATED_BY_JOB))
-        written = view.recorded(Record.WRITTEN_BY_JOB)
+        created = filter(os.path.isfile, view.recorded(RecordKind.CREATED_BY_JOB))
+        written = view.recorded(RecordKind.WRITTEN_BY_JOB)
         stored = (real for real in written if os.path.isfile(f"{self._files_of_jobs}{real}"))
         return sorted(real for real in {*created, *stored} if not self.is_hidden(real))
 
     def changed_outside(self) -> list[str]:
         """Return the files outside the repository that the program has really changed."""
-        stamps = self.view.recorded(Record.UNPROTECTED)
+        stamps = self.view.recorded(RecordKind.UNPROTECTED)
         changed = [path for path, stamp in stamps.items() if _stamp_of(path) != stamp]
         # What C code or a subprocess has put into a new directory might be somebody else's.
-        created = self.view.recorded(Record.CREATED)
+        created = self.view.recorded(RecordKind.CREATED)
         for path, status in chain.from_iterable(map(trees.walk, created)):
             if stat.S_ISREG(status.st_mode) and path not in created:
                 changed.append(path)
@@ -297,13 +299,13 @@ class Workspace:
 
     def changed_originals(self) -> list[str]:
         """Return the changed files of the repository, unless mounts keep the program from it."""
-        if self.view.has_mounts and not self.view.recorded(Record.NOT_MOUNTED):
+        if self.view.has_mounts and not self.view.recorded(RecordKind.NOT_MOUNTED):
             return []
         return [path for path in self._differences_from_start() if not self.is_hidden(path)]
 
     def is_outdated(self) -> bool:
         """Whether a run might now see other files than the earlier ones did."""
-        has_fetched = self._fetched or self.view.recorded(Record.FETCHED)
+        has_fetched = self._fetched or self.view.recorded(RecordKind.FETCHED)
         return bool(has_fetched or self._differences_from_start())
 
     def _differences_from_start(self) -> list[str]:

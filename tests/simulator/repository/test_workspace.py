@@ -22,7 +22,7 @@ from file_trees import read_tree, write_tree
 from pyboinc_simulator.answers.files_written import REMOVED, contents_of
 from pyboinc_simulator.campaign.run_files import Leftover, RunFiles
 from pyboinc_simulator.repository import guard, mounts, redirection, survey
-from pyboinc_simulator.repository.view import Record
+from pyboinc_simulator.repository.view import RecordKind
 from pyboinc_simulator.repository.workspace import Workspace, require_space
 
 from pyboinc.errors import ConfigurationError
@@ -309,7 +309,7 @@ def test_write_that_cannot_be_redirected_is_refused_inside_and_named_outside(stu
             with pytest.raises(ConfigurationError, match="cannot redirect"):
                 io.FileIO(study / "data/a", "w")
         assert files.workspace.changed_outside() == [str(outside)]
-        assert list(files.workspace.view.recorded(Record.REFUSED)) == [str(study / "data/a")]
+        assert list(files.workspace.view.recorded(RecordKind.REFUSED)) == [str(study / "data/a")]
     assert (study / "data/a").read_text() == "first"
 
 

@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 
 import pytest
-from pyboinc_simulator.repository.redirection import Access, Redirector
+from pyboinc_simulator.repository.redirection import FileAccess, Redirector
 from pyboinc_simulator.repository.view import View
 from pyfakefs.fake_filesystem import FakeFilesystem, OSType
 
@@ -161,8 +161,8 @@ def redirector_of_study(fs: FakeFilesystem) -> Redirector:
 
 def test_simulation_protects_the_original_under_another_spelling(mac: FakeFilesystem) -> None:
     redirector = redirector_of_study(mac)
-    assert redirector.place("/ada/study/fit.csv", Access.REPLACE) == COPY
-    assert redirector.place("/ADA/Study/fit.csv", Access.REMOVE) == COPY
+    assert redirector.place("/ada/study/fit.csv", FileAccess.REPLACE) == COPY
+    assert redirector.place("/ADA/Study/fit.csv", FileAccess.REMOVE) == COPY
 
 
 def test_simulation_may_write_to_a_directory_that_only_resembles_the_original(
@@ -170,7 +170,7 @@ def test_simulation_may_write_to_a_directory_that_only_resembles_the_original(
 ) -> None:
     redirector = redirector_of_study(linux)
     linux.create_dir("/ada/study")
-    assert redirector.place("/ada/study/fit.csv", Access.REPLACE) == "/ada/study/fit.csv"
+    assert redirector.place("/ada/study/fit.csv", FileAccess.REPLACE) == "/ada/study/fit.csv"
 
 
 # A lab

@@ -44,7 +44,8 @@ from zlib import crc32
 
 from pyboinc import file_events, system
 from pyboinc.executor.call_reads import ANY_STATE, APPENDED_MARK, MISSING, Dependency
-from pyboinc.jobs.jobdir.paths import STATE_DIRECTORY, is_in_state_directory
+from pyboinc.jobs.jobdir.paths import is_in_state_directory
+from pyboinc.jobs.state_names import STATE_DIRECTORY
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.record import EXISTS, ReadKind, quick_state
 from pyboinc.utils.filesystem import disk

@@ -24,7 +24,8 @@ from pyboinc.executor.call_reads import (
     as_record,
     reads_in,
 )
-from pyboinc.jobs.jobdir.paths import PARTS_DIRECTORY, STATE_DIRECTORY
+from pyboinc.jobs.jobdir.paths import PARTS_DIRECTORY
+from pyboinc.jobs.state_names import STATE_DIRECTORY
 from pyboinc.reuse.keys.hashing import digest
 from pyboinc.reuse.record import ReadKind
 

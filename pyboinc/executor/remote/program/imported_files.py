@@ -22,7 +22,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from pyboinc.jobs.jobdir.paths import CHECKPOINT_FILE
+from pyboinc.jobs.state_names import CHECKPOINT_FILE
 from pyboinc.reuse.keys.object_keys import is_importable, is_users_module
 from pyboinc.slave.files import problem_on_windows
 from pyboinc.slave.portable_paths import absolute_path, relative_name
