@@ -24,11 +24,13 @@ from pathlib import Path
 from stat import S_ISREG
 from typing import Any
 
+from pyboinc.process_hooks import UNOBSERVED
 from pyboinc.slave.files import copy_or_link, is_unchanged, mark_as_unchanged, read_bytes
 from pyboinc.slave.output_files import is_declared
 from pyboinc_simulator.probes.foreign_host import PROCESS_EVENTS, before_file_access
 from pyboinc_simulator.probes.observer import Observer
 from pyboinc_simulator.probes.probe import SlaveStep, Trait
+from pyboinc_simulator.repository import guard
 
 MAX_BYTES = 64 << 20
 MAX_FILES = 2000
@@ -48,7 +50,6 @@ class FileSupplier:
         self._looked_up: dict[str, str] = {}  # the original of each supplied file, by its path
         self._list_of_copies = os.path.join(self._order.slot, "copied-entries")
         self._main_thread = os.getpid(), get_ident()
-        self._is_copying = False
 
     def install(self) -> None:
         before_file_access(self._observer, self._on_path)
@@ -64,17 +65,22 @@ class FileSupplier:
     def _on_path(self, path: str, creates: bool) -> None:
         observer = self._observer
         is_in_job = path.startswith((observer.working_directory, self._order.program_directory))
-        if creates or self._is_copying or not is_in_job:
+        if creates or not is_in_job:
             return
         if os.path.lexists(path) or not observer.location():
             return
         name = observer.name_of(path)
-        original = os.path.join(self._order.users_directory, name)
-        if _is_data_file(original):
-            observer.record_once(SlaveStep.LOOKUP, name)
-            if self._is_supplied(name) and path.startswith(observer.working_directory):
-                copy_or_link(original, path, marks_copy=True)
-                self._looked_up[path] = original
+        original = self._original(name)
+        with UNOBSERVED:
+            if _is_data_file(original):
+                observer.record_once(SlaveStep.LOOKUP, name)
+                if self._is_supplied(name) and path.startswith(observer.working_directory):
+                    copy_or_link(original, path, marks_copy=True)
+                    self._looked_up[path] = original
+
+    def _original(self, name: str) -> str:
+        """Return the path of the user's own file.  The mirror has the baseline's outputs too."""
+        return guard.original_of(os.path.join(self._order.users_directory, name))
 
     def _on_chdir(self, _: str, arguments: tuple[Any, ...]) -> None:
         """Follow a pool's job to the directory that stands for the user's."""
@@ -85,15 +91,13 @@ class FileSupplier:
         if not self._observer.location() or self._observer.is_importing():
             return
         # Threads and forks of the job may start programs at once.  The first one copies for all.
-        with open(self._list_of_copies, "ab", buffering=0) as listing:
+        with open(self._list_of_copies, "ab", buffering=0) as listing, UNOBSERVED:
             fcntl.flock(listing, fcntl.LOCK_EX)
-            self._is_copying = True
             try:
                 self._replace_links()
                 if not os.fstat(listing.fileno()).st_size:
                     listing.write(os.fsencode("\0".join(self._copy_entries())) + b"\0")
             finally:
-                self._is_copying = False
                 fcntl.flock(listing, fcntl.LOCK_UN)
 
     def _before_search(self, *_: object) -> None:
@@ -119,7 +123,7 @@ class FileSupplier:
 
     def _copy_entries(self) -> Iterator[str]:
         """Copy the entries, and yield the path of each new file."""
-        directory = self._order.users_directory
+        directory = self._original(os.curdir)
         entries = filter(self._is_supplied, os.listdir(directory))
         chosen, too_large = choose_entries({name: self._missing_files(name) for name in entries})
         for entry in too_large:
@@ -136,7 +140,7 @@ class FileSupplier:
 
         Hidden folders belong to tools such as git.  Outputs are what an earlier run has left.
         """
-        original = os.path.join(self._order.users_directory, name)
+        original = self._original(name)
         if not os.access(original, os.R_OK):
             return
         if _is_data_file(original):
@@ -172,7 +176,6 @@ def choose_entries(
 
 
 def _copy(original: str, path: str) -> None:
-    # The file is created first, because a pool's call reports each missing file that is examined.
     with suppress(FileExistsError, NotADirectoryError):  # a file of the job is in the way
         Path(path).parent.mkdir(parents=True, exist_ok=True)
         Path(path).touch(stat(original).st_mode | 0o200, exist_ok=False)

@@ -137,6 +137,24 @@ def test_folder_that_a_subprocess_misses_is_named(tmp_path: Path, program: dict[
     assert 'include=["template"]' in finding["fix"]
 
 
+POOL_KEEPS_ITS_OUTPUTS = """\
+import os
+from pyboinc import ProcessPoolExecutor
+def save(number):
+    assert not os.path.exists(f"{number}.txt")
+    with open(f"{number}.txt", "w") as file:
+        print(number, file=file)
+if __name__ == "__main__":
+    with ProcessPoolExecutor() as pool:
+        list(pool.map(save, [0, 1]))
+"""
+
+
+@pytest.mark.slow
+def test_output_of_the_baseline_is_not_taken_for_an_unsent_file(tmp_path: Path) -> None:
+    assert findings_of(tmp_path, {"app_master.py": POOL_KEEPS_ITS_OUTPUTS}) == []
+
+
 CHANGES_FILES = """\
 os.path.exists(str(number))
 output = subprocess.check_call("echo > 1; echo > notes; echo > huge", shell=True)"""
