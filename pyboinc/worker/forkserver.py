@@ -161,6 +161,9 @@ def _run_forked_slave(program: SlaveProgram, request: RunRequest) -> int:
     os.environ.update(_gpu_variables(request))
     if "numpy.random" in sys.modules:  # unlike `random`, it does not reseed itself after a fork
         sys.modules["numpy.random"].seed()
+    if request.runner is not None:
+        module, argument = request.runner
+        return int(sys.modules[module].run_in_fork(program, argument))
     job_environment.set_up(request.slot, request.temporary_directory)
     return _run_and_record(program, request.fault, request.salt, request.restart_point)
 

@@ -26,6 +26,10 @@ class RunRequest:
     ``sent`` is the time, in seconds on the project's clock, at which the instance was sent.  The
     slot records it, and if the slot already has this time, the same instance is resuming there.
 
+    ``runner`` has the name of a preloaded module, and an argument.  That module's
+    ``run_in_fork(program, argument)`` then sets up the slave's process and runs it, as the
+    simulator does for its probes.  It requires that the slave is forked.
+
     The keeper sets ``temporary_directory`` to a short path for the slave's TMPDIR.
     """
 
@@ -52,6 +56,7 @@ class RunRequest:
         temporary_directory: str = "",
         cores: int = 1,
         gpu: str | None = None,
+        runner: tuple[str, str] | None = None,
     ) -> None:
         self.name = name
         self.slot = slot
@@ -71,6 +76,7 @@ class RunRequest:
         self.temporary_directory = temporary_directory
         self.cores = cores
         self.gpu = gpu
+        self.runner = runner
 
     @property
     def program_directory(self) -> str:

@@ -18,11 +18,13 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from itertools import count
+from itertools import chain, count, islice
 from pathlib import Path
 from typing import NamedTuple
+from weakref import WeakKeyDictionary
 
 from pyboinc.config.soft_limits import local_disk, local_memory
+from pyboinc.config.table import physical_memory
 from pyboinc.errors import BackendError, RejectedResult
 from pyboinc.jobs.jobdir import check_archive
 from pyboinc.jobs.jobdir.archive_store import ListedFiles
@@ -40,7 +42,13 @@ from pyboinc_simulator.campaign import shared_large_files
 from pyboinc_simulator.campaign.estimate import JobProgress
 from pyboinc_simulator.campaign.watchdog import POLL_SECONDS, Watchdog
 from pyboinc_simulator.probes import early_stop
-from pyboinc_simulator.probes.launcher import HASH_SEED, ProbedJob, ProbeResult
+from pyboinc_simulator.probes.launcher import (
+    HASH_SEED,
+    PROCESS_MODULE,
+    ProbedJob,
+    ProbeResult,
+    may_fork,
+)
 from pyboinc_simulator.probes.probe import Interruption, OtherJob, Probe, Sharing, SlaveStep
 from pyboinc_simulator.repository.guard import VIEW_VARIABLE
 from pyboinc_simulator.repository.view import View
@@ -49,7 +57,10 @@ _MAX_JOBS_PER_WORKER = 8
 """The most jobs assigned to one worker process at a time.  It runs them sequentially."""
 
 _BUSY_SECONDS_BEFORE_NEW_WORKER = 0.3
-"""How long all workers must have been busy before another one is started."""
+"""How long all workers must have been busy before another one is started.
+
+If the last one took longer to import the slaves' packages, they must be busy for that long.
+"""
 
 _MAX_DEATHS_PER_SLAVE = 3
 """How many workers may die while running one slave before that slave's jobs count as failed."""
@@ -151,8 +162,15 @@ class Slaves:
         self._running: dict[str, _AssignedJob] = {}  # by the name of its slot (working directory)
         self._worker_deaths: Counter[str] = Counter()  # by the slave that the worker ran
         self._workers: list[Worker] = []
-        self._next_worker_at = 0.0
+        self._busy_since = 0.0
+        self._starting: WeakKeyDictionary[Worker, float] = WeakKeyDictionary()
+        """When each worker was launched, until it is ready."""
+        self._peak_memory: int | None = None
+        self._import_seconds = 0.0
         self._preload = ["pyboinc_simulator.probes.preload"]
+        if isolation == "fork":
+            # It comes first, because probes keep some real functions that the guard replaces.
+            self._preload.insert(0, PROCESS_MODULE)
         self._archives = directory / "archives"
         self._archives.mkdir(parents=True, exist_ok=True)
         self.large_files = directory / LARGE_FILES_DIRECTORY
@@ -182,14 +200,12 @@ class Slaves:
         if missing and not self._running:
             self._close_workers()
         if not self._workers:
-            self._add_worker()
-
-    def _add_worker(self) -> None:
-        self._workers.append(self._new_worker())
-        self._next_worker_at = time.monotonic() + _BUSY_SECONDS_BEFORE_NEW_WORKER
+            self._workers.append(self._new_worker())
 
     def _new_worker(self) -> Worker:
-        return Worker(self._isolation, self._preload, variables=self._variables(self.is_sampling))
+        worker = Worker(self._isolation, self._preload, variables=self._variables(self.is_sampling))
+        self._starting[worker] = time.monotonic()
+        return worker
 
     def _variables(self, stops_early: bool) -> dict[str, str]:
         return self._environment | ({early_stop.VARIABLE: "1"} if stops_early else {})
@@ -228,7 +244,7 @@ class Slaves:
         return (job, probe) in self._probes
 
     def probe(self, job: DistinctJob, probe: Probe) -> ProbeResult:
-        """Run *job* in an interpreter of its own, as *probe* says.  The result is cached."""
+        """Run *job* in a process of its own, as *probe* says.  The result is cached."""
         if (job, probe) not in self._probes:
             directory = Path(tempfile.mkdtemp(prefix="probe", dir=self._directory))
             try:
@@ -250,6 +266,8 @@ class Slaves:
         probed = self._probed_job(job)
         while job.gpu and self._gpu_worker() is not None:
             self._collect_reports()
+        if self._may_fork(job, probe):
+            probed = replace(probed, run_on_worker=self._run_on_worker)
         other = probe.other_job
         if other is None:
             return probed.run(probe, host, host)
@@ -265,6 +283,30 @@ class Slaves:
         else:
             run_other_job()
         return replace(probed.run(probe, host, host), other_job=next(iter(results), None))
+
+    def _may_fork(self, job: DistinctJob, probe: Probe) -> bool:
+        slave_exit = self.exit_of(job)
+        if self.debugger or self.is_sampling or slave_exit.output_file is None:
+            return False
+        earlier = [result for (each, _), result in self._probes.items() if each == job]
+        return may_fork(probe, earlier, self.read_output(slave_exit))
+
+    def _run_on_worker(self, request: RunRequest) -> EndedInstance | None:
+        """Run a probe's process as a fork; return None if no worker is idle and can fork."""
+        ready = (each for each in self._workers if each.is_ready and each.isolation == "fork")
+        if self._running or (worker := next(ready, None)) is None:
+            return None
+        ended: list[EndedInstance] = []
+        try:
+            worker.start(request)
+            while not (ended := worker.reports()):
+                self.watchdog.on_poll()
+                worker.wait(POLL_SECONDS)
+        finally:
+            if not (ended and worker.alive()):
+                worker.close()
+                self._workers.remove(worker)
+        return ended[0]
 
     def _run_other_job(self, other: OtherJob, directory: Path, host: Path) -> ProbeResult:
         """Run the second job of a probe on *host*.
@@ -320,29 +362,51 @@ class Slaves:
     def _send_queued(self) -> None:
         self.prepare_workers(())
         if not self._running:
-            self._next_worker_at = time.monotonic() + _BUSY_SECONDS_BEFORE_NEW_WORKER
+            self._busy_since = time.monotonic()
         while self._queue and (worker := self._free_worker()) is not None:
             self._send(worker, self._queue.popitem(last=False)[0])
+
+    def _share_jobs(self) -> None:
+        """Start another worker if that is worth it, and take waiting jobs back for an idle one."""
+        jobs_sent = Counter(each.worker for each in self._running.values() if not each.job.gpu)
+        overloaded = [worker for worker, jobs in jobs_sent.items() if jobs > 1]
+        waiting = next(iter(self._queue), None)
+        if (overloaded and self._has_memory_for_worker()) or (waiting and not waiting.gpu):
+            self._add_worker_if_due()
+        busy = {each.worker for each in self._running.values()}
+        if not busy.issuperset(self._workers) and not self._queue:
+            for worker in overloaded:
+                worker.take_back()
+
+    def _has_memory_for_worker(self) -> bool:
+        """A batch of a few jobs often has large ones, so the first has to show its size."""
+        if self._peak_memory is None:
+            return False
+        return (len(self._workers) + 1) * self._peak_memory <= physical_memory() / 2
+
+    def _add_worker_if_due(self) -> None:
+        # As in the emulator, the setting `workers` counts cores.
+        jobs = chain(islice(self._queue, 1), (each.job for each in self._running.values()))
+        cores = (len(self._workers) + 1) * next(jobs).cores
+        if cores > self._max_workers or not all(worker.is_ready for worker in self._workers):
+            return
+        seconds = max(_BUSY_SECONDS_BEFORE_NEW_WORKER, self._import_seconds)
+        if time.monotonic() >= self._busy_since + seconds:
+            self._workers.append(self._new_worker())
 
     def _gpu_worker(self) -> Worker | None:
         """Return the worker that has the jobs with a real GPU, which thus run one at a time."""
         return next((each.worker for each in self._running.values() if each.job.gpu), None)
 
     def _free_worker(self) -> Worker | None:
-        """Return a worker with spare capacity, starting one if allowed; None if there is none."""
+        """Return a worker with spare capacity; None if there is none."""
         jobs_sent = Counter(id(running.worker) for running in self._running.values())
         if next(iter(self._queue)).gpu and (worker := self._gpu_worker()) is not None:
             return worker if jobs_sent[id(worker)] < _MAX_JOBS_PER_WORKER else None
         worker = min(self._workers, key=lambda worker: jobs_sent[id(worker)])
         # A sample has a few long jobs, which should not queue behind one another.
-        if jobs_sent[id(worker)] < (1 if self.is_sampling else _MAX_JOBS_PER_WORKER):
-            return worker
-        # As in the emulator, the setting `workers` counts cores.
-        cores = (len(self._workers) + 1) * next(iter(self._queue)).cores
-        if cores > self._max_workers or time.monotonic() < self._next_worker_at:
-            return None
-        self._add_worker()
-        return self._workers[-1]
+        capacity = 1 if self.is_sampling else _MAX_JOBS_PER_WORKER
+        return worker if jobs_sent[id(worker)] < capacity else None
 
     def _send(self, worker: Worker, job: DistinctJob) -> None:
         slot = next(name for name in map(str, count()) if name not in self._running)
@@ -367,12 +431,21 @@ class Slaves:
                 if report.reason == "worker died":
                     stderr_of_last = read_stderr(f"{self._directory}/slots/{report.name}")
                 self._handle_report(report)
+            if worker.is_ready and worker in self._starting:
+                self._note_ready(worker)
             if not worker.alive():
                 worker.close()
                 # This raises if an operating system error, not a slave, has killed the worker.
                 worker.check_system(stderr_of_last)
                 self._workers[self._workers.index(worker)] = self._new_worker()
+        self._share_jobs()
         self._send_queued()
+
+    def _note_ready(self, worker: Worker) -> None:
+        # Its message is read only once there are jobs, so the time before them does not count.
+        began = max(self._starting.pop(worker), self._busy_since)
+        self._busy_since = time.monotonic()
+        self._import_seconds = self._busy_since - began
 
     def watch_trial(self, calls: int, seconds: float) -> None:
         """Give an estimate for a pool's *calls*, the first of which has run for *seconds*."""
@@ -430,6 +503,7 @@ class Slaves:
                 memory=report.peak_memory,
             )
             self._finished_seconds += report.elapsed
+            self._peak_memory = max(self._peak_memory or 0, report.peak_memory)
             if len(self._exits) == _JOBS_THAT_RECORD_SEEDS:
                 self.finish_seed_records()
 

@@ -1,4 +1,4 @@
-"""Runs one job in an interpreter of its own, to observe it, interrupt it or imitate a host.
+"""Runs one job in a process of its own, to observe it, interrupt it or imitate a host.
 
 This kills a job after its second checkpoint, and resumes it::
 

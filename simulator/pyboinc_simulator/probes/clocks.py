@@ -13,8 +13,9 @@ from __future__ import annotations
 import re
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from fractions import Fraction
+from types import BuiltinFunctionType, ModuleType
 
 from pyboinc import process_hooks
 from pyboinc_simulator.probes import early_stop
@@ -102,5 +103,17 @@ def install(observer: Observer, trait: str | None) -> None:
     for _ in range(observer.clock_readings):  # time must not run backwards in a resumed job
         if clock is not None:
             clock.read()
-    for name in (*_CLOCK_FUNCTIONS, *(f"{name}_ns" for name in _CLOCK_FUNCTIONS)):
+    names = *_CLOCK_FUNCTIONS, *(f"{name}_ns" for name in _CLOCK_FUNCTIONS)
+    real = {getattr(time, name): name for name in names}
+    for name in names:
         process_hooks.wrap(time, name, _ClockFunction(name, observer, clock))
+    _replace_aliases(real)
+
+
+def _replace_aliases(real: Mapping[object, str]) -> None:
+    """Reach the names that preloaded modules give to the *real* clocks, as ``timeit`` does."""
+    for module in list(sys.modules.values()):
+        if type(module) is ModuleType:
+            for alias, value in list(vars(module).items()):
+                if type(value) is BuiltinFunctionType and value in real and alias[:1] != "_":
+                    setattr(module, alias, getattr(time, real[value]))

@@ -130,6 +130,8 @@ class Interrupter:
             return
         name = path.removeprefix(self._observer.working_directory)
         if name != path and name[:1] == "/" and "__pycache__" not in name:
+            if self._observer.is_importing():
+                self._observer.record_once(SlaveStep.WRITE_ON_IMPORT)
             step = SlaveStep.HIDDEN_WRITE if "/." in name else SlaveStep.WRITE
             self._record_step_or_die(step, name[1:], {"mode": mode})
         self._on_shared_write(path, mode)

@@ -2,6 +2,9 @@
 
 This is the simulator's side of a probe; ``probe_process.py`` is the job's side.  The checks and the
 pytest fixture ``pyboinc_slave`` both run probes through :class:`ProbedJob`.
+
+The process is a new interpreter, which observes the import of packages too.  Where that is known
+not to matter (:func:`may_fork`), it is forked from a worker that has imported them already.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ import os
 import platform
 import subprocess
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
@@ -26,10 +29,13 @@ from pyboinc.slave.gpus import DEVICES_VARIABLE
 from pyboinc.slave.job_environment import EMULATED_TEMPORARY_DIRECTORY
 from pyboinc.utils.filesystem import disk
 from pyboinc.worker import processes
+from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import STDERR
+from pyboinc.worker.worker import EndedInstance
 from pyboinc_simulator.probes.blas import variables_for_other_kernel
 from pyboinc_simulator.probes.probe import (
     CLOCK_READINGS,
+    CLOCK_TRAITS,
     Interruption,
     Probe,
     ProbeObservation,
@@ -43,6 +49,22 @@ HASH_SEED = 1
 
 Each resume adds 1, because a host starts a new interpreter, which draws its own.
 """
+
+PROCESS_MODULE = "pyboinc_simulator.probes.probe_process"
+"""A worker must preload this module to run probes."""
+
+_FORKED_HASH_SEEDS = HASH_SEED, HASH_SEED + 1
+"""Each needs a fork server, whose memory pays off only for the first start and the first resume."""
+
+_STEPS_THAT_NEED_OWN_IMPORT = (
+    SlaveStep.WRITE_ON_IMPORT,
+    SlaveStep.SHARED_WRITE,
+    SlaveStep.UNSEEN_SHARED_WRITE,
+)
+"""A fork would not repeat the first.  For the others, a package may have stored HOME on import."""
+
+_SENT_AT = 1.0
+"""A worker keeps the files of a slot if all processes of a probe have the same time here."""
 
 _MAX_STDERR_BYTES = 1 << 16
 _POLL_SECONDS = 0.01
@@ -79,6 +101,20 @@ class ProbeResult:
         ]
 
 
+def may_fork(probe: Probe, earlier: Sequence[ProbeResult], usual_output: bytes) -> bool:
+    """Whether *probe* can skip the import of packages, given the *earlier* probes of its job.
+
+    A new interpreter must have returned the *usual_output*, which is that of a fork.  Otherwise the
+    job may depend on something that all forks share, such as a package's random generator.
+    """
+    # Only the user's code sees a fake clock, but a package can meet any other trait on import.
+    if not CLOCK_TRAITS.issuperset(probe.traits) or probe.other_job is not None:
+        return False
+    return any(result.output == usual_output for result in earlier) and not any(
+        result.observed(step) for result in earlier for step in _STEPS_THAT_NEED_OWN_IMPORT
+    )
+
+
 @dataclass(frozen=True)
 class ProbedJob:
     """A job to probe: the script *slave* in the zip file *archive*, and its serialized *input*.
@@ -111,6 +147,8 @@ class ProbedJob:
     """
     on_poll: Callable[[], object] = lambda: None
     """Called regularly while the job runs."""
+    run_on_worker: Callable[[RunRequest], EndedInstance | None] = lambda request: None
+    """Runs a process as a fork, with this job's *environment*; returns None if it cannot."""
 
     def run(self, probe: Probe, directory: Path, host: Path | None = None) -> ProbeResult:
         """Run the job as *probe* says, in a new slot in *directory*.
@@ -121,15 +159,16 @@ class ProbedJob:
         slot = directory / "slot"
         slot.mkdir(parents=True)
         (slot / INPUT).write_bytes(self.input)
+        os.utime(slot / INPUT, (_SENT_AT, _SENT_AT))
         unpack(self.archive, self.archive.removesuffix(".zip"))
         observations: list[tuple[ProbeObservation, ...]] = []
         clock_readings = 0
         hash_seed = HASH_SEED + (probe.hash_seed_shift if Trait.HASH_SEED in probe.traits else 0)
         for interruption in (*probe.interruptions, None):
-            (slot / OUTPUT).unlink(missing_ok=True)
-            exit_code = self._run_process(
-                probe, interruption, slot, host, clock_readings, hash_seed
-            )
+            for name in OUTPUT, STDERR:
+                (slot / name).unlink(missing_ok=True)
+            order = self._order(probe, interruption, slot, host, clock_readings)
+            exit_code = self._run_process(order, hash_seed)
             observations.append(_take_observations(directory / "observations"))
             kill = next((step for step in observations[-1] if step.kind == SlaveStep.KILLED), None)
             if kill is None or not self.is_resumed:
@@ -142,29 +181,28 @@ class ProbedJob:
         if exit_code == 0:
             with suppress(FileNotFoundError, RejectedResult):
                 output = disk.read_bounded(slot / OUTPUT, self.max_output)
-        with (slot / STDERR).open("rb") as file:
+        with (slot / STDERR).open("a+b") as file:  # a worker creates it only if it has content
             file.seek(max(0, file.seek(0, os.SEEK_END) - _MAX_STDERR_BYTES))
             stderr = file.read().decode("utf-8", "replace")
         result = ProbeResult(output, exit_code, stderr, tuple(observations))
         _require_working_probe(result)
         return _with_relative_frames(result, slot)
 
-    def _run_process(
+    def _order(
         self,
         probe: Probe,
         interruption: Interruption | None,
         slot: Path,
         host: Path | None,
         clock_readings: int,
-        hash_seed: int,
-    ) -> int | None:
+    ) -> ProbeOrder:
         home = slot / FILES_DIRECTORY
         temporary = slot / EMULATED_TEMPORARY_DIRECTORY
         if host is not None:
             home = host / "home"
             temporary = host / "tmp"
             home.mkdir(exist_ok=True)
-        order = ProbeOrder(
+        return ProbeOrder(
             slot=str(slot),
             program_directory=self.archive.removesuffix(".zip"),
             slave=self.slave,
@@ -185,20 +223,50 @@ class ProbedJob:
             pause_marker=str(slot.with_name("paused")) if self.meanwhile else None,
             repair=probe.repair,
         )
+
+    def _run_process(self, order: ProbeOrder, hash_seed: int) -> int | None:
+        """Return the exit code, or None after the timeout."""
+        is_forked = hash_seed in _FORKED_HASH_SEEDS and self.cores == 1 and self.gpu is None
+        ended = self.run_on_worker(self._request(order, hash_seed)) if is_forked else None
+        if ended is None:
+            return self._run_interpreter(order, hash_seed)
+        if ended.reason in ("worker died", "no slot"):
+            raise InternalError(f"PyBOINC could not run the job: {ended.reason}")
+        if ended.reason == "time limit":
+            return None
+        return -ended.exit_status if ended.signal else ended.exit_status
+
+    def _request(self, order: ProbeOrder, hash_seed: int) -> RunRequest:
+        return RunRequest(
+            "probe",
+            order.slot,
+            archive=self.archive,
+            slave=self.slave,
+            input=self.input,
+            time_limit=self.timeout or math.inf,
+            memory=math.inf,
+            disk=math.inf,
+            max_output=self.max_output,
+            sent=_SENT_AT,
+            hash_seed=None if hash_seed == HASH_SEED else hash_seed,
+            runner=(PROCESS_MODULE, json.dumps(order)),
+        )
+
+    def _run_interpreter(self, order: ProbeOrder, hash_seed: int) -> int | None:
         environment = {**self.environment, "PYTHONHASHSEED": str(hash_seed)}
         environment |= variables_for(self.cores)
-        if Trait.BLAS_KERNEL in probe.traits:
+        if Trait.BLAS_KERNEL in order.traits:
             environment |= variables_for_other_kernel(platform.machine(), environment)
         if self.gpu is not None:
             environment[DEVICES_VARIABLE] = self.gpu
-        environment |= processes.slot_variables(str(slot), str(home))
-        with (slot / STDERR).open("wb") as stderr:
+        environment |= processes.slot_variables(order.slot, order.home)
+        with Path(order.slot, STDERR).open("wb") as stderr:
             process = processes.start_python(
                 "a probe",
                 "-m",
-                "pyboinc_simulator.probes.probe_process",
+                PROCESS_MODULE,
                 json.dumps(order),
-                cwd=slot,
+                cwd=order.slot,
                 env=environment,
                 stdin=subprocess.PIPE,  # its lifeline
                 stdout=subprocess.DEVNULL,

@@ -72,6 +72,8 @@ class SlaveStep(StrEnum):
     """The slave opens a file in its working directory for writing, or renames one."""
     HIDDEN_WRITE = "hidden write"
     """Like WRITE, but for a hidden file, which is often a library's cache or lock."""
+    WRITE_ON_IMPORT = "write on import"
+    """Such a write is made by a library while it is imported."""
     RENAME = "rename"
     """The slave is about to give a file another name.  The subject is the old one."""
     CALL_DIRECTORY = "call directory"

@@ -9,6 +9,7 @@ killed.
     python -m pyboinc_simulator.probes.probe_process ORDER
 
 ORDER holds the instructions for the process: a JSON list with the fields of a ``ProbeOrder``.
+A worker's fork server calls :func:`run_in_fork` instead.
 """
 
 from __future__ import annotations
@@ -49,12 +50,29 @@ def main(order: ProbeOrder) -> int:
     slave_setup.install()
     has_hosts_view = Trait.ONLY_SENT_FILES in order.traits and foreign_host.enter_hosts_view(order)
     processes.take_stdin_as_lifeline(order.parent)
-    job_environment.set_up(order.slot, order.temporary_directory)
-    stop_at_breakpoints(order.debugger)
     program = SlaveProgram(order.program_directory, order.slave)
     program.install()
-    slave.set_current(slave.Instance(order.slot, program.classes, order.max_output))
     stdout.send_to_stderr()
+    return _run(program, order, has_hosts_view)
+
+
+def run_in_fork(program: SlaveProgram, encoded_order: str) -> int:
+    """Run a *program* that the fork server has installed; return the exit status."""
+    order = _decode(encoded_order)
+    os.environ.update(processes.slot_variables(order.slot, order.home))
+    return _run(program, order, has_hosts_view=False)
+
+
+def _decode(encoded_order: str) -> ProbeOrder:
+    order = ProbeOrder(*json.loads(encoded_order))
+    point = Interruption(*order.interruption) if order.interruption else None
+    return order._replace(interruption=point)
+
+
+def _run(program: SlaveProgram, order: ProbeOrder, has_hosts_view: bool) -> int:
+    job_environment.set_up(order.slot, order.temporary_directory)
+    stop_at_breakpoints(order.debugger)
+    slave.set_current(slave.Instance(order.slot, program.classes, order.max_output))
     observer = Observer(order)
     FileSupplier(observer, program.outputs).install()
     core_count.install(observer)
@@ -77,6 +95,4 @@ def main(order: ProbeOrder) -> int:
 
 
 if __name__ == "__main__":
-    received = ProbeOrder(*json.loads(sys.argv[1]))
-    point = Interruption(*received.interruption) if received.interruption else None
-    os._exit(main(received._replace(interruption=point)))
+    os._exit(main(_decode(sys.argv[1])))
