@@ -6,6 +6,8 @@ only if the difference disappears when it is undone before the restart.
 
 from __future__ import annotations
 
+import os
+from functools import partial
 from typing import NamedTuple
 
 from pyboinc.utils.messages.formatting import shorten_list
@@ -16,7 +18,7 @@ from pyboinc_simulator.campaign.scenario import WRITE_KILL_KINDS, Event, Kind, S
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
 from pyboinc_simulator.checks.causes import leftover_fixes
 from pyboinc_simulator.checks.running.experiments import ComparedRun, Experiments
-from pyboinc_simulator.checks.running.shrink import shrink
+from pyboinc_simulator.checks.running.shrink import narrow_down
 
 BEFORE_FIRST_RESULT = Scenario.of(Event(Kind.KILLED, number=0))
 
@@ -100,16 +102,18 @@ class _LeftoverSearch:
         directories.sort(reverse=True)
         for suspects in files, files + directories:
             if suspects and self._helps_to_undo(suspects):
-                return shrink(suspects, self._helps_to_undo) or suspects
+                # A difference that a repeat would have masked only keeps one more suspect.
+                helps = partial(self._helps_to_undo, may_repeat=False)
+                return narrow_down(suspects, _kind_of, helps)
         return []
 
-    def _with_undone(self, names: list[str]) -> ComparedRun:
+    def _with_undone(self, names: list[str], may_repeat: bool = True) -> ComparedRun:
         # A pool's script runs on while its master is killed, so it may get further the next time.
         later = self._experiments.baseline.answer.files.keys() - self._run.leftovers.keys()
-        return self._experiments.attempt(self._scenario, undone={*names, *later})
+        return self._experiments.attempt(self._scenario, {*names, *later}, may_repeat=may_repeat)
 
-    def _helps_to_undo(self, names: list[str]) -> bool:
-        compared = self._with_undone(names)
+    def _helps_to_undo(self, names: list[str], may_repeat: bool = True) -> bool:
+        compared = self._with_undone(names, may_repeat)
         # A name with a time in it may not recur, and then nothing was undone.
         if compared.run is None or compared.run.leftovers.keys().isdisjoint(names):
             return False
@@ -194,6 +198,10 @@ class _LeftoverSearch:
         used = self._experiments.baseline.files_used
         lines = {used[name].first_location for name in blamed if name in used}
         return any(use.first_location in lines for name, use in used.items() if name not in blamed)
+
+
+def _kind_of(name: str) -> tuple[str, str]:
+    return os.path.dirname(name), os.path.splitext(name)[1]
 
 
 def _show(names: list[str]) -> str:

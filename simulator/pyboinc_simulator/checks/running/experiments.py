@@ -295,17 +295,20 @@ class Experiments:
         finally:
             slaves.debugger, watchdog.timeout = before
 
-    def attempt(self, scenario: Scenario, undone: Collection[str] = ()) -> ComparedRun:
+    def attempt(
+        self, scenario: Scenario, undone: Collection[str] = (), *, may_repeat: bool = True
+    ) -> ComparedRun:
         """Run *scenario*, and compare its answer with the baseline's.
 
         The files named in *undone* are restored to their original state before each restart.
+        *may_repeat* is as for :meth:`judge`.
         With a sample there is no answer, so nothing is seen to change, and the check is incomplete.
         """
         if self.options.sample and not self.budget.is_explaining:
             self.mark_incomplete(f'judging "{scenario}" {NEEDS_ANSWER}')
             return ComparedRun(None)
         try:
-            return self.judge(self.run(scenario, undone))
+            return self.judge(self.run(scenario, undone), may_repeat=may_repeat)
         except NoEnd as error:
             return ComparedRun(None, breakage=(f"it does not end: {error.cause}",))
 
@@ -352,10 +355,17 @@ class Experiments:
         finally:
             watchdog.timeout, watchdog.max_jobs = before
 
-    def judge(self, run: SimulatedRun, more_repeats: Collection[SimulatedRun] = ()) -> ComparedRun:
+    def judge(
+        self,
+        run: SimulatedRun,
+        more_repeats: Collection[SimulatedRun] = (),
+        *,
+        may_repeat: bool = True,
+    ) -> ComparedRun:
         """Compare *run* with the baseline, repeating the baseline if there is a difference.
 
-        Whatever differs in *more_repeats* is masked too.
+        Whatever differs in *more_repeats* is masked too.  Unless it *may_repeat*, a difference is
+        not confirmed: it may be a time that has moved on since the last repeat.
         """
         expected = self.baseline.last_exit
         actual = run.last_exit
@@ -369,7 +379,7 @@ class Experiments:
         while True:
             repeats = [repeat.answer for repeat in (*self.repeats, *more_repeats)]
             comparison = self.compare(self.baseline.answer, run.answer, repeats)
-            if not comparison.change or not self._repeat_baseline():
+            if not (comparison.change and may_repeat and self._repeat_baseline()):
                 break
         self.not_compared |= comparison.not_compared
         self.masked |= dict.fromkeys(comparison.masked)

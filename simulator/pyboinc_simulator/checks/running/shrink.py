@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
+from itertools import chain
 from typing import TypeVar
 
 T = TypeVar("T")
 
 MAX_EVENTS = 4
 """Shrinking gives up if more events than this are needed, since the result would explain little."""
+
+_FEW_EVENTS = 2 * MAX_EVENTS
 
 
 def shrink(events: Sequence[T], fails: Callable[[list[T]], bool]) -> list[T] | None:
@@ -39,3 +42,32 @@ def shrink(events: Sequence[T], fails: Callable[[list[T]], bool]) -> list[T] | N
         needed.insert(0, candidates[failing - 1])
         del candidates[failing - 1 :]
     return needed
+
+
+def narrow_down(
+    events: Sequence[T], kind_of: Callable[[T], Hashable], fails: Callable[[list[T]], bool]
+) -> list[T]:
+    """Return a part of *events* for which *fails* is true, as it must be for all of them.
+
+    Where all events of some kind are needed, :func:`shrink` makes many calls before it gives up.
+    This finds the needed kinds first, and then halves their events while one half is enough.
+
+    >>> narrow_down(range(20), lambda event: event % 4, lambda events: {1, 9, 17} <= set(events))
+    [1, 9, 17]
+    >>> narrow_down(range(40), lambda event: event % 2, lambda events: {1, 39} <= set(events))[:3]
+    [1, 3, 5]
+    """
+    needed = list(events)
+    if len(needed) > _FEW_EVENTS:
+        by_kind: dict[Hashable, list[T]] = {}
+        for event in events:
+            by_kind.setdefault(kind_of(event), []).append(event)
+        kinds = shrink(list(by_kind.values()), lambda groups: fails(list(chain(*groups))))
+        needed = list(chain(*kinds)) if kinds else needed
+    while len(needed) > _FEW_EVENTS:
+        middle = len(needed) // 2
+        half = next(filter(fails, (needed[:middle], needed[middle:])), None)
+        if half is None:
+            return needed
+        needed = half
+    return shrink(needed, fails) or needed
