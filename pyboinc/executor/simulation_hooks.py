@@ -16,6 +16,9 @@ measured duration, as usual, would not be repeatable."""
 is_sampling = False
 """For ``--sample``: each call gets a job of its own, and a slow call gets no full trial."""
 
+on_trial_run: Callable[[], None] | None = None
+"""Is called whenever a run of a trial begins, which shows that the program is not stuck."""
+
 on_slow_trial: Callable[[int, float], None] | None = None
 """Receives the number of calls, and for how many seconds the first one has run in its trial."""
 
@@ -28,6 +31,9 @@ program has not seeded.
 
 passed_trials: Path | None = None
 """A directory that records the trial runs that have passed, so that later runs can skip them."""
+
+kept_sandboxes: Path | None = None
+"""A directory with what the sandboxes of trials have shown, so that later runs can reuse that."""
 
 trial_modules: list[str] = []
 trial_variables: dict[str, str] = {}

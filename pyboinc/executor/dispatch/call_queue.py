@@ -218,7 +218,8 @@ class CallQueue:
     @property
     def derived_outputs(self) -> DerivedOutputs:
         """What trials have shown about the files that the function's calls write."""
-        from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs  # likewise
+        # A local pool loads no code for hosts.
+        from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 
         return DerivedOutputs()
 

@@ -15,10 +15,11 @@ from pyboinc.executor.dispatch.provisional_jobs import find_missing
 from pyboinc.executor.dispatch.review_log import JobStatus, ReviewLog
 from pyboinc.executor.job_output import JobOutput, Unpack
 from pyboinc.executor.job_sizes import JobSizes
+from pyboinc.executor.program_calls import CallVerdict
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.archive_selector import ArchiveSelector
-from pyboinc.executor.remote.call_review import CallReview, CallVerdict, ReturnedCall
+from pyboinc.executor.remote.call_review import CallReview, ReturnedCall
 from pyboinc.executor.remote.host_only_failures import HostOnlyFailures, KnownSymptoms, longest_time
 from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive

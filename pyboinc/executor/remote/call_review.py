@@ -27,7 +27,7 @@ from functools import cached_property
 
 from pyboinc.errors import SlaveError
 from pyboinc.executor.job_output import JobOutput
-from pyboinc.executor.program_calls import CallVerdict as CallVerdict  # noqa: PLC0414
+from pyboinc.executor.program_calls import CallVerdict
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.function_programs import programs_of, require

@@ -19,8 +19,9 @@ from functools import partial
 from typing import NamedTuple
 
 from pyboinc.errors import JobsFailed, SlaveError
+from pyboinc.executor.program_calls import CallVerdict
 from pyboinc.executor.remote import notes
-from pyboinc.executor.remote.call_review import CallVerdict, ReturnedCall
+from pyboinc.executor.remote.call_review import ReturnedCall
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.refusals import REFUSALS, CallExceptions, note_unnoticed
 from pyboinc.executor.remote.results.doubts import Doubt

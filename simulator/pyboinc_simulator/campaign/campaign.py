@@ -101,7 +101,9 @@ class Campaign:
         self.scratch = self._scratch_directory.path
         self._directory = self.scratch  # in_a_fork() gives each fork its own.
         self._short_path = ShortPath(MAX_TEMPORARY_PATH_BYTES)
-        preload = program.modules_to_preload() if isolation == "fork" else ()
+        preload: list[str] = []
+        if isolation == "fork":
+            preload += *program.own_modules_to_preload(), *program.modules_to_preload()
         # These fork the masters, not the slaves.  There is one for each value of PYTHONHASHSEED.
         self._fork_servers = [ForkServer(hash_seed, preload) for hash_seed in HASH_SEEDS]
         self.slaves = Slaves(self._directory / "slaves", workers, isolation, max_output)

@@ -14,6 +14,12 @@ from pyboinc.shipping.analysis.program_modules import ProgramModules
 from pyboinc.utils.introspection.user_code import is_users_file
 from pyboinc_simulator.repository.survey import checkout_of
 
+_MODULES_OF_POOLS = (
+    "pyboinc.executor.dispatch.pool_snapshots",
+    "pyboinc.executor.dispatch.host_route",
+)
+"""What ``pyboinc.Pool`` takes long to import.  Its own module examines the program on import."""
+
 
 @dataclass(frozen=True)
 class MasterProgram:
@@ -58,6 +64,13 @@ class MasterProgram:
         The user's packages are not among them, since each run must see what their import does.
         """
         return list(dict.fromkeys(_installed_imports(self.path, set())))
+
+    def own_modules_to_preload(self) -> tuple[str, ...]:
+        """Return the modules of PyBOINC that the program probably needs, besides a master's."""
+        with suppress(PyboincError):
+            if ProgramModules(self.path.parent, self.path.name).contains_master:
+                return ()
+        return _MODULES_OF_POOLS
 
 
 def _installed_imports(file: Path, seen: set[Path]) -> Iterator[str]:

@@ -287,6 +287,33 @@ def test_passed_trial_of_a_pool_is_not_repeated_in_later_runs(tmp_path: Path) ->
     assert set(printed) == {"1 trials\n"}
 
 
+POOL_THAT_WRITES_FILES = """\
+import os, sys
+from pyboinc import Pool
+def save(number):
+    with open(f"{number}.txt", "w") as file:
+        print(number, file=file)
+sandboxes = []
+def count_sandboxes(event, arguments):
+    if event == "subprocess.Popen" and "trial_sandbox" in str(arguments[1]):
+        sandboxes.append(arguments)
+if __name__ == "__main__":
+    sys.addaudithook(count_sandboxes)
+    with Pool() as pool:
+        pool.map(save, range(2))
+    print("sandboxes:", bool(sandboxes), file=sys.stderr)
+"""
+
+
+@pytest.mark.slow
+def test_sandboxes_of_calls_that_write_files_run_only_for_the_first_master(tmp_path: Path) -> None:
+    master = write_program(tmp_path, {"app_master.py": POOL_THAT_WRITES_FILES})
+    scenario = "--scenario=results arrive in reverse order"
+    assert simulate(master, scenario, "--keep", tmp_path / "kept")["findings"] == []
+    printed = [path.read_text() for path in sorted(tmp_path.glob("kept/*/stderr*"))]
+    assert printed == ["sandboxes: True\n", "sandboxes: False\n"]
+
+
 RETURNS_A_TOTAL_AND_ITS_DURATION = """\
 began = time.monotonic()
 start, total = pyboinc_load_checkpoint() or (0, 0)

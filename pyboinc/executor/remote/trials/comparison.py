@@ -11,18 +11,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
-from hashlib import sha256
-from io import BytesIO
 from itertools import chain
-from pathlib import Path
 from typing import NamedTuple
-from zipfile import ZipFile
 
 from pyboinc.config import Settings
 from pyboinc.config.table import count_cores, physical_memory
 from pyboinc.errors import ConfigurationError, EncodeError
-from pyboinc.executor import simulation_hooks
-from pyboinc.executor.call_reads import MISSING
 from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.local.trial_options import HIDDEN_PROGRAM, IMPORT_ONLY
 from pyboinc.executor.remote.archive_builder import ArchiveBuilder
@@ -45,11 +39,11 @@ from pyboinc.executor.remote.trials.launcher import (
     TrialPair,
 )
 from pyboinc.executor.remote.trials.leftovers import conflicting_path, find_leftovers, move_aside
+from pyboinc.executor.remote.trials.simulated_trials import KeptSandboxes, passed_trial_marker
 from pyboinc.executor.remote.trials.trial_files import FileDifferences, MissingFiles
 from pyboinc.jobs.backend_api import Hosts
 from pyboinc.shipping.analysis.job_files import MAX_MEMBERS
 from pyboinc.shipping.archive.packing import PackedArchive
-from pyboinc.slave.calls import FUNCTION_VERSION_FILE, MANIFEST_FILE
 from pyboinc.slave.files_left import may_be_result
 from pyboinc.utils.messages.formatting import shorten_list
 
@@ -121,6 +115,7 @@ class CallComparer:
         self.writers = builder.writers
         self.unsent_directories: set[str] = set()
         """Those that the calls use by their absolute paths, where hosts may be writing too."""
+        self.kept = KeptSandboxes()
         self._requests = builder.requests
         self._archives = builder.archives
 
@@ -197,7 +192,7 @@ class CallComparer:
         calls: Sequence[RemoteCall],
         files: Mapping[str, bytes] = {},
     ) -> Trial:
-        return self._run_job(self.jobs.for_trial(archive, calls, files))
+        return self._run_job(archive, self.jobs.for_trial(archive, calls, files))
 
     def import_in_sandbox(self, archive: FunctionArchive, call: RemoteCall) -> Trial:
         """Only import the program, as the job of *call* would."""
@@ -212,8 +207,12 @@ class CallComparer:
             self._archive_of(job), job.input, {HIDDEN_PROGRAM: name}
         )
 
-    def _run_job(self, job: PreparedJob) -> Trial:
-        return self.launcher.run_in_sandbox(self._archive_of(job), job.input)
+    def _run_job(self, archive: FunctionArchive, job: PreparedJob) -> Trial:
+        place = self.kept.next_place(archive.requirements, job, self.launcher.readable_paths)
+        if place is not None and place.exists():
+            self.kept.were_used = True
+            return self.launcher.read_kept(place)
+        return self.launcher.run_in_sandbox(self._archive_of(job), job.input, keep_at=place)
 
     def _archive_of(self, job: PreparedJob) -> PackedArchive:
         """Return the archive of *job* with its data, once its large files are stored."""
@@ -229,12 +228,13 @@ class CallComparer:
     ) -> CallComparison:
         """Run copies of *calls* in the sandbox, which get the files that they need.
 
-        The *early* sandbox may have made one of the runs already.
+        The *early* sandbox may have made one of the runs already, and so may an earlier master of
+        the same simulation.
         """
         directories = trial_files.directories_written_to(self.function, local)
         calls = _copies(calls, [directories])
         job = self.jobs.for_trial(archive, calls)
-        marker = _passed_trial_marker(archive.requirements, job)
+        marker = passed_trial_marker(archive.requirements, job)
         if marker is not None and marker.exists():
             trials = TrialPair(self.function.name, local, local._replace(stderr=""))
             return CallComparison(trials, None, MissingFiles.none(), _paths_of(calls))
@@ -274,7 +274,8 @@ class CallComparer:
     ) -> tuple[TrialPair, MissingFiles]:
         """Run the *job* of *calls* once; return both trials, and the files that it has lacked."""
         sent = archive.names_sent(calls)
-        remote = (early.take(archive, calls, local) if early else None) or self._run_job(job)
+        remote = early.take(archive, calls, local) if early else None
+        remote = remote or self._run_job(archive, job)
         sent.update(map(self.program.name_of, self.needs.known.written_by_trials))
         self.needs.add(trial_files.observe_lookups(self.needs, remote, len(calls), sent))
         trials = TrialPair(self.function.name, local, remote)
@@ -471,22 +472,3 @@ def _may_overlap(settings: Settings, hosts: Hosts) -> bool:
     """Whether a sandbox may run beside a local trial.  A simulation must not depend on timing."""
     fits = 2 * settings.cores <= count_cores() and 2 * settings.memory <= physical_memory()
     return fits and not settings.gpus and not hosts.are_simulated
-
-
-def _passed_trial_marker(requirements: Requirements, job: PreparedJob) -> Path | None:
-    """Return the path that is created when this trial passes; None outside a simulation.
-
-    A simulation starts the same program many times, and the trial takes most of each start.  The
-    marker lets later starts skip it.
-    """
-    if simulation_hooks.passed_trials is None or not job.packed.data:
-        return None
-    # Leave out the manifest and the version file, which differ in each run: they contain the names
-    # of temporary files and the state of the environment.  The requirements are hashed instead
-    # of the manifest.
-    with ZipFile(BytesIO(job.packed.data)) as members:
-        checksums = {member.filename: member.CRC for member in members.infolist()}
-    del checksums[MANIFEST_FILE], checksums[FUNCTION_VERSION_FILE]
-    reads = {name: "" for name, state in requirements.reads.items() if state != MISSING}
-    contents = checksums, replace(requirements, reads=reads), job.input
-    return simulation_hooks.passed_trials / sha256(repr(contents).encode()).hexdigest()

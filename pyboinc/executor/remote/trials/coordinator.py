@@ -104,9 +104,19 @@ class TrialCoordinator:
         if simulation_hooks.on_slow_trial:
             launcher.on_slow_run = partial(simulation_hooks.on_slow_trial, call_count)
         try:
-            return trial.run()
+            return self._run_with_kept_sandboxes(trial)
         finally:
             launcher.on_slow_run = None
+
+    def _run_with_kept_sandboxes(self, trial: FunctionTrial) -> FunctionArchive:
+        """Confirm a refusal with new sandboxes, since the calls may depend on the time."""
+        try:
+            return trial.run()
+        except ConfigurationError:
+            if not self.comparer.kept.were_used:
+                raise
+        self.comparer.kept.stop_using()
+        return trial.run()
 
     def _without_trial(self, trial: FunctionTrial) -> FunctionArchive:
         function = trial.function

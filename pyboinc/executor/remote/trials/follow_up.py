@@ -16,8 +16,9 @@ from functools import partial
 from weakref import WeakSet
 
 from pyboinc.errors import ConfigurationError, EncodeError, SlaveError
+from pyboinc.executor.program_calls import CallVerdict
 from pyboinc.executor.remote import notes
-from pyboinc.executor.remote.call_review import CallReview, CallVerdict, ReturnedCall
+from pyboinc.executor.remote.call_review import CallReview, ReturnedCall
 from pyboinc.executor.remote.function_programs import require
 from pyboinc.executor.remote.observation import Observation, merge
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive

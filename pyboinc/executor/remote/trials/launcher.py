@@ -15,7 +15,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence, Set
-from contextlib import AbstractContextManager, closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -70,7 +70,7 @@ from pyboinc.slave.gpus import NO_DEVICE
 from pyboinc.slave.host_paths import restore
 from pyboinc.slave.large_files import LARGE_FILES_DIRECTORY
 from pyboinc.utils.credentials import hide_environment, redact
-from pyboinc.utils.filesystem import disk
+from pyboinc.utils.filesystem import disk, rmtree
 from pyboinc.utils.messages.formatting import excerpt, excerpt_line, shorten_list
 from pyboinc.worker.local_gpus import device_for
 from pyboinc.worker.run_request import RunRequest
@@ -85,6 +85,8 @@ _MAX_REDACTED_LENGTH = 100_000
 """Only the start of a result is shown, and searching megabytes for secrets takes minutes."""
 
 _ADDRESS_PATTERN = re.compile(r"0x[0-9a-fA-F]+")
+
+_SECONDS_FILE = "trial_seconds"
 
 _POLL_SECONDS = 0.05
 _BRIEF_SECONDS = 0.3
@@ -376,7 +378,7 @@ class RunningTrial:
             may_suspend = self.is_sandboxed or self._calls_began_at < math.inf
             if not (may_suspend and suspend()):
                 self.worker.wait(_POLL_SECONDS)
-        return self.launcher.read_trial(self, self._ended[0])
+        return self.launcher.read_trial(self.request.slot, self._ended[0], self.is_sandboxed)
 
 
 @dataclass
@@ -447,10 +449,24 @@ class TrialLauncher:
         return trial._replace(was_cut_short=was_cut_short, roots=[*overlaid, os.sep])
 
     def run_in_sandbox(
-        self, archive: PackedArchive, job_input: bytes, variables: Mapping[str, str] = {}
+        self,
+        archive: PackedArchive,
+        job_input: bytes,
+        variables: Mapping[str, str] = {},
+        keep_at: Path | None = None,
     ) -> Trial:
+        """Run a job as on a host.  If it returns an output, *keep_at* gets its records."""
         with self._start(archive, job_input, is_sandboxed=True, variables=variables) as running:
-            return running.wait()
+            trial = running.wait()
+            if keep_at is not None and trial.output.results:
+                _keep_records(Path(running.request.slot), trial.seconds, keep_at)
+            return trial
+
+    def read_kept(self, records: Path) -> Trial:
+        """Return the trial that :meth:`run_in_sandbox` has kept."""
+        seconds = float((records / _SECONDS_FILE).read_text())
+        ended = EndedInstance("try", 0, False, None, seconds)
+        return self.read_trial(str(records), ended, is_sandboxed=True)
 
     def start_beside_local_trial(
         self, archive: PackedArchive, job_input: bytes
@@ -475,6 +491,8 @@ class TrialLauncher:
         is_sandboxed: bool,
         variables: Mapping[str, str] = {},
     ) -> Iterator[RunningTrial]:
+        if simulation_hooks.on_trial_run:
+            simulation_hooks.on_trial_run()
         sandbox = ["pyboinc.executor.remote.trials.trial_sandbox", *simulation_hooks.trial_modules]
         preload = sandbox if is_sandboxed else []
         isolation = choose_isolation(self.settings.isolation)
@@ -531,8 +549,7 @@ class TrialLauncher:
         is_in_program = self.settings.origin(name) == "argument"
         return limit_message(name, getattr(self.settings, name), ended.used, is_in_program)
 
-    def read_trial(self, running: RunningTrial, ended: EndedInstance) -> Trial:
-        slot = running.request.slot
+    def read_trial(self, slot: str, ended: EndedInstance, is_sandboxed: bool) -> Trial:
         trial = Trial(
             output=JobOutput(),
             dependency_hashes=read_dependency_hashes(slot),
@@ -549,7 +566,7 @@ class TrialLauncher:
             symptoms=read_symptoms(slot),
         )
         # The interruption fails the whole job if it comes during the pool's initializer.
-        was_interrupted = not running.is_sandboxed and ended.elapsed >= _seconds_allowed()
+        was_interrupted = not is_sandboxed and ended.elapsed >= _seconds_allowed()
         if ended.reason == "time limit" or (ended.exit_status and was_interrupted):
             return trial._replace(stderr="")
         if has_exited_early(slot):
@@ -573,6 +590,16 @@ class TrialLauncher:
         if ended.reason is None:  # the kernel ends a process in this way when memory runs out
             return ended.signal and ended.exit_status == signal.SIGKILL
         return ended.reason == "memory limit" and is_soft("memory", self._limits.memory)
+
+
+def _keep_records(slot: Path, seconds: float, destination: Path) -> None:
+    """Move *slot* to *destination*, without the directories in which its calls have worked."""
+    with suppress(OSError):  # the next trial is then run again
+        for path in filter(Path.is_dir, list(slot.iterdir())):
+            rmtree.remove(str(path))
+        (slot / _SECONDS_FILE).write_text(str(seconds))
+        destination.parent.mkdir(exist_ok=True)
+        slot.rename(destination)
 
 
 def _ending(ended: EndedInstance) -> str:

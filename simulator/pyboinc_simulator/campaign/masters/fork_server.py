@@ -47,6 +47,11 @@ from pyboinc_simulator.repository.view import is_within
 
 _MAX_DESCRIPTORS = 6
 _MASTER_FLAG = "--master"
+_MODULES_OF_MASTERS = (
+    "pyboinc.master.functions",
+    "pyboinc.backends.simulated",
+    "pyboinc.shipping.app_versions",
+)
 _TEMPORARY_DIRECTORY = tempfile.gettempdir()
 _CHANGES = (
     file_events.OPEN,
@@ -64,7 +69,7 @@ def _preload(modules: Sequence[str]) -> None:
     # Setting these to 1 stops numerical libraries from starting threads on import.
     added = [name for name in THREAD_COUNT_VARIABLES if name not in os.environ]
     os.environ.update(dict.fromkeys(added, "1"))
-    for name in ("pyboinc.master.functions", "pyboinc.backends.simulated", *modules):
+    for name in (*_MODULES_OF_MASTERS, *modules):
         with suppress(Exception):  # the program's own import will report the error
             importlib.import_module(name)
     if "numpy" in sys.modules:

@@ -35,6 +35,7 @@ from pyboinc.worker.channel import Channel
 from pyboinc_simulator.campaign import shared_large_files
 from pyboinc_simulator.campaign.masters.entropy import fix_entropy
 from pyboinc_simulator.campaign.masters.first_wait import exit_at_first_wait
+from pyboinc_simulator.campaign.masters.import_probes import share_import_probes
 from pyboinc_simulator.campaign.masters.kill_points import END_STEP, FIRST_RESULT, KillPoint
 from pyboinc_simulator.campaign.masters.local_date import change_local_time
 from pyboinc_simulator.campaign.masters.local_workers import (
@@ -65,6 +66,9 @@ LAST_MESSAGE = "last message"
 
 SLOW_TRIAL_MESSAGE = "slow trial"
 """The kind of message that has the arguments of ``on_slow_trial``.  It gets no reply."""
+
+TRIAL_RUN_MESSAGE = "trial run"
+"""The kind of message that only shows the master to be active.  It gets no reply either."""
 
 STACK_SIGNAL = signal.SIGUSR2
 """The signal that makes a master write its stack trace to a file that the simulator reads."""
@@ -162,8 +166,10 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
         disk.before_step = steps.count
         _count_calls_as_steps()
         timeouts.install()
-        # Later runs skip the trials of a pool that this directory records as passed.
+        share_import_probes(scratch / "import-probes")
         simulation_hooks.passed_trials = scratch / "passed-trials"
+        simulation_hooks.kept_sandboxes = scratch / "kept-sandboxes"
+    simulation_hooks.on_trial_run = lambda: channel.send([TRIAL_RUN_MESSAGE])
     simulation_hooks.on_slow_trial = lambda *values: channel.send([SLOW_TRIAL_MESSAGE, *values])
     if start.is_sampling:
         simulation_hooks.is_sampling = True
