@@ -65,6 +65,14 @@ def test_the_start_benchmark_compares_with_a_bare_interpreter() -> None:
     assert re.search(r"^(met   |MISSED)  ten jobs, start to end: ", printed, re.MULTILINE)
 
 
+@pytest.mark.slow
+@pytest.mark.linux
+def test_simulation_benchmark_compares_with_a_plain_run() -> None:
+    printed = run("simulation_cost.py", "--rounds", "1")
+    assert re.search(r"simulated, this: .* MB, exit code 0$", printed, re.MULTILINE), printed
+    assert re.search(r"cpu_seconds: [0-9.]+ x a plain run", printed), printed
+
+
 @pytest.mark.sweep
 def test_pool_benchmark_compares_with_python_pool() -> None:
     printed = run("pool_rounds.py", "--rounds", "1", "--work", "0.1", "--calls", "100")
