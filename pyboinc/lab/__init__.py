@@ -11,6 +11,7 @@ The lab's pages and messages call a batch a *program*, and a host a *computer*. 
 
     lab_server.py         the process and its web server
     private_lab.py        the lab that a run with ``--ssh`` starts for itself
+    absent_batches.py     the unfinished batches of that lab's other scripts
     slurm_allocations.py  submits and follows the allocations of a run with ``--slurm``
     lab_project.py        the lab's one BOINC project, and the thread that owns its state
     project_routes.py     the URLs of that project, and of each batch

@@ -27,6 +27,7 @@ from pyboinc.errors import ConfigurationError, JobDirectoryError, PyboincError, 
 from pyboinc.jobs.backend_api import Backend
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.jobs.jobdir.paths import RELATIVE_PATHS
+from pyboinc.lab import absent_batches
 from pyboinc.lab.disk_space import FULL, DiskSpace
 from pyboinc.lab.fair_share import LabProgram
 from pyboinc.lab.hosted_batch import HostedBatch, Hosting
@@ -89,6 +90,7 @@ class BatchManager:
         self._retry_times: dict[LabBatch, float] = {}
         #: the batches whose pause was logged, each with its number of finished jobs at that time
         self._logged_pauses: dict[LabBatch, int] = {}
+        self._has_unreadable_batch = False
         self._next_sweep_at = 0.0
         self._app_directory = path / "apps" / APP
         self.ready = asyncio.Event()
@@ -173,6 +175,10 @@ class BatchManager:
         batch = self.find(name)
         return self.may_take_reports(name) and (batch is None or batch.hosted is None)
 
+    def may_return(self, name: str) -> bool:
+        """Whether a batch *name*, which the lab does not have now, may want its outputs later."""
+        return self._has_unreadable_batch or absent_batches.may_return(self._path, name)
+
     def platforms_and_modules(self) -> dict[str, Any]:
         """Return the platforms that have an app version, and the modules that are built into those.
 
@@ -218,6 +224,7 @@ class BatchManager:
             try:
                 self.get_or_create(path.parent.name, path.name)
             except (PyboincError, OSError, ValueError) as error:
+                self._has_unreadable_batch = True
                 say(f"pyboinc: the batch in {path} is left out: {error}; restore or delete it")
 
     async def resume(self) -> None:

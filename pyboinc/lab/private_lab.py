@@ -26,6 +26,7 @@ from pyboinc.backends.ssh.lab_process import LabEvent, LabOrder, LabWish
 from pyboinc.errors import BackendError, ConfigurationError, PyboincError
 from pyboinc.jobs.jobdir import locks
 from pyboinc.jobs.jobdir.paths import JobPaths, PrivateLabPaths
+from pyboinc.lab import absent_batches
 from pyboinc.lab.lab_server import Lab, LabOptions, archive_public_key
 from pyboinc.lab.packages.software import APP
 from pyboinc.lab.packages.version_builder import VersionBuilder
@@ -137,6 +138,7 @@ def link_batch(lab: Path, project: str, paths: PrivateLabPaths, token: str) -> N
         if name != token:
             disk.remove_tree(people / _MEMBER / name)
     disk.make_private_directory(people)
+    absent_batches.remember(lab)
     disk.remove(lab / "people")
     (lab / "people").symlink_to(people)
 
@@ -177,6 +179,7 @@ class PrivateLab:
                 with _reporting_failure():  # before the script finds that the lab is gone
                     if await self._serve_until(lambda: bool(self._unanswered)):
                         await (self._use_slurm if order.slurm else self._use_ssh)(lending)
+                    await lab.batches.poll()  # notes for later runs whether the batch is finished
         finally:
             disk.remove(self._paths.access)
             disk.remove_tree(self._paths.start)  # it has the user's environment

@@ -28,6 +28,7 @@ from pyboinc.lab.lab_urls import LabUrls
 from pyboinc.lab.members.access_keys import KeyOwner
 from pyboinc.lab.scheduler import LabScheduler
 from pyboinc.server.clients import server_proof
+from pyboinc.server.scheduler.files.upload_handler import UNNEEDED_REPLY
 from pyboinc.server.scheduler.protocol.scheduler_reply import SchedulerReply
 from pyboinc.server.scheduler.protocol.scheduler_request import SchedulerRequest
 from pyboinc.server.scheduler.served_project import FilePart
@@ -179,6 +180,9 @@ class ProjectRoutes:
             return await hosted.routes[name].handle(request)
         if self._batches.is_paused(path.batch):
             raise service_unavailable()
+        # After a 404, a client retries an upload for months, even if its task has been aborted.
+        if name == "file_upload_handler" and not self._batches.may_return(path.batch):
+            return web.Response(body=UNNEEDED_REPLY, content_type="text/plain")
         lab_url = self._urls.used_by(request)
         raise web.HTTPNotFound(text=f"the lab has no such program any more; see {lab_url}\n")
 

@@ -54,6 +54,7 @@ from pyboinc.backends.lab.api_client import LabApiClient
 from pyboinc.backends.lab.membership import JoinedLab
 from pyboinc.errors import BackendError, RejectedRequest
 from pyboinc.jobs.jobdir import locks
+from pyboinc.jobs.jobdir.paths import RELATIVE_PATHS
 from pyboinc.lab.standby import Standby
 
 ANSWER = "The answer is 140\n"  # the sum of the squares of 0 to 7
@@ -204,6 +205,26 @@ def test_killed_lab_resumes_without_duplicate_jobs(lab: LabSite, tmp_path: Path)
     assert "does not answer" in run.stderr
     assert sum(computer.done.values()) == 200
     assert "only computers with Linux or macOS work" in lab.kill(signal.SIGTERM).stderr
+
+
+@pytest.mark.slow
+def test_upload_for_an_unknown_batch_ends_unless_that_may_return(lab: LabSite) -> None:
+    upload = partial(lab.address.post, "pyboinc_1a/file_upload_handler", b"")
+    assert b"<status>0<" in upload()
+
+    absent = lab.workdir / "absent/pyboinc_1a" / RELATIVE_PATHS.lab.metadata
+    absent.parent.mkdir(parents=True)
+    absent.write_text('{"name": "pyboinc_1a"}')
+    with pytest.raises(URLError, match="404"):
+        upload()
+
+    lab.kill()
+    damaged = lab.workdir / "people/ann" / ("0" * 32) / RELATIVE_PATHS.lab.metadata
+    damaged.parent.mkdir(parents=True)
+    absent.rename(damaged).write_text("{")
+    lab.start()
+    with pytest.raises(URLError, match="404"):
+        upload()
 
 
 @pytest.mark.slow

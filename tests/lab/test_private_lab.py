@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from pyboinc.errors import BackendError
-from pyboinc.jobs.jobdir.paths import JobPaths
-from pyboinc.lab import private_lab
+from pyboinc.jobs.jobdir.paths import RELATIVE_PATHS, JobPaths
+from pyboinc.lab import absent_batches, private_lab
 from pyboinc.lab.private_lab import choose_directory, link_batch
 
 
@@ -37,3 +39,26 @@ def test_lab_sees_only_its_own_copy_of_the_current_batch(tmp_path, paths, projec
     link_batch(tmp_path, project, paths, "new")
     assert [path.name for path in tmp_path.glob("people/me/*")] == kept
     assert [path.name for path in paths.batches.glob("*/me/*")] == kept
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_other_scripts_batch_may_return_until_it_is_finished_or_deleted(
+    tmp_path, paths, is_deleted
+):
+    def run_script(name):
+        link_batch(tmp_path, "project", JobPaths(tmp_path / name).private_lab, name)
+
+    link_batch(tmp_path, "project", paths, "token")
+    metadata = (tmp_path / "people/me/token" / RELATIVE_PATHS.lab.metadata).resolve()
+    metadata.parent.mkdir(parents=True)
+    metadata.write_text(json.dumps({"name": "pyboinc_1a"}))
+    for name in "second", "third":
+        run_script(name)
+        assert absent_batches.may_return(tmp_path, "pyboinc_1a")
+
+    metadata.write_text(json.dumps({"name": "pyboinc_1a", "was_finished": True}))
+    if is_deleted:
+        metadata.unlink()
+    assert not absent_batches.may_return(tmp_path, "pyboinc_1a")
+    run_script("fourth")
+    assert not list(tmp_path.glob("absent/*"))

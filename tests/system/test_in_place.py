@@ -149,6 +149,36 @@ def test_calls_in_place_are_cancelled_and_crash_one_by_one(shared_with_trials, e
     assert {*(workdir / "begun").read_text().split()} == {"waits", "a", "b", "crashes", "c"}
 
 
+WITH_LARGE_RESULT = """
+import os, time, pyboinc
+
+def study():
+    while not os.access("go", os.F_OK):
+        open("begun", "w").close()
+        time.sleep(0.1)
+    return os.urandom(20_000)
+
+with pyboinc.Pool() as pool:
+    pool.apply(study)
+"""
+
+
+def test_client_keeps_no_upload_of_a_finished_script(shared_with_trials, host, environ):
+    """A script has its last result, and stops the client, before that has uploaded it."""
+    first = Workdir(shared_with_trials / "first", {"study.py": WITH_LARGE_RESULT, "go": ""})
+    assert finish(first.start(environ=environ, command=STUDY), 180).code == 0
+    first.wait_for_processes()
+    left = list(host.place.glob("project-*/projects/*/pyboinc_*_r?"))
+
+    second = Workdir(shared_with_trials / "second", {"study.py": WITH_LARGE_RESULT})
+    script = second.start(environ=environ, command=STUDY)
+    until((second / "begun").exists, seconds=180)
+    until(lambda: not any(path.exists() for path in left), seconds=40)
+    (second / "go").touch()
+    assert finish(script, 180).code == 0
+    second.wait_for_processes()
+
+
 def test_slaves_use_the_users_python_and_keep_their_slots(shared_with_trials, environ):
     slave = (
         "import os, sys\nfrom app_types import *\nfrom pyboinc import *\n"

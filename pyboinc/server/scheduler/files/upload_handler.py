@@ -261,3 +261,6 @@ def _reply(status: int, message: str = "", size: int | None = None) -> bytes:
 
 
 _NO_ROOM = _reply(_TRANSIENT_ERROR, "there is no disk space for it now")
+
+UNNEEDED_REPLY = _reply(_SUCCESS, size=2**50)
+"""Tells a client that any file has arrived in full.  After an error it would pause the project."""
