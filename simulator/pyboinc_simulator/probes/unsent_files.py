@@ -50,6 +50,7 @@ class FileSupplier:
         self._looked_up: dict[str, str] = {}  # the original of each supplied file, by its path
         self._list_of_copies = os.path.join(self._order.slot, "copied-entries")
         self._main_thread = os.getpid(), get_ident()
+        self._is_copying = False
 
     def install(self) -> None:
         before_file_access(self._observer, self._on_path)
@@ -65,18 +66,18 @@ class FileSupplier:
     def _on_path(self, path: str, creates: bool) -> None:
         observer = self._observer
         is_in_job = path.startswith((observer.working_directory, self._order.program_directory))
-        if creates or not is_in_job:
+        if creates or self._is_copying or not is_in_job:
             return
         if os.path.lexists(path) or not observer.location():
             return
         name = observer.name_of(path)
         original = self._original(name)
-        with UNOBSERVED:
-            if _is_data_file(original):
-                observer.record_once(SlaveStep.LOOKUP, name)
-                if self._is_supplied(name) and path.startswith(observer.working_directory):
+        if _is_data_file(original):
+            observer.record_once(SlaveStep.LOOKUP, name)
+            if self._is_supplied(name) and path.startswith(observer.working_directory):
+                with UNOBSERVED:
                     copy_or_link(original, path, marks_copy=True)
-                    self._looked_up[path] = original
+                self._looked_up[path] = original
 
     def _original(self, name: str) -> str:
         """Return the path of the user's own file.  The mirror has the baseline's outputs too."""
@@ -91,13 +92,15 @@ class FileSupplier:
         if not self._observer.location() or self._observer.is_importing():
             return
         # Threads and forks of the job may start programs at once.  The first one copies for all.
-        with open(self._list_of_copies, "ab", buffering=0) as listing, UNOBSERVED:
+        with open(self._list_of_copies, "ab", buffering=0) as listing:
             fcntl.flock(listing, fcntl.LOCK_EX)
+            self._is_copying = True
             try:
                 self._replace_links()
                 if not os.fstat(listing.fileno()).st_size:
                     listing.write(os.fsencode("\0".join(self._copy_entries())) + b"\0")
             finally:
+                self._is_copying = False
                 fcntl.flock(listing, fcntl.LOCK_UN)
 
     def _before_search(self, *_: object) -> None:
@@ -123,16 +126,17 @@ class FileSupplier:
 
     def _copy_entries(self) -> Iterator[str]:
         """Copy the entries, and yield the path of each new file."""
-        directory = self._original(os.curdir)
-        entries = filter(self._is_supplied, os.listdir(directory))
-        chosen, too_large = choose_entries({name: self._missing_files(name) for name in entries})
+        with UNOBSERVED:
+            entries = filter(self._is_supplied, os.listdir(self._original(os.curdir)))
+            files = {name: self._missing_files(name) for name in entries}
+            chosen, too_large = choose_entries(files)
         for entry in too_large:
             self._observer.record(SlaveStep.NOT_COPIED, entry)
         for entry, names in chosen.items():
             self._observer.record(SlaveStep.COPIED, entry)
             for name in names:
                 target = os.path.join(self._start_directory, name)
-                _copy(os.path.join(directory, name), target)
+                _copy(self._original(name), target)
                 yield target
 
     def _missing_files(self, name: str) -> Iterator[tuple[str, int]]:
@@ -176,10 +180,12 @@ def choose_entries(
 
 
 def _copy(original: str, path: str) -> None:
+    # The file is created first, because a pool's call reports each missing file that is examined.
     with suppress(FileExistsError, NotADirectoryError):  # a file of the job is in the way
         Path(path).parent.mkdir(parents=True, exist_ok=True)
         Path(path).touch(stat(original).st_mode | 0o200, exist_ok=False)
-        shutil.copyfile(original, path)
+        with UNOBSERVED:
+            shutil.copyfile(original, path)
         mark_as_unchanged(path)
 
 

@@ -154,7 +154,7 @@ def test_processes_are_reused_for_same_program_and_settings(tmp_path: Path) -> N
     try:
         simulations(workdir / "app_master.py", 1, select="faults")
         first = simulations._campaign
-        (workdir / ".git").mkdir()  # .git is not part of the program, so this is no change.
+        (workdir / "__pycache__").mkdir()  # No run sees this, so it is no change.
         simulations(workdir / "app_master.py", 2, select="faults")
         assert simulations._campaign is first
         simulations(workdir / "app_master.py", 2, workers=3, select="faults")
