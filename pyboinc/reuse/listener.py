@@ -130,6 +130,13 @@ class Listener:
                 self._folder_watcher = DirectoryWatcher([directory])
                 self._folder_watcher.start(watch_writes=True)
 
+    def discard_kernel_events(self) -> None:
+        """Forget the files that other processes have opened before this one was forked."""
+        if (watcher := self._folder_watcher) is not None:
+            had_missed_events = watcher.has_missed_events
+            list(watcher.read_events())
+            watcher.has_missed_events = had_missed_events
+
     @property
     def has_missed_events(self) -> bool:
         """Whether inotify has reached a limit, so that reads by C code may have gone unnoticed."""

@@ -18,6 +18,7 @@ from contextlib import closing
 from hashlib import file_digest, sha256
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from masters import Workdir
@@ -25,7 +26,7 @@ from masters import Workdir
 from pyboinc.executor.local.recording.call_recorder import _ReportingArgv
 from pyboinc.reuse.databases import committed_rows
 from pyboinc.reuse.handler_log import HandlerLog
-from pyboinc.reuse.listener import LISTENER
+from pyboinc.reuse.listener import LISTENER, Listener
 from pyboinc.reuse.program_reads import ProgramReads
 from pyboinc.shipping.analysis import content_key, file_digests
 
@@ -56,7 +57,7 @@ import ctypes, glob, os, runpy
 from concurrent.futures import ThreadPoolExecutor
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
-from pyboinc.reuse.listener import LISTENER
+from pyboinc.reuse.listener import LISTENER, Listener
 from pyboinc.reuse.program_reads import PROGRAM_READS, start_recording
 
 def load(name):
@@ -278,3 +279,16 @@ def test_master_warns_that_it_has_missed_events(tmp_path: Path) -> None:
     run = Workdir(tmp_path, files).run()
     assert (run.code, run.stdout) == (0, "1\n")
     assert run.stderr.count("too large or too busy to watch completely") == 1
+
+
+@pytest.mark.linux
+def test_discarded_kernel_events_reach_no_recorder(tmp_path: Path) -> None:
+    listener = Listener()
+    listener.recorder = recorder = Mock()
+    listener.watch_folder(str(tmp_path))
+    (tmp_path / "earlier").touch()
+    listener.discard_kernel_events()
+    (tmp_path / "later").touch()
+    with listener.paused():
+        ((events,), _) = recorder.on_kernel_events.call_args
+    assert {path for path, _ in events} == {str(tmp_path / "later")}

@@ -29,6 +29,7 @@ from pyboinc.executor import simulation_hooks
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.master.program_lookup import Program
 from pyboinc.master.program_runner import run_program
+from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.variables.random_states import restore_initial_random_states
 from pyboinc.utils.filesystem import disk
 from pyboinc.worker.channel import Channel
@@ -123,6 +124,8 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
 
     On ``STACK_SIGNAL``, the stack trace is written to the file descriptor *stack_descriptor*.
     """
+    # The fork server has watched the repository while the simulator copied it.
+    LISTENER.discard_kernel_events()
     start = MasterStart(*request.start)
     view = View.load(request.view)
     guard.install(view, is_job=False)
