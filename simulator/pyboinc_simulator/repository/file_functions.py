@@ -195,8 +195,11 @@ class FileFunctions:
                     raise
                 _move(source, target)
 
-    def _merged_names(self, path: Any) -> tuple[str, list[Any]] | None:
-        """Return the absolute *path* and its entries, unless the real function can list it."""
+    def _merged_names(self, path: Any) -> tuple[str, dict[Any, int]] | None:
+        """Return the absolute *path* and its entries, unless the real function can list it.
+
+        Each name has its file type, or 0 if that takes a ``stat``.
+        """
         if UNOBSERVED.depth or not (redirector := self._current()):
             return None
         with UNOBSERVED:
@@ -204,14 +207,16 @@ class FileFunctions:
             if directory is None or (real := redirector.merged_directory(directory)) is None:
                 return None
             names = redirector.names_in(real)
+            types = redirector.listed_types(real)
             directory = os.path.abspath(directory)
         is_binary = path and not isinstance(path, int) and isinstance(os.fspath(path), bytes)
-        return directory, list(map(os.fsencode, names)) if is_binary else names
+        spell = os.fsencode if is_binary else str
+        return directory, {spell(name): types.get(name, 0) for name in names}
 
     def _listdir(self, real: Any, /, path: Any = None) -> Any:
         names = real(self._place(path, FileAccess.EXAMINE, True))
         merged = self._merged_names(path)
-        return names if merged is None else merged[1]
+        return names if merged is None else list(merged[1])
 
     def _scandir(self, real: Any, /, path: Any = None) -> Any:
         placed = self._place(path, FileAccess.EXAMINE, True)
@@ -220,9 +225,9 @@ class FileFunctions:
         if merged is None and placed is path:
             return entries
         with entries:
-            directory, names = merged or (os.fsdecode(placed), [entry.name for entry in entries])
+            directory, names = merged or (os.fsdecode(placed), {entry.name: 0 for entry in entries})
         prefix = "" if isinstance(path, int) else os.fspath(path or ".")
-        return _Entries(_Entry(directory, prefix, name) for name in names)
+        return _Entries(_Entry(directory, prefix, name, names[name]) for name in names)
 
     def _translate(self, value: Any) -> Any:
         if UNOBSERVED.depth or not (redirector := self._current()):
@@ -330,8 +335,9 @@ def _move(source: str, target: str) -> None:
 class _Entry:
     """Like ``os.DirEntry``, for the entry *name* of a *directory* that was listed as *prefix*."""
 
-    def __init__(self, directory: str, prefix: Any, name: Any) -> None:
+    def __init__(self, directory: str, prefix: Any, name: Any, file_type: int) -> None:
         self.name = name
+        self._file_type = file_type
         self.path = os.path.join(prefix, name)
         self._absolute = os.path.join(directory, os.fsdecode(name))
 
@@ -357,6 +363,8 @@ class _Entry:
         return False
 
     def _is_type(self, file_type: int, follow_symlinks: bool) -> bool:
+        if self._file_type:
+            return self._file_type == file_type
         try:
             # Observers of os.stat would take the test of a type for the program's own lookup.
             status = os.lstat(self._absolute)

@@ -320,6 +320,14 @@ class Redirector:
             names.update(dict.fromkeys(os.listdir(self.view.mirrored(real))))
         return list(names)
 
+    def listed_types(self, real: str) -> dict[str, int]:
+        """Return the file types that listings tell for :meth:`names_in`, which is much quicker."""
+        types: dict[str, int] = {}
+        for directory in self.view.original(real), self.view.mirrored(real):
+            with suppress(OSError), os.scandir(directory) as entries:
+                types.update((entry.name, _listed_type(entry)) for entry in entries)
+        return types
+
     def _uncopied_names(self, real: str) -> Iterator[str]:
         view = self.view
         has_removals = self._has_removals()
@@ -395,6 +403,13 @@ def _is_worth_fetching(status: os.stat_result, access: FileAccess) -> bool:
 
 def _is_exempt(real: str) -> bool:
     return not is_users_file(real) or "__pycache__" in real.split(os.sep)
+
+
+def _listed_type(entry: os.DirEntry[str]) -> int:
+    """Return 0 for a link or a special file."""
+    if entry.is_dir(follow_symlinks=False):
+        return stat.S_IFDIR
+    return stat.S_IFREG if entry.is_file(follow_symlinks=False) else 0
 
 
 def _touch_status(path: str) -> None:
