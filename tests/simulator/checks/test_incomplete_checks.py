@@ -458,11 +458,11 @@ if os.fork() == 0:
 os.wait()
 output = number"""
 
-# Only a probe imports this module.  So the job succeeds when the master submits it, but fails when
+# Only a probe wraps the clock.  So the job succeeds when the master submits it, but fails when
 # a check runs it alone.
 NEEDS_ITS_MASTER = """\
-import sys
-assert "pyboinc_simulator.probes.observer" not in sys.modules, "no master"
+import time
+assert type(time.time) is type(len), "no master"
 output = number"""
 
 
