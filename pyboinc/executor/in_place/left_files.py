@@ -103,7 +103,8 @@ def _fail_if_caught(message: str) -> None:
 
 def _may_match(path: str, pattern: str) -> bool:
     """Whether a glob may find *path*, or something below it."""
-    names, parts = path.split("/"), pattern.split("/")
+    names = path.split("/")
+    parts = pattern.split("/")
     if "**" in parts:
         parts = parts[: parts.index("**")]
     elif len(parts) < len(names):
