@@ -31,6 +31,8 @@ NETWORK_FILE_SYSTEMS = (
 )
 """Name prefixes of file systems that several computers may share."""
 
+_is_network_by_device: dict[int, bool] = {}
+
 _CLOCK_REALTIME_COARSE = 5  # from Linux's time.h
 
 _MEMORY_DIRECTORY = "/dev/shm"
@@ -123,6 +125,14 @@ def file_system_of(path: str | os.PathLike[str]) -> str:
         if directory.startswith(os.path.join(mount_point, "")):
             kind_by_length[len(mount_point)] = kind  # a later mount hides an earlier one
     return kind_by_length[max(kind_by_length)]
+
+
+def is_on_network(path: str | os.PathLike[str]) -> bool:
+    """Whether other computers may share the file system of *path*, which must exist."""
+    device = os.stat(path).st_dev
+    if device not in _is_network_by_device:
+        _is_network_by_device[device] = file_system_of(path).startswith(NETWORK_FILE_SYSTEMS)
+    return _is_network_by_device[device]
 
 
 def parse_linux_mounts(text: str) -> list[tuple[str, str]]:

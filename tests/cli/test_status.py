@@ -184,7 +184,7 @@ def test_status_measures_the_rate_of_the_last_minute(unfinished_app: Path) -> No
         os.utime(unfinished_app / ".pyboinc" / "lock", (now - 0.5, now - 0.5))
         too_early = status_module.status_of(StoredBatch(unfinished_app), now)
     finally:
-        os.close(lock)
+        locks.release(lock)
     assert with_rate.pid == os.getpid()
     assert with_rate.rate == pytest.approx(6 / 30)
     assert with_rate.time_left == pytest.approx(1 / (6 / 30))

@@ -100,7 +100,7 @@ def test_partly_removed_directory_is_reported_as_in_use(tmp_path: Path) -> None:
     assert (damaged.code, "restore it" in damaged.stderr) == (2, True), damaged
     lock = locks.take_lock(workdir / ".pyboinc/lock")
     busy = workdir.run(command=argv)
-    os.close(lock)
+    locks.release(lock)
     assert (busy.code, f"process {os.getpid()} is changing" in busy.stderr) == (3, True), busy
 
 

@@ -270,7 +270,7 @@ def test_standby_of_a_stopped_lab_ends_by_itself(tmp_path: Path, is_restored: bo
         standby._process.kill()
         standby._process.wait()
         standby._channel.close()
-        locks.close(lock)
+        locks.release(lock)
 
 
 @pytest.mark.slow
@@ -320,7 +320,7 @@ def test_a_dying_lab_is_not_taken_for_the_next_one(tmp_path: Path) -> None:
     finally:
         standby._process.kill()
         standby._process.wait()
-        locks.close(lock)
+        locks.release(lock)
 
 
 @pytest.mark.slow

@@ -210,7 +210,11 @@ class LocalBackend(DatabaseBackend):
 
     def _has_any_server(self) -> bool:
         """Whether a server is running for this directory, no matter who started it."""
-        return locks.lock_holder(self._paths.lock) is not None
+        paths = self._directory.paths
+        is_elsewhere = any(
+            map(locks.other_computer_with, (paths.lock, paths.server.shared_server_lock))
+        )
+        return is_elsewhere or locks.lock_holder(paths.server.lock) is not None
 
 
 def _without_server(row: AttemptRow) -> AttemptRow:

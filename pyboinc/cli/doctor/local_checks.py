@@ -124,7 +124,7 @@ def check_storage(path: Path) -> Iterator[DoctorFinding]:
     if kind.startswith(storage.NETWORK_FILE_SYSTEMS):
         yield DoctorFinding.note(
             f"a network file system ({kind})",
-            "run masters of this directory on one computer only: its locks may not hold elsewhere",
+            "after a kill, a master on another computer has to wait 30 s for this directory",
         )
     try:
         with (
@@ -134,7 +134,7 @@ def check_storage(path: Path) -> Iterator[DoctorFinding]:
             os.write(file.fileno(), b"a full disk may still take an empty file")
             lock = locks.take_lock(Path(file.name))
             is_locked = locks.lock_holder(Path(file.name)) is not None
-            os.close(lock)
+            locks.release(lock)
     except PyboincError as error:
         yield DoctorFinding.fault("nothing can be written here", str(error))
         return

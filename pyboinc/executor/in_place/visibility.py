@@ -4,7 +4,7 @@ An NFS client caches the attributes of a file or directory for up to a minute, a
 directory's, which names are missing from it.  So the host reports the change time (ctime) of each
 written path and of its directory.  Those come from the file server's clock, and only grow.  This
 computer is up to date once it sees none that is older, even if other calls have changed or removed
-the files since.
+the files since.  ``script_files.py`` is for the other direction.
 """
 
 from __future__ import annotations
@@ -15,8 +15,6 @@ from contextlib import suppress
 from itertools import filterfalse
 
 from pyboinc.system import storage
-
-_is_network_by_device: dict[int, bool] = {}
 
 
 def refresh(path: str | os.PathLike[str]) -> None:
@@ -57,9 +55,5 @@ def _is_on_network(path: str) -> bool:
     while not os.path.exists(path):
         path = os.path.dirname(path)
     with suppress(OSError):  # it has just been removed
-        device = os.stat(path).st_dev
-        if device not in _is_network_by_device:
-            kind = storage.file_system_of(path)
-            _is_network_by_device[device] = kind.startswith(storage.NETWORK_FILE_SYSTEMS)
-        return _is_network_by_device[device]
+        return storage.is_on_network(path)
     return False

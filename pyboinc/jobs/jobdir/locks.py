@@ -1,8 +1,9 @@
 """File locks that keep two processes from working in the same job directory.
 
 A lock is an ``flock`` on a file that contains the holder's process ID and host name.  The kernel
-releases it however the process ends, so there are no stale locks.  All functions raise
-``JobDirectoryError`` if the file system fails.
+releases it however the process ends, so there are no stale locks on one computer.  Other computers
+go by the holder's heartbeat (:mod:`.heartbeats`).  All functions raise ``JobDirectoryError`` if the
+file system fails.
 """
 
 from __future__ import annotations
@@ -11,10 +12,12 @@ import fcntl
 import os
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from pyboinc.errors import DirectoryBusy, JobDirectoryError
+from pyboinc.jobs.jobdir import heartbeats
+from pyboinc.jobs.jobdir.heartbeats import Holder
 from pyboinc.jobs.jobdir.paths import RELATIVE_PATHS, JobPaths
 from pyboinc.slave.stamps import Stamp
 from pyboinc.utils.filesystem.disk import (
@@ -25,7 +28,6 @@ from pyboinc.utils.filesystem.disk import (
     wrap_os_errors,
 )
 
-_MAX_HOLDER_BYTES = 300  # enough for a process ID and a host name
 _PAUSES_BEFORE_TRIES = (0.0, 0.01, 0.05)
 """The seconds to wait before each try to take a lock; see :func:`_try_flock`."""
 
@@ -51,7 +53,7 @@ def take_lock(path: Path) -> int:
             os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)
     descriptor = try_lock_exclusive(path)
     if descriptor is None:
-        pid, hostname = _read_holder(path) or (0, "")
+        pid, hostname, _ = _read_holder(path) or Holder()
         on_host = f" on {hostname}" if hostname not in ("", os.uname().nodename) else ""
         how_to_stop = f"^C, or kill -INT {pid}{on_host}" if pid else "^C"
         raise DirectoryBusy(
@@ -62,7 +64,10 @@ def take_lock(path: Path) -> int:
 
 
 def wait_for_lock(path: Path) -> int:
-    """Lock *path* and return its descriptor, waiting for as long as another process holds it."""
+    """Lock *path* and return its descriptor, waiting for as long as another process holds it.
+
+    This lock has no heartbeat, so another one must keep other computers out.
+    """
     make_private_directory(path.parent)
     with wrap_os_errors("lock", path):
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
@@ -91,6 +96,9 @@ def is_open_file_at(descriptor: int, path: Path | str) -> bool:
 
 def try_lock_shared(path: Path) -> int | None:
     """Take a shared lock on *path*; return its descriptor, or None if locked exclusively."""
+    with wrap_os_errors("lock", path):
+        if heartbeats.is_beating_elsewhere(path):
+            return None
     return _try_open_locked(path, shared=True)
 
 
@@ -98,14 +106,20 @@ def try_lock_exclusive(path: Path) -> int | None:
     """Take an exclusive lock on *path*; return its descriptor, or None if already locked."""
     with wrap_os_errors("lock", path):
         descriptor = _try_open_locked(path, shared=False)
-        if descriptor is not None:
-            try:
-                os.ftruncate(descriptor, 0)
-                os.pwrite(descriptor, f"{os.getpid()}\n{os.uname().nodename}\n".encode(), 0)
-            except OSError:
-                close(descriptor)  # or this process would keep itself out when it tries again
-                raise
+        if descriptor is None:
+            return None
+        with ExitStack() as on_failure:
+            on_failure.callback(close, descriptor)  # or this process would keep itself out
+            if not heartbeats.claim(path, descriptor):
+                return None
+            on_failure.pop_all()
     return descriptor
+
+
+def release(descriptor: int) -> None:
+    """Free an exclusive lock.  The end of the process does that too."""
+    heartbeats.end(descriptor)
+    close(descriptor)
 
 
 def _try_open_locked(path: Path, shared: bool) -> int | None:
@@ -142,22 +156,27 @@ def _try_flock(descriptor: int, shared: bool) -> bool:
 def lock_holder(path: Path) -> int | None:
     """Return the ID of the process that holds the lock *path*: 0 if unknown, None if free."""
     holder = _read_holder(path)
-    return None if holder is None else holder[0]
+    return None if holder is None else holder.pid
 
 
-def _read_holder(path: Path) -> tuple[int, str] | None:
-    """Return the process ID and host name in the lock *path*, or None if it is free."""
+def other_computer_with(path: Path) -> str:
+    """Return the name of the computer that holds the lock *path*, unless it is this one."""
+    holder = Holder.at(path)
+    return holder.host if holder.is_running_elsewhere else ""
+
+
+def _read_holder(path: Path) -> Holder | None:
+    """Return who holds the lock *path*, or None if it is free."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
         return None
     try:
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        return None
+        holder = Holder.read(descriptor)
+        return holder if holder.is_running_elsewhere else None
     except BlockingIOError:
-        pid_text, _, hostname = os.read(descriptor, _MAX_HOLDER_BYTES).partition(b"\n")
-        pid = int(pid_text) if pid_text.isdigit() else 0
-        return pid, hostname.decode("utf-8", "replace").strip()
+        return Holder.read(descriptor)
     finally:
         close(descriptor)
 
@@ -239,6 +258,7 @@ class MasterLock:
             crash_point("unlock", self._path)
             if is_open_file_at(self._held_descriptor, self._path):
                 os.replace(self._path, self._path.with_name(RELATIVE_PATHS.idle_lock.name))
+        heartbeats.end(self._held_descriptor)
         self._idle_descriptor = self._held_descriptor
         self._held_descriptor = None
 
@@ -266,18 +286,26 @@ class MasterLock:
         return versions
 
     def verify(self) -> None:
-        """Raise if the directory was moved, or the lock file removed, while the lock was held.
+        """Raise if the directory was moved, or the lock removed or taken over, while it was held.
 
         Another job directory, with its own master, may now occupy the path.
         """
         descriptor = self._held_descriptor
-        if descriptor is not None and not is_open_file_at(descriptor, self._path):
+        if descriptor is None:
+            return
+        if not is_open_file_at(descriptor, self._path):
             raise directory_moved_error(self._job_directory)
+        with wrap_os_errors("check", self._path):
+            if heartbeats.is_taken_over(descriptor):
+                raise DirectoryBusy(
+                    f"another computer has taken over {self._job_directory} while this process was "
+                    "stopped; nothing is lost: let the run there continue"
+                )
 
     def release(self) -> None:
         self._close_idle_descriptor()
         if self._held_descriptor is not None:
-            close(self._held_descriptor)
+            release(self._held_descriptor)
             self._held_descriptor = None
 
     def _close_idle_descriptor(self) -> None:

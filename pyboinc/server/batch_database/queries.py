@@ -6,7 +6,7 @@ The queries see only committed rows, and need no running server.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, closing
+from contextlib import AbstractContextManager
 from typing import TypeVar
 
 from pyboinc.jobs.backend_api import Attempt, Backend, WaitReason
@@ -21,6 +21,7 @@ from pyboinc.server.batch_database.attempts_from_rows import (
     execution_to_replay,
     live_attempts_of,
 )
+from pyboinc.server.batch_database.reading import open_to_read
 from pyboinc.server.batch_database.records import (
     InstanceExecution,
     StoredJob,
@@ -48,7 +49,8 @@ class DatabaseBackend(Backend):
 
     def _open_store(self) -> AbstractContextManager[Store]:
         """Connect to the database for one query.  Override this to reuse a connection."""
-        return closing(Store(self._paths.database, read_only=True))
+        paths = self._directory.paths
+        return open_to_read(paths.server.database, paths.lock, paths.server.shared_server_lock)
 
     def _query(self, query: Callable[[Store, int], _T], default: _T) -> _T:
         """Return ``query(store, batch_id)``, or *default* if there is no database yet."""

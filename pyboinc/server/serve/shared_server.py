@@ -93,7 +93,7 @@ class SharedServer:
         paths = self._paths.server
         with ExitStack() as cleanup:  # its callbacks run in reverse order
             self._lock = self._discovery.lock_for_shared_server()
-            cleanup.callback(os.close, self._lock)
+            cleanup.callback(locks.release, self._lock)
             ownership.claim_job_directory(self._path)
             os.close(wait_for_lock(paths.lock))  # wait until an earlier project process has exited
             host = self._options.host

@@ -14,10 +14,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyboinc.errors import JobDirectoryError
-from pyboinc.jobs.jobdir.locks import take_lock
+from pyboinc.jobs.jobdir.locks import release, take_lock
 from pyboinc.system.storage import preferred_scratch_directory
 from pyboinc.utils.filesystem import rmtree
-from pyboinc.utils.filesystem.disk import close
 
 MIN_FREE_MEMORY_BYTES = 1 << 30
 _COPIES_THAT_MUST_FIT_IN_MEMORY = 50
@@ -51,7 +50,7 @@ class ScratchDirectory:
         with suppress(OSError):
             self.path.rename(renamed_path)
             rmtree.remove(str(renamed_path))
-        close(self._lock)
+        release(self._lock)
 
 
 def _choose_parent(size: float) -> Path:
@@ -76,4 +75,4 @@ def remove_abandoned(parent: Path) -> None:
                 try:
                     rmtree.remove(str(path))
                 finally:
-                    close(lock)
+                    release(lock)

@@ -566,7 +566,7 @@ def test_locked_directory_is_not_modified(words: list[str], app: Path) -> None:
         os.ftruncate(lock, 0)
         assert "process unknown is running" in run_cli(*words, app).stderr
     finally:
-        os.close(lock)
+        locks.release(lock)
     assert {name: text for name, text in file_contents(app).items() if name != ".pyboinc/lock"} == {
         name: text for name, text in before.items() if name != ".pyboinc/lock"
     }

@@ -12,7 +12,7 @@ from pyboinc.system import storage
 def file_system(monkeypatch):
     def pretend(kind):
         monkeypatch.setattr(storage, "file_system_of", lambda path: kind)
-        monkeypatch.setattr(visibility, "_is_network_by_device", {})
+        monkeypatch.setattr(storage, "_is_network_by_device", {})
 
     return pretend
 

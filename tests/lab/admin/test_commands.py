@@ -140,7 +140,7 @@ def test_lab_of_an_earlier_version_is_not_opened_while_it_runs(tmp_path: Path) -
     (tmp_path / "url").touch()
     lock = locks.take_lock(tmp_path / "keys/lock")
     result = run_cli("lab", tmp_path, "--status")
-    locks.close(lock)
+    locks.release(lock)
     assert (result.exit_code, "restart it" in result.output) == (3, True)
 
 

@@ -69,7 +69,7 @@ def test_every_operation_calls_the_hook_once_for_each_step(
     disk.remove(tmp_path / "tree/moved")
     disk.remove_empty(tmp_path / "tree")
     disk.remove_tree(tmp_path / "other")
-    os.close(locks.take_lock(tmp_path / "lock"))
+    locks.release(locks.take_lock(tmp_path / "lock"))
     log = AppendLog(tmp_path / "log")
     log.append(b"data")
     log.sync()
@@ -161,7 +161,7 @@ def test_file_permissions_follow_umask(tmp_path: Path) -> None:
     before = os.umask(0o002)
     try:
         disk.publish(tmp_path / "file", b"")
-        os.close(locks.take_lock(tmp_path / "lock"))
+        locks.release(locks.take_lock(tmp_path / "lock"))
         AppendLog(tmp_path / "log").close()
     finally:
         os.umask(before)
@@ -507,9 +507,9 @@ def test_lock_is_exclusive_and_names_its_holder(tmp_path: Path) -> None:
         f"process {os.getpid()} is running in {tmp_path / 'job'}; wait for it to end or stop "
         f"it (^C, or kill -INT {os.getpid()}; nothing is lost), then run this command again"
     )
-    os.close(held)
+    locks.release(held)
     assert locks.lock_holder(path) is None
-    os.close(locks.take_lock(path))
+    locks.release(locks.take_lock(path))
 
 
 def test_lock_is_released_when_process_dies(tmp_path: Path) -> None:
@@ -532,7 +532,7 @@ def test_lock_is_released_when_process_dies(tmp_path: Path) -> None:
     assert locks.lock_holder(path) == holder.pid
     holder.kill()
     holder.communicate()
-    os.close(locks.take_lock(path))
+    locks.release(locks.take_lock(path))
     try:
         os.kill(child, signal.SIGKILL)
     except ProcessLookupError:
@@ -576,7 +576,7 @@ def test_a_pool_that_outlives_its_master_does_not_hold_the_lock(tmp_path: Path) 
     holder.kill()
     holder.wait()
     holder.stdout.close()
-    os.close(locks.take_lock(tmp_path / "lock"))
+    locks.release(locks.take_lock(tmp_path / "lock"))
     os.kill(int(worker), signal.SIGKILL)
 
 
@@ -589,7 +589,7 @@ def test_forked_child_replaces_lock_with_null_device(
     locks._close_after_fork()
     assert locks.lock_holder(tmp_path / "lock") is None
     assert os.path.samestat(os.fstat(held), os.stat(os.devnull))
-    os.close(held)
+    locks.release(held)
 
 
 def test_lock_replaces_closed_stderr_with_null_device(tmp_path: Path) -> None:
@@ -597,7 +597,7 @@ def test_lock_replaces_closed_stderr_with_null_device(tmp_path: Path) -> None:
     stderr = os.dup(2)
     os.close(2)
     try:
-        os.close(locks.take_lock(tmp_path / "lock"))
+        locks.release(locks.take_lock(tmp_path / "lock"))
         status = os.fstat(2)
         is_inherited = os.get_inheritable(2)
     finally:
@@ -622,7 +622,7 @@ def test_lock_held_on_another_computer_names_that_computer(tmp_path: Path) -> No
     path.write_text("17\nnode-3\n")
     with pytest.raises(DirectoryBusy, match=r"\^C, or kill -INT 17 on node-3; nothing is lost"):
         locks.take_lock(path)
-    os.close(held)
+    locks.release(held)
 
 
 def test_master_retries_lock_held_briefly_by_status(
@@ -632,9 +632,9 @@ def test_master_retries_lock_held_briefly_by_status(
     path = tmp_path / "lock"
     held_by_status = locks.take_lock(path)
     monkeypatch.setattr(
-        disk.time, "sleep", lambda pause: os.close(held_by_status) if pause else None
+        disk.time, "sleep", lambda pause: locks.release(held_by_status) if pause else None
     )
-    os.close(locks.take_lock(path))
+    locks.release(locks.take_lock(path))
 
 
 def test_lock_without_pid_reports_unknown_holder(tmp_path: Path) -> None:
