@@ -212,11 +212,24 @@ def file_names(value: object) -> tuple[str, ...]:
 
 
 def computers(value: object) -> tuple[str, ...]:
-    """Read the names of computers, like :func:`file_names`; ssh says which of them it knows."""
+    """Read the names of computers, like :func:`file_names`; ssh says which of them it knows.
+
+    Whitespace separates names too, and a byte order mark is dropped, as in ``"$(cat hosts.txt)"``.
+    """
     try:
-        return tuple(dict.fromkeys(file_names(value)))
+        text = "\n".join(file_names(value)).replace("\ufeff", "")
+        return tuple(dict.fromkeys(text.split()))
     except ValueError:
         raise ValueError("is not a list of computers; give for example ws1,ann@ws2") from None
+
+
+def name_and_port(value: object) -> str:
+    """Read a computer's name or IPv4 address, a port, or both as NAME:PORT."""
+    text = f":{value}" if str(value).isdecimal() else word(value)
+    _, colon, port = text.partition(":")
+    if colon and not (port.isascii() and port.isdigit() and int(port) <= _MAX_PORT):
+        raise ValueError("is not an address; give for example login1, login1:50000 or 50000")
+    return text
 
 
 def options(value: object) -> str | None:

@@ -157,9 +157,9 @@ SETTINGS: tuple[Setting, ...] = (
     ),
     Setting(
         "slurm_address",
-        readers.word,
+        readers.name_and_port,
         default=None,
-        help="the name or address of this computer under which the cluster's nodes reach it",
+        help="where the cluster's nodes reach this computer: NAME, NAME:PORT or PORT",
         metavar="ADDRESS",
         yields_to_program=True,
         default_text="the one that leads to a node",

@@ -23,7 +23,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from pyboinc import config
-from pyboinc.config import Settings, as_argv, load, split_argv, table
+from pyboinc.config import Settings, as_argv, load, readers, split_argv, table
 from pyboinc.config.faults import FaultKind
 from pyboinc.config.faults.distributions import Latency
 from pyboinc.config.limits import LIMIT_READERS, Limits
@@ -904,3 +904,22 @@ def test_invalid_setting_for_ssh_is_refused(flag):
 def test_computer_after_a_space_is_pointed_out(words, is_noted):
     notes = config.load(NOWHERE, argv=["--ssh", *words.split()], environ={}).notes
     assert any(note.endswith("write --ssh ws1,ws2") for note in notes) == is_noted
+
+
+@pytest.mark.parametrize(
+    "text", ["ws1\nws2\n", "\ufeffws1\r,ws2\r", "ws1 ws2", "ws1\r\n\r\nws2,ws1"]
+)
+def test_computers_may_come_from_a_file(text: str) -> None:
+    assert readers.computers(text) == ("ws1", "ws2")
+
+
+@pytest.mark.parametrize(
+    ("value", "address"),
+    [("login1", "login1"), ("login1:50000", "login1:50000"), (50000, ":50000"), ("a:70000", None)],
+)
+def test_slurm_address_may_have_a_port(value: object, address: str | None) -> None:
+    if address is None:
+        with pytest.raises(ValueError, match="login1:50000"):
+            readers.name_and_port(value)
+    else:
+        assert readers.name_and_port(value) == address
