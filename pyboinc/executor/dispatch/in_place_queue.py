@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import mmap
+import os
 import secrets
+import shutil
 import time
 from collections.abc import Sequence
 from functools import lru_cache
+from importlib.machinery import PathFinder
 from pathlib import Path
 
 from pyboinc.executor.cache.earlier_results import EarlierResults
 from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.dispatch.review_log import ReviewLog
-from pyboinc.executor.in_place import leases, temporary_paths, visibility
+from pyboinc.executor.in_place import leases, script_files, temporary_paths, visibility
 from pyboinc.executor.in_place.function import InPlaceFunction
 from pyboinc.executor.in_place.left_files import LEFT_FILES
 from pyboinc.executor.in_place.permits import Permit, Permits
@@ -21,7 +24,7 @@ from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.program_calls import HostDetails, PoolCall
 from pyboinc.master.batch import MasterBatch
 from pyboinc.utils.filesystem import disk
-from pyboinc.utils.messages.formatting import Alert, excerpt_line
+from pyboinc.utils.messages.formatting import Alert, excerpt_line, printable_line
 
 _MAX_LAG_SECONDS = 120.0  # by default, an NFS client caches attributes for up to 60 s
 _POLL_SECONDS = 0.2
@@ -73,6 +76,7 @@ class InPlaceQueue(CallQueue):
         self._shown_exceptions: set[type] = set()
         self._has_left_file = False
         self._run = secrets.token_hex(8)
+        script_files.start_watching()
 
     @property
     def _checkpoints(self) -> Path:
@@ -91,7 +95,9 @@ class InPlaceQueue(CallQueue):
             return name in job_input or any(_contains(state, name) for state in states)
 
         temporary = temporary_paths.list_for_job(str(directory.path), is_named)
-        permit = Permit(launch, states, str(self._checkpoints), max_output, self._run, temporary)
+        changed = script_files.changed_directories()
+        checkpoints = str(self._checkpoints)
+        permit = Permit(launch, states, checkpoints, max_output, self._run, temporary, changed)
         self._permits.grant(sequence, permit, job_input)
 
     def end_jobs(self, sequences: Sequence[int]) -> None:
@@ -113,7 +119,21 @@ class InPlaceQueue(CallQueue):
         if error is not None and type(error) not in self._shown_exceptions:
             self._shown_exceptions.add(type(error))
             cause = excerpt_line(f"{type(error).__name__}: {error}")
-            self._batch.show_note_once(Alert(f"{self.name}() raised {cause}, on {details.name}"))
+            text = f"{self.name}() raised {cause}, on {details.name}"
+            self._batch.show_note_once(Alert(text + self._explain_lacking_path(error)))
+
+    def _explain_lacking_path(self, error: BaseException) -> str:
+        """Return advice if the *error* is about a file, a program or a module that is here."""
+        path = None
+        if isinstance(error, FileNotFoundError) and isinstance(error.filename, str | Path):
+            file = Path(self.working_directory, error.filename)
+            path = str(file) if os.path.exists(file) else shutil.which(error.filename)
+        elif isinstance(error, ModuleNotFoundError) and error.name:
+            spec = PathFinder.find_spec(error.name) if "." not in error.name else None
+            path = spec.origin if spec else None
+        if path is None:
+            return ""
+        return f", which lacks {printable_line(path)}; put that on a disk that the hosts share"
 
     def _await_files(self, details: HostDetails) -> None:
         deadline = time.monotonic() + _MAX_LAG_SECONDS

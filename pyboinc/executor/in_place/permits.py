@@ -34,6 +34,8 @@ class Permit(NamedTuple):
     """Is the same for the jobs of one run."""
     temporary_paths: Sequence[Sequence[Any]] = []  # as JSON returns it
     """The fields of each ``TemporaryPath`` of the script's."""
+    changed_directories: Sequence[str] = []
+    """Those in which the script has just made files."""
 
 
 class Permits:

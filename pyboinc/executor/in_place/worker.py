@@ -9,10 +9,10 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import fields
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from pyboinc import slave
-from pyboinc.executor.in_place import saved_sources, visibility
+from pyboinc.executor.in_place import saved_sources, script_files, visibility
 from pyboinc.executor.in_place.checkpoints import ResumableCall
 from pyboinc.executor.in_place.permits import Permit
 from pyboinc.executor.in_place.stand_ins import StandIns
@@ -74,6 +74,11 @@ class _InPlaceRunner(LocalRunner):
         self._began_at = time.time()
         slave.set_current(self._call)
 
+    def _prepare_arguments(self, recorder: CallRecorder, values: list[Any]) -> None:
+        with recorder.paused():
+            script_files.refresh_named(values)
+        super()._prepare_arguments(recorder, values)
+
     def _end_call(
         self, recorder: CallRecorder, view: PrivateView | None, outcome: CallOutcome
     ) -> CallRecord:
@@ -126,6 +131,7 @@ def main() -> int:
     _, sequence, _ = instance.split("_")
     name_as_worker(int(sequence) + 1)  # scripts name their scratch files after that number
     job_server.redirect_output(slot)
+    script_files.refresh_for_job(permit.changed_directories)
     restored, log_records = _restore(permit)
     runner = _InPlaceRunner(
         **{each.name: getattr(restored, each.name) for each in fields(restored)}

@@ -418,8 +418,7 @@ class LocalRunner:
                 arguments = content
                 keywords = {}
             recorder.begin_call(self.databases)
-            if not self.is_trial:  # a named file counts as read even if no read was observed
-                recorder.watch_arguments([function, *arguments, *keywords.values()])
+            self._prepare_arguments(recorder, [function, *arguments, *keywords.values()])
             result = function(*arguments, **keywords)
             if is_plain(result):
                 return CallOutcome("plain", result)
@@ -427,6 +426,10 @@ class LocalRunner:
         except BaseException as error:  # noqa: BLE001  # passed on to the call's future
             self._on_error(error)
             return CallOutcome.of_error(error)
+
+    def _prepare_arguments(self, recorder: CallRecorder, values: list[Any]) -> None:
+        if not self.is_trial:  # a named file counts as read even if no read was observed
+            recorder.watch_arguments(values)
 
     def _unpickle_call(self, content: bytes, key: bytes, load: _Loader) -> tuple[Any, Any, Any]:
         """Return a call's function, arguments and keywords, with shared generators reseeded."""

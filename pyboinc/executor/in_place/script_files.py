@@ -1,0 +1,89 @@
+"""Lets a call see the files that the script has made before submitting it.
+
+An NFS client remembers for up to a minute that a name is missing from a directory.  It asks its
+server again once the directory is opened (nfs(5), "Directory entry caching").  So a job opens:
+
+* the directories in which the script's Python code has just made files;
+* those on the way to a path among a call's arguments;
+* the nearest ones below the working directory, where C code or a program may have made files.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import cache
+from itertools import islice
+from pathlib import PurePath
+
+from pyboinc import file_events
+from pyboinc.file_events import DATABASE, MAKE_DIRECTORY, OPEN, REMOVE, RENAME, FileEvent
+from pyboinc.jobs.jobdir.paths import is_in_state_directory
+
+_CACHE_SECONDS = 120.0  # twice the default of acdirmax
+_MAX_REMEMBERED = 1_000
+_MAX_NEARBY = 50
+_MAX_ENTRIES_READ = 200  # of a directory or an argument
+_MAX_PATH_LENGTH = 4096
+
+_changed_at: dict[str, float] = {}  # by directory, oldest first
+_refreshed: set[str] = set()  # a job's calls were all submitted before its process began
+
+
+# In the script.
+
+
+@cache
+def start_watching() -> None:
+    file_events.add_hook(_note, OPEN, DATABASE, RENAME, REMOVE, MAKE_DIRECTORY)
+
+
+def _note(event: FileEvent) -> None:
+    if event.operation == OPEN and not event.writes:
+        return
+    directory = os.path.dirname(event.target or event.path)
+    if not is_in_state_directory(f"{directory}/"):
+        _changed_at.pop(directory, None)
+        _changed_at[directory] = time.monotonic()
+        if len(_changed_at) > _MAX_REMEMBERED:
+            _changed_at.pop(next(iter(_changed_at.copy())), None)
+
+
+def changed_directories() -> list[str]:
+    since = time.monotonic() - _CACHE_SECONDS
+    return [path for path, changed_at in _changed_at.copy().items() if changed_at > since]
+
+
+# On a host.
+
+
+def refresh_for_job(changed: Iterable[str]) -> None:
+    for directory in changed:
+        _refresh(directory)
+    nearby = [os.getcwd()]
+    for directory in islice(nearby, _MAX_NEARBY):  # the list grows meanwhile
+        _refresh(directory)
+        with suppress(OSError), os.scandir(directory) as entries:
+            visible = (each for each in entries if not each.name.startswith("."))
+            nearby += [each.path for each in islice(visible, _MAX_ENTRIES_READ) if each.is_dir()]
+
+
+def refresh_named(values: Iterable[object], depth: int = 2) -> None:
+    for value in islice(values, _MAX_ENTRIES_READ):
+        if isinstance(value, str | PurePath):
+            if "/" in (text := str(value)) and len(text) < _MAX_PATH_LENGTH:
+                _refresh(os.path.abspath(text))
+        elif depth and type(value) in (list, tuple, dict):
+            assert isinstance(value, Iterable)
+            refresh_named(value.values() if isinstance(value, dict) else value, depth - 1)
+
+
+def _refresh(path: str) -> None:
+    """Open *path* if it is a directory, and before it those that lead there."""
+    for directory in map(str, [*reversed(PurePath(path).parents), path]):
+        if directory not in _refreshed:
+            _refreshed.add(directory)
+            with suppress(OSError, ValueError):
+                os.close(os.open(directory, os.O_RDONLY | os.O_DIRECTORY))
