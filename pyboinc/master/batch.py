@@ -41,6 +41,7 @@ from pyboinc.master.batch_opening import BatchOpener, save_record_and_switch_arc
 from pyboinc.master.caller import Caller, relative_program_name
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.master.exits import Interrupts
+from pyboinc.master.few_remarks import FewRemarks
 from pyboinc.master.outcome_loader import OutcomeLoader
 from pyboinc.master.reporting.next_command import RUN_CELL_AGAIN, master_command
 from pyboinc.master.reporting.progress import Display
@@ -142,6 +143,7 @@ class MasterBatch:
         self._owner = owner
         self._is_pool = is_pool
         self._notes_shown: set[str] = set()
+        self._few_remarks = FewRemarks()
 
     @property
     def backend(self) -> Backend:
@@ -431,7 +433,9 @@ class MasterBatch:
     def show_notes(self, *notes: str | None) -> None:
         """Show the *notes* to the user, skipping any that are None or empty."""
         for note in filter(None, notes):
-            self.display.note(note)
+            is_brief = self.settings.lends_computers and not self.settings.public_hosts
+            for text in self._few_remarks.select(note) if is_brief else [note]:
+                self.display.note(text)
 
     def show_note_once(self, note: str) -> None:
         """Show *note* to the user, unless it has been shown before."""

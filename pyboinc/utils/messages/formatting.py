@@ -49,6 +49,13 @@ class HostRequirement(Remark):
     __slots__ = ()
 
 
+class SendingSummary(Remark):
+    """A list of what is sent to hosts.  Its *headline* and its *brief* form fit on one line."""
+
+    headline = ""
+    brief = ""
+
+
 class Detail(Remark):
     """A remark about PyBOINC's ordinary work, which only the log and ``--verbose`` show."""
 

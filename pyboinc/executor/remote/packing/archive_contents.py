@@ -56,7 +56,7 @@ from pyboinc.slave.calls.observers.unsent_files import (
     hash_of_name,
 )
 from pyboinc.slave.portable_paths import absolute_path, relative_name
-from pyboinc.utils.messages.formatting import Remark, shell_quote
+from pyboinc.utils.messages.formatting import shell_quote
 from pyboinc.worker.reads.directory_watcher import walk_directories
 
 _MAX_DIRECTORIES = 5_000
@@ -102,7 +102,7 @@ def pack_archive(
     members |= requirements.needed_programs().as_members()
     large = describe_large_files(function, files.large)
     data = uncompressed_zip(members | large_files.as_members(large))
-    packed = _describe_archive(function, requirements, data, Remark(summary), *notes)
+    packed = _describe_archive(function, requirements, data, summary, *notes)
     return replace(packed, large=large)
 
 

@@ -25,7 +25,13 @@ from pyboinc.executor.remote.program.remote_function import RemoteFunction, show
 from pyboinc.slave.calls.files.output_patterns import covers
 from pyboinc.slave.system_libraries import noun_for
 from pyboinc.utils.credentials import hide_environment, kind_of_named_value, redact
-from pyboinc.utils.messages.formatting import format_size, pluralize, shell_quote
+from pyboinc.utils.messages.formatting import (
+    SendingSummary,
+    format_size,
+    pluralize,
+    shell_quote,
+    shorten_list,
+)
 from pyboinc.utils.messages.log import replace_in_log
 
 _MAX_CHARACTERS_SHOWN = 30
@@ -43,7 +49,7 @@ def summarize(
     manifest: Mapping[str, Any],
     sizes: Mapping[str, int],
     destination: str,
-) -> str:
+) -> SendingSummary:
     """Return the summary, and register a version without values for the log file."""
     function = needs.function
     variables = _describe_sent_variables(function, requirements)
@@ -62,8 +68,17 @@ def summarize(
         "arguments": ["..."] if manifest["arguments"] else [],
     }
     headline = f"{function.name}() takes this to {destination}"
-    summary = format_summary(headline, sections)
+    summary = SendingSummary(format_summary(headline, sections))
     replace_in_log(summary, format_summary(headline, sections | without_values))
+    names = {
+        "": sections["files"],
+        "the variables ": list(variables),
+        "the environment's ": [name for name in sections["environment"] if name != "TZ"],
+        "the script's ": ["arguments"] if manifest["arguments"] else [],
+    }
+    lists = [title + shorten_list(names[title]) for title in names if names[title]]
+    summary.headline = headline
+    summary.brief = "; ".join(lists) or "its code"
     return summary
 
 
