@@ -36,6 +36,7 @@ ListenAddress 127.0.0.1:{port}
 HostKey {keys}/host
 AuthorizedKeysFile {keys}/authorized
 StrictModes no
+LogLevel VERBOSE
 PidFile none
 """
 
@@ -49,6 +50,8 @@ Host ws1 ws1-again refused
     StrictHostKeyChecking no
 Host refused
     User nobody
+Host behind
+    ProxyJump ws1
 Host unknown
     ProxyCommand false
 Host *
@@ -102,6 +105,9 @@ class SshHost:
         key = (self._keys / "user.pub").read_text()
         (self._keys / "authorized").write_text(key if are_allowed else "")
 
+    def log(self) -> str:
+        return (self._keys / "log").read_text()
+
     def cut_connection(self) -> None:
         """End the connections, and refuse others until :meth:`allow_logins`."""
         self.allow_logins(False)
@@ -139,8 +145,11 @@ class SshHost:
             for path, original in self.files.items():
                 options += ["--ro-bind", original, path]
             options += ["--bind", str(self.home), "/home/ann", "--remount-ro", "/"]
-        command = ["bwrap", *options, _SSHD, "-D", "-f", str(self._keys / "server")]
-        with subprocess.Popen(command, start_new_session=True) as server:
+        command = ["bwrap", *options, _SSHD, "-D", "-e", "-f", str(self._keys / "server")]
+        with (
+            (self._keys / "log").open("w") as log,
+            subprocess.Popen(command, stderr=log, start_new_session=True) as server,
+        ):
             try:
                 until(self._is_listening)
                 yield self

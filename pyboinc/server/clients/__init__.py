@@ -13,6 +13,7 @@ The modules are:
     project_login.py     their project, and the goodbye
     server_proof.py      how a private lab proves that it is that project
     logins.py            the ssh commands
+    askpass.py           keeps them from trying passwords
     host_shell.py        a shell on this computer or, through ssh, on another
     host.sh              what runs in that shell, and supervises the client
     tunnel_gate.py       lets only those clients through their tunnels to the server

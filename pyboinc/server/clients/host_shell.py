@@ -14,7 +14,7 @@ import shlex
 import signal
 import subprocess
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from importlib.resources import files
 from typing import IO, Any
@@ -29,10 +29,11 @@ _MAX_ERROR_BYTES = 1 << 16
 
 _TUNNEL_REPORT = re.compile(r"^Allocated port ([0-9]+) for remote forward to \S+:([0-9]+)", re.M)
 _NO_ERROR = re.compile(
-    r"^(Allocated port|Authenticated to|Transferred:|Bytes per second:|Warning: Permanently).*",
+    r"^(Allocated port|Authenticated to|Transferred:|Bytes per second:|Warning: Permanently"
+    r"|kex_exchange_identification|Connection closed by UNKNOWN|stdio forwarding failed).*",
     re.M,
 )
-"""What ssh reports of a connection that works.  This only decides which line is quoted."""
+"""What ssh reports of a connection that works, or after a jump host's error.  None is quoted."""
 
 _GUARD = r"read -r _ || { printf '\nstop\n'; exec sleep 5 > /dev/null; }"
 """Stops the client if this process is killed, which a host would take for a lost connection."""
@@ -43,7 +44,9 @@ class HostUnusable(BackendError):
 
 
 class ConnectionLost(BackendError):
-    """The shell has ended, or does not answer."""
+    """The shell has ended, or does not answer.  *output* has the errors of ssh."""
+
+    output = ""
 
 
 def _ignore_terminal() -> None:
@@ -68,13 +71,14 @@ class HostShell:
         self._marker = f"pyboinc-{secrets.token_hex(8)}"
 
     @classmethod
-    async def open(cls, command: Sequence[str], seconds: float | None) -> HostShell:
-        """Start *command*, and wait for at most *seconds* until its shell answers.
-
-        Without a limit, the user is expected to answer prompts.  Otherwise none can appear, not
-        even those of a jump host, to which ssh does not pass its options on.
-        """
-        may_prompt = seconds is None
+    async def open(
+        cls,
+        command: Sequence[str],
+        seconds: float | None,
+        environment: Mapping[str, str] | None = None,
+        has_terminal: bool = False,
+    ) -> HostShell:
+        """Start *command*, and wait for at most *seconds* until its shell answers."""
         # Not a pipe, which a master connection of ssh (ControlPersist) would keep open.
         errors = tempfile.TemporaryFile()  # noqa: SIM115  # closed with the shell
         try:
@@ -83,9 +87,9 @@ class HostShell:
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=errors,
-                env=os.environ if may_prompt else {**os.environ, "SSH_ASKPASS_REQUIRE": "never"},
-                start_new_session=not may_prompt,
-                preexec_fn=_ignore_terminal if may_prompt else None,
+                env=environment,
+                start_new_session=not has_terminal,
+                preexec_fn=_ignore_terminal if has_terminal else None,
             )
         except OSError as error:
             errors.close()
@@ -160,9 +164,12 @@ class HostShell:
                     return line.rstrip("\n").split("\t")[1:]
         with suppress(TimeoutError):  # it prints its last error after it has closed its output
             await asyncio.wait_for(self._process.wait(), 2)
-        lines = _NO_ERROR.sub("", self._read_errors()).strip().splitlines()
+        output = self._read_errors()
+        lines = _NO_ERROR.sub("", output).strip().splitlines()
         cause = excerpt_line(lines[-1]).rstrip(".") if lines else "the connection has ended"
-        raise ConnectionLost(cause)
+        error = ConnectionLost(cause)
+        error.output = output
+        raise error
 
     def _read_errors(self) -> str:
         descriptor = self._errors.fileno()

@@ -4,14 +4,31 @@ from __future__ import annotations
 
 import asyncio
 import os
+import random
+import re
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 
+from pyboinc.server.clients import askpass
 from pyboinc.server.clients.host_shell import ConnectionLost, HostShell, HostUnusable
 
 _CONNECT_SECONDS = 12
 _LOGIN_SECONDS = 20.0
+
+_MAX_AT_ONCE = 6
+"""By default, sshd drops logins once ten are under way (``MaxStartups`` in sshd_config(5))."""
+
+_RETRY_PAUSES = 0.5, 1.0, 2.0, 4.0, 4.0
+
+# The exit status of ssh is 255 whatever has happened, so only its words tell.
+_DROPPED = re.compile("_exchange_identification|Connection (closed|reset)|Broken pipe")
+_REFUSED = re.compile(
+    "Permission denied|authentication failures|verification failed|open failed"
+    f"|Could not resolve|Connection refused|No route|{askpass.NO_ANSWER}"
+)
+"""A refusal at a jump host ends like a dropped connection.  Repeating it could lock the account."""
 
 _OPTIONS = (
     "-T",
@@ -25,10 +42,11 @@ _WITHOUT_PROMPTS = ("-oBatchMode=yes", f"-oConnectTimeout={_CONNECT_SECONDS}")
 
 
 class Logins:
-    """Opens shells.  Logins run in parallel, except those at which ssh may prompt."""
+    """Opens shells.  A few logins run at a time, except those at which ssh may prompt."""
 
     def __init__(self) -> None:
         self._terminal = asyncio.Lock()
+        self._turns = asyncio.Semaphore(_MAX_AT_ONCE)
         self._prompted: set[str] = set()
         self._postponed: list[Callable[[], object]] = []
 
@@ -52,16 +70,18 @@ class Logins:
         return shell
 
     async def _log_in(self, name: str, arguments: list[str], is_first: bool) -> HostShell:
-        began_at = time.monotonic()
-        try:
-            return await HostShell.open(["ssh", *_WITHOUT_PROMPTS, *arguments], _LOGIN_SECONDS)
-        except ConnectionLost:
-            has_timed_out = time.monotonic() - began_at >= _CONNECT_SECONDS
-            if has_timed_out or not (_can_prompt() and (is_first or name in self._prompted)):
-                raise
+        async with self._turns:
+            began_at = time.monotonic()
+            try:
+                return await _retrying_drops(partial(_open_without_prompts, arguments))
+            except ConnectionLost as error:
+                has_timed_out = time.monotonic() - began_at >= _CONNECT_SECONDS
+                may_prompt = _can_prompt() and (is_first or name in self._prompted)
+                if not may_prompt or (has_timed_out and not _REFUSED.search(error.output)):
+                    raise
         async with self._terminal:
             try:
-                shell = await HostShell.open(["ssh", *arguments], seconds=None)
+                shell = await _retrying_drops(partial(_open_with_prompts, arguments))
             finally:
                 while self._postponed:
                     self._postponed.pop(0)()
@@ -69,8 +89,38 @@ class Logins:
         return shell
 
 
-def _can_prompt() -> bool:
+async def _retrying_drops(log_in: Callable[[], Awaitable[HostShell]]) -> HostShell:
+    for pause in _RETRY_PAUSES:
+        try:
+            return await log_in()
+        except ConnectionLost as error:
+            if _REFUSED.search(error.output) or not _DROPPED.search(error.output):
+                raise
+        await asyncio.sleep(pause * random.uniform(1, 1.5))
+    return await log_in()
+
+
+async def _open_without_prompts(arguments: list[str]) -> HostShell:
+    with askpass.environment() as variables:
+        command = ["ssh", *_WITHOUT_PROMPTS, *arguments]
+        return await HostShell.open(command, _LOGIN_SECONDS, variables)
+
+
+async def _open_with_prompts(arguments: list[str]) -> HostShell:
+    command = ["ssh", *arguments]
+    if _has_terminal():
+        return await HostShell.open(command, seconds=None, has_terminal=True)
+    with askpass.environment(os.environ.get("SSH_ASKPASS", "")) as variables:
+        return await HostShell.open(command, None, variables)
+
+
+def _has_terminal() -> bool:
     """In the background, a prompt would stop the whole run."""
     with suppress(OSError), open("/dev/tty", "rb") as terminal:
         return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
-    return "SSH_ASKPASS" in os.environ
+    return False
+
+
+def _can_prompt() -> bool:
+    may_use_askpass = os.environ.get("SSH_ASKPASS_REQUIRE") != "never"
+    return _has_terminal() or (may_use_askpass and "SSH_ASKPASS" in os.environ)
