@@ -22,7 +22,14 @@ from pyboinc.config.table import BY_NAME
 from pyboinc.errors import BackendError, ConfigurationError, PyboincError, RejectedRequest
 from pyboinc.server.clients.allocation import Allocation
 from pyboinc.server.clients.client_copy import ClientCopy
-from pyboinc.server.clients.lent_allocation import AllocationReport, LentAllocation, RunOrder, Stage
+from pyboinc.server.clients.lent_allocation import (
+    AllocationReport,
+    LentAllocation,
+    RunOrder,
+    Stage,
+    explain_cache,
+    free_abandoned_seats,
+)
 from pyboinc.server.clients.lent_hosts import NONE_USABLE, Lending, remove_directory
 from pyboinc.server.clients.logins import Logins
 from pyboinc.server.clients.project_login import ProjectLogin, UnknownServer, check_key
@@ -102,11 +109,14 @@ def command(
         raise ConfigurationError("--all-members is for a lab; leave it or --project out")
     computers = readers.computers(",".join(names)) or (None,)
     if remove:
+        if not uses_ssh:
+            free_abandoned_seats()
         return asyncio.run(_remove(computers))
     login = _project_login(project) if project else _lab_login(all_members)
     mirror = debian_mirror or config.load(Path.cwd()).debian_mirror
     lending = Lending(login, cores, mirror, _say)
     if not uses_ssh and (allocation := Allocation.current()):
+        free_abandoned_seats()  # a run with --slurm does that for its allocations
         return asyncio.run(_lend_allocation(allocation, lending, lambda _: None))
     return asyncio.run(_lend(lending, computers))
 
@@ -133,18 +143,30 @@ def _work_for_run(path: Path) -> None:
             host, port = login.address
             raise BackendError(
                 f"it cannot reach the login node at {host}, port {port}; give the address that "
-                "nodes know as PYBOINC_SLURM_ADDRESS, or ask whether a firewall is in the way"
+                "nodes know, and a port that no firewall blocks, as --slurm-address ADDRESS:PORT"
             ) from None
         allocation = Allocation.current()
-        client = ClientCopy.load(Path(order.client))
+        assert allocation is not None
+        allocation = allocation.with_site_variables(_take_environment(path), order.environment)
+        try:
+            client = ClientCopy.load(Path(order.client))
+        except OSError as error:
+            raise BackendError(explain_cache(error)) from None
     except (PyboincError, OSError) as error:
         report(AllocationReport(Stage.FAILED, os.uname().nodename, cause=str(error)))
         raise
-    assert allocation is not None
     lending = Lending(
         login, order.max_cores, "", _say, start_script=order.start_script, client=client
     )
     asyncio.run(_lend_allocation(allocation, lending, report))
+
+
+def _take_environment(order: Path) -> dict[str, str]:
+    """Return the variables that the batch script has saved, before the user's were restored."""
+    path = order.with_name(f"{os.environ['SLURM_JOB_ID']}.environ")
+    entries = os.fsdecode(path.read_bytes()).split("\0")
+    path.unlink()
+    return dict(entry.split("=", 1) for entry in entries if "=" in entry)
 
 
 async def _lend_allocation(

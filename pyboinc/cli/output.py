@@ -16,6 +16,7 @@ from typing import NamedTuple
 import click
 
 from pyboinc.backends.lab import LabBackend
+from pyboinc.backends.ssh.batch_reader import BatchReader
 from pyboinc.cli.common.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.common.stored_batch import StoredBatch, open_to_read
 from pyboinc.jobs.backend_api import WITHDRAWN, Attempt, Failure
@@ -113,7 +114,7 @@ def _read_job(job: str, directory: Path) -> _JobView:
             attempts=attempts,
             fraction=max((status.fraction for status in statuses), default=0.0),
             backend=batch.record.backend,
-            is_held_by_lab=has_ended and isinstance(batch.backend, LabBackend),
+            is_held_by_lab=has_ended and isinstance(batch.backend, LabBackend | BatchReader),
         )
 
 

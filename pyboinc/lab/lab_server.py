@@ -148,11 +148,11 @@ class Lab:
         page = StatusPage(self.keys, self.batches, administration, hosting, urlsplit(self.url).path)
         project_routes = ProjectRoutes(hosting, self.batches, self.scheduler, urls, page.viewer)
         add_package_command = shell_quote("pyboinc", "lab", "add-packages", path)
-        self._packages = ProgramPackages(
+        self.packages = ProgramPackages(
             path, self.project, add_package_command, options.conda_channel
         )
         api = MasterApi(
-            self.keys, self.project, self.batches, self._packages, transfers, wrong_passwords
+            self.keys, self.project, self.batches, self.packages, transfers, wrong_passwords
         )
         manager_routes = ManagerRoutes(
             self.project,
@@ -212,7 +212,7 @@ class Lab:
             if warning := self._address_watch.news():
                 say(f"pyboinc: {warning}")
             await self.batches.poll()
-            await self._packages.serve_new_platforms(self.batches.open_batches())
+            await self.packages.serve_new_platforms(self.batches.open_batches())
             await self.project.run(self._monitor.review)
             await self.project.run(self.scheduler.review)
             try:

@@ -22,17 +22,19 @@ from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
 
+from pyboinc.backends.ssh.batch_reader import lab_of
 from pyboinc.backends.ssh.lab_process import LabEvent, LabOrder, LabWish
-from pyboinc.errors import BackendError, ConfigurationError, PyboincError
+from pyboinc.errors import BackendError, ConfigurationError, DirectoryBusy, PyboincError
 from pyboinc.jobs.jobdir import locks
 from pyboinc.jobs.jobdir.paths import JobPaths, PrivateLabPaths
 from pyboinc.lab import absent_batches
 from pyboinc.lab.lab_server import Lab, LabOptions, archive_public_key
-from pyboinc.lab.packages.software import APP
+from pyboinc.lab.packages.software import APP, BatchCatalogue
 from pyboinc.lab.packages.version_builder import VersionBuilder
 from pyboinc.lab.slurm_allocations import Allocations, Workload
+from pyboinc.lab.transfer_size import HostCache, describe_transfer
 from pyboinc.server.clients import shared_disk, slurm
-from pyboinc.server.clients.client_copy import path_of_copy
+from pyboinc.server.clients.client_copy import ClientCopy, path_of_copy
 from pyboinc.server.clients.lent_allocation import RunOrder
 from pyboinc.server.clients.lent_hosts import (
     NONE_USABLE,
@@ -42,11 +44,12 @@ from pyboinc.server.clients.lent_hosts import (
     LentHost,
 )
 from pyboinc.server.clients.project_login import ProjectLogin
+from pyboinc.server.clients.seats import Seat, unpack_for_seats
 from pyboinc.server.scheduler.accounts_and_hosts import Host
 from pyboinc.shipping.app_versions.runtimes import MIRROR_VARIABLE, PYTHON_VERSION
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.filesystem.user_cache import user_cache
-from pyboinc.utils.messages.formatting import shorten_list
+from pyboinc.utils.messages.formatting import pluralize, shorten_list
 from pyboinc.utils.messages.log import log
 
 _URL = "http://pyboinc.invalid/"
@@ -95,9 +98,10 @@ def _address_for(order: LabOrder) -> str | None:
     """Return where the lab listens, if not on loopback."""
     if not order.slurm:
         return None
-    name = order.slurm_address or slurm.address_for_nodes()
+    name, _, port = (order.slurm_address or "").partition(":")
+    name = name or slurm.address_for_nodes()
     try:
-        return f"{socket.gethostbyname(name)}:0"
+        return f"{socket.gethostbyname(name)}:{port or 0}"
     except OSError as error:
         raise ConfigurationError(
             f"the address {name} is unknown ({error.strerror}); give the one under which nodes "
@@ -105,11 +109,36 @@ def _address_for(order: LabOrder) -> str | None:
         ) from None
 
 
+def _open_lab(path: Path, order: LabOrder) -> Lab:
+    address = _address_for(order)
+    try:
+        return Lab(path, LabOptions(address, public_url=_URL))
+    except BackendError as error:
+        if not (order.slurm_address and isinstance(error.__cause__, OSError)):
+            raise
+        raise ConfigurationError(
+            f"this run cannot listen at {address} ({error.__cause__.strerror}); give another "
+            "--slurm-address"
+        ) from None
+
+
+def _lock_job_directory(path: Path) -> None:
+    """Wait for an earlier run's lab, which may still be stopping."""
+    disk.make_private_directory(path.parent)
+    while locks.try_lock_exclusive(path) is None:
+        computer = locks.other_computer_with(path)
+        time.sleep(_HANDOVER_SECONDS if computer else _POLL_SECONDS)
+        if computer and locks.other_computer_with(path):
+            raise DirectoryBusy(
+                f"a run on {computer} still has this batch's server; end that, or continue there"
+            )
+
+
 def choose_directory(paths: PrivateLabPaths, may_move: bool) -> Path:
     """Lock a lab's directory for as long as this process lives; prefer the one with the batch."""
     labs = user_cache() / "labs"
     disk.make_private_directory(labs)
-    earlier = [labs / name.partition("+")[0] for name in disk.listing_if_any(paths.batches)]
+    earlier = list(map(lab_of, disk.listing_if_any(paths.batches)))
     others = (labs / f"python{PYTHON_VERSION}-{number}" for number in count(1))
     choice = earlier[0] if earlier else next(others)
     deadline = time.monotonic() + _HANDOVER_SECONDS
@@ -150,12 +179,15 @@ class PrivateLab:
         self._order = order
         self._parent = parent
         self._paths = JobPaths(Path(order.directory)).private_lab
-        locks.wait_for_lock(self._paths.lock)  # an earlier run's lab may still be stopping
+        _lock_job_directory(self._paths.lock)
         disk.remove(self._paths.access)
         self._path = choose_directory(self._paths, may_move=order.has_hosts)
         disk.remove(self._path / "address")  # any port will do
-        self._lab = Lab(self._path, LabOptions(_address_for(order), public_url=_URL))
+        self._lab = _open_lab(self._path, order)
         link_batch(self._path, self._lab.project.name, self._paths, token)
+        self._lab.packages.describe_transfer = self._describe_transfer
+        self._list_caches: Callable[[], list[HostCache]] = list
+        self._announced_files: set[str] = set()
         self._building = asyncio.Lock()
         self._unanswered: list[LabWish] = []
         self._fulfilled = {LabWish.SERVE}
@@ -251,7 +283,13 @@ class PrivateLab:
         if self._order.in_place is not False:
             lending.start_script = str(self._write_start_script())
         lending.may_start.clear()
+        lending.names_each_host = len(self._order.computers) == 1
         async with lending.of(self._order.computers, says_goodbye=lambda: False) as hosts:
+            self._list_caches = lambda: [
+                HostCache(host.name, host.platform, host.downloads)
+                for host in hosts
+                if host.platform and not host.task.done()
+            ]
             if lending.start_script:
                 await self._serve_until(
                     lambda: all(host.obstacle is not None or host.task.done() for host in hosts)
@@ -260,7 +298,7 @@ class PrivateLab:
             self._fulfilled.add(LabWish.CHECK)
             if await self._serve_until(lambda: bool(self._unanswered)):
                 lending.may_start.set()
-                await self._supervise(hosts)
+                await self._supervise(lending, hosts)
 
     async def _decide_on_place(self, lending: Lending, hosts: Sequence[LentHost]) -> None:
         asked = [host for host in hosts if host.obstacle is not None]
@@ -279,7 +317,7 @@ class PrivateLab:
             log.info("%s", text)
         return None
 
-    async def _supervise(self, hosts: Sequence[LentHost]) -> None:
+    async def _supervise(self, lending: Lending, hosts: Sequence[LentHost]) -> None:
         deadline = math.inf
 
         def have_started() -> bool:
@@ -291,6 +329,11 @@ class PrivateLab:
             return working == usable or time.monotonic() > deadline
 
         if await self._serve_until(have_started):
+            if not lending.names_each_host:
+                working = [host for host in _usable_among(hosts) if host.has_worked]
+                names = shorten_list([host.name for host in working])
+                cores = pluralize(sum(host.cores for host in working), "core")
+                lending.show(f"{names}: working, with {cores}")
             expected = {host.own_name for host in _usable_among(hosts) if not host.has_worked}
             await self._lab.project.run(self._dismiss_others, expected)
             self._fulfilled.add(LabWish.LEND)
@@ -314,11 +357,17 @@ class PrivateLab:
         machine = os.uname().machine
         if order.in_place is False:
             await self._build_for(lending, PLATFORMS[machine])
+            files = Seat.downloads(lending.project.directory)
+            self._list_caches = lambda: [HostCache("the cluster", PLATFORMS[machine], files)]
         else:
             await self._run_in_place()
         client = await asyncio.to_thread(path_of_copy, machine, order.debian_mirror)
+        # Now, or many allocations would do it at once.
+        await asyncio.to_thread(unpack_for_seats, ClientCopy.load(client))
         start_script = "" if order.in_place is False else str(script)
-        for_nodes = RunOrder(list(lending.project), str(client), start_script, order.max_cores)
+        for_nodes = RunOrder(
+            list(lending.project), str(client), start_script, order.max_cores, dict(os.environ)
+        )
         allocations = await asyncio.to_thread(
             Allocations, self._paths, order.slurm, for_nodes, script, _report
         )
@@ -346,6 +395,15 @@ class PrivateLab:
         return Workload(unfinished * is_wanted, sum(each.done + each.failed for each in counts))
 
     # What both have in common.
+
+    def _describe_transfer(self, catalogue: BatchCatalogue, digest: str) -> str:
+        hosts = [
+            host._replace(files={*host.files, *self._announced_files})
+            for host in self._list_caches()
+        ]
+        for host in hosts:
+            self._announced_files.update(catalogue.software_sizes(digest, host.platform))
+        return describe_transfer(catalogue, digest, hosts)
 
     def _dismiss(self, has_left: Callable[[Host], bool]) -> None:
         for host in filter(has_left, self._lab.project.computers.all()):
@@ -376,7 +434,7 @@ class PrivateLab:
                 platform
             ):
                 raise ConfigurationError(f"{error}; set {MIRROR_VARIABLE} to a mirror")
-            lending.show(f"packing Python {PYTHON_VERSION} for your computers")
+            log.info("packing Python %s", PYTHON_VERSION)
             await asyncio.to_thread(builder.build, sorted({platform, *builder.descriptions()}))
             await self._lab.project.run(self._lab.project.software.refresh)
 

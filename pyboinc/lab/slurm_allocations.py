@@ -1,31 +1,59 @@
 """Keeps Slurm allocations working for a private lab, for as long as that has jobs.
 
 A *round* is one call of ``sbatch``.  The next begins when all its allocations have ended and jobs
-remain, but only if it has made progress and none has failed.  So nothing is used up in a loop.
+remain, but only if it has made progress, or if only a few allocations have failed.  So nothing is
+used up in a loop.
+
+Any command may fail, and may have taken effect all the same.  So a run's allocations are recognized
+by their script, whose name is random.
 """
 
 from __future__ import annotations
 
 import json
+import os
+import secrets
 import shlex
+import sys
 import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.errors import BackendError, PyboincError
+from pyboinc.errors import BackendError, ConfigurationError
 from pyboinc.jobs.jobdir.paths import PrivateLabPaths
 from pyboinc.server.clients import slurm
 from pyboinc.server.clients.lent_allocation import AllocationReport, RunOrder, Stage
-from pyboinc.server.clients.seats import checkpoint_marks
+from pyboinc.server.clients.seats import Seat, checkpoint_marks
+from pyboinc.server.clients.shared_disk import job_directory_of
 from pyboinc.server.clients.slurm import SlurmEntry
 from pyboinc.utils.filesystem import disk
-from pyboinc.utils.messages.formatting import pluralize, printable_line
+from pyboinc.utils.messages.formatting import excerpt_line, pluralize, printable_line
+from pyboinc.utils.messages.log import log
 
-_MIN_QUERY_SECONDS = 2.0
-_MAX_QUERY_SECONDS = 30.0  # administrators ask that squeue is not called more often for long
+_PAUSES = 3.0, 15.0, 60.0
+"""The seconds before each query after a change; the last repeats.  See PERFORMANCE in squeue(1)."""
+
+_MAX_FAILURES = 3
+_MAX_REFUSALS = 3
+_MAX_REFUSALS_OF_PROVEN_OPTIONS = 10
+
 _NO_REASON = "None"  # Slurm has not looked at the allocation yet
+
+_NODE_FAILURES = "FAILED", "BOOT_FAIL", "NODE_FAIL"
+_INTERRUPTIONS = "BOOT_FAIL", "NODE_FAIL", "OUT_OF_MEMORY", "PREEMPTED"
+
+_HAVE_FAILED = (
+    "several allocations have failed before one has finished a job, so no more are submitted; see "
+    "the lines above"
+)
+
+_SCRIPT = """\
+#!/bin/sh
+env -0 > {directory}/"$SLURM_JOB_ID".environ
+exec {command}
+"""
 
 
 class Workload(NamedTuple):
@@ -69,18 +97,27 @@ class Allocations:
     ) -> None:
         self._paths = paths
         self._directory = paths.slurm
-        self._script = paths.slurm / "host.sh"
+        self._script = paths.slurm / f"host-{secrets.token_hex(4)}.sh"
+        self._job_directory = job_directory_of(str(start_script))
         self._options = options
         self._show = show
         self._shown: set[str] = set()
-        self._submission = ""
+        self._entries: dict[str, SlurmEntry] = {}  # of this round
+        self._missing: set[str] = set()  # from the last answer
         self._earlier: set[str] = set()  # the allocations of earlier rounds
-        self._entries: dict[str, SlurmEntry] = {}
-        self._submitted_at = self._next_query_at = 0.0
+        self._refusals: list[str] = []  # the errors of sbatch since it last worked
+        self._is_in_doubt = False  # whether the last of those has submitted something
+        self._may_have_strays = False
+        self._query_count = self._failed_queries = self._ended_count = 0
+        self._next_query_at = 0.0
         self._finished_before = 0
         self._checkpoints = self._saved_in_place()
         self._has_worked = False
-        self.cancel()  # those of a run that was killed
+        self._failure_count = 0  # since the last progress
+        self._bad_nodes: set[str] = set()
+        self._other_holders = Seat.holders()
+        if self._other_holders or any(self._directory.glob("host*.sh")):
+            self._query(())  # for what a killed run has left
         self.keeping = {each.seat for each in self._read_reports().values() if each.checkpoints}
         """The seats in which earlier runs have left jobs that will resume there."""
         disk.remove_tree(self._directory)
@@ -88,20 +125,31 @@ class Allocations:
         order_file = self._directory / "order"
         disk.publish(order_file, json.dumps(order).encode(), private=True)
         command = ["/bin/sh", str(start_script), "-m", "pyboinc", "host", "--for-run"]
-        text = f"#!/bin/sh\nexec {shlex.join([*command, str(order_file)])}\n"
-        disk.publish(self._script, text.encode())
-
-    def _own_entries(self) -> list[SlurmEntry]:
-        return [each for each in slurm.list_allocations() if each.script == str(self._script)]
+        text = _SCRIPT.format(
+            directory=shlex.quote(str(self._directory)),
+            command=shlex.join([*command, str(order_file)]),
+        )
+        disk.publish(self._script, os.fsencode(text))
 
     def cancel(self) -> None:
-        try:
-            submissions = {self._submission} - {""}
-            entries = [] if submissions else self._own_entries()
-            submissions |= {each.submission for each in entries if not each.has_ended}
-            slurm.cancel(sorted(submissions))
-        except BackendError as error:
-            self._show(f"allocations are not cancelled, but end by themselves: {error}", True)
+        """Cancel the allocations, and wait for a controller that is away for a minute."""
+        for pause in (0.0, *_PAUSES):
+            time.sleep(pause)
+            try:
+                entries = [
+                    *self._entries.values(),
+                    *(self._list() if self._may_have_strays else ()),
+                ]
+                slurm.cancel(sorted({each.submission for each in entries if not each.has_ended}))
+            except BackendError as error:
+                log.info("%s", error)
+            else:
+                disk.remove(self._script)  # so the next run need not ask
+                break
+        else:
+            self._show("allocations are not cancelled, but end by themselves", True)
+        for path in (self._directory / "order", *self._directory.glob("*.environ")):
+            disk.remove(path)  # they have the user's environment
 
     def _read_reports(self) -> dict[str, AllocationReport]:
         reports = {}
@@ -119,9 +167,9 @@ class Allocations:
     def _saved_in_place(self) -> set[str]:
         """Return marks of the calls' checkpoints, and of results that no client has reported."""
         marks = checkpoint_marks(self._paths.checkpoints.glob("*/*/*"))
-        for log in self._paths.call_logs.glob("*.[0-9]*"):
+        for path in self._paths.call_logs.glob("*.[0-9]*"):
             with suppress(OSError):  # its job has just ended
-                marks |= {f"{log.name} {size}"} if (size := log.stat().st_size) else set()
+                marks |= {f"{path.name} {size}"} if (size := path.stat().st_size) else set()
         return marks
 
     def review(self, workload: Workload) -> set[str]:
@@ -129,53 +177,124 @@ class Allocations:
 
         Return the seats whose allocations have ended without a goodbye.
         """
-        if not self._submission:
+        if not (self._entries or self._is_in_doubt):
             if workload.unfinished:
                 self._submit(workload)
             return set()
         earlier = self._reports()  # so that Slurm's answer is the newer one
-        is_fresh = self._query()
-        reports = self._reports()
-        self._show_news(reports)
-        if not is_fresh:
+        self._show_news(earlier)
+        if not (self._is_query_due(earlier) and self._query(earlier)):
             return set()
-        killed = self._note_silent_ends(reports, earlier)
+        if self._is_in_doubt:
+            self._settle_doubt()
+        if not self._entries:
+            return set()
+        reports = self._reports()
         failures = self._failures(reports)
-        for failure in failures:
-            self._show_once(failure, is_trouble=True)
+        killed = self._note_silent_ends(reports, earlier)
+        self._show_news(reports)
+        for node, cause in list(failures.values())[:_MAX_FAILURES]:
+            self._show_once(f"{node}: not used: {cause}", is_trouble=True, topic=node)
         states = {entry.state for entry in self._entries.values() if not entry.has_ended}
-        is_hopeless = not self._has_worked and "RUNNING" not in states
-        if failures and workload.unfinished and (is_hopeless or not states):
-            raise BackendError("Slurm's allocations have failed, so no more are submitted")
+        nodes = {node for node, _ in failures.values()}
+        # One bad node can use up many allocations, so those in the queue get their turn.
+        is_hopeless = len(nodes) >= _MAX_FAILURES and not (self._has_worked or "RUNNING" in states)
+        if is_hopeless and workload.unfinished:
+            raise BackendError(_HAVE_FAILED)
         if not states:
-            self._end_round(reports, workload)
+            self._end_round(reports, workload, len(failures))
         return killed
 
     def _submit(self, workload: Workload) -> None:
-        self._submission = slurm.submit(self._script, self._options)
-        self._submitted_at = time.monotonic()
-        self._next_query_at = self._submitted_at + _MIN_QUERY_SECONDS
         self._finished_before = workload.finished
-        self._entries = {}
-        again = ", since the earlier allocations have ended" if self._earlier else ""
-        self._show(f"submitted to Slurm as {self._submission}{again}", False)
-
-    def _query(self) -> bool:
-        now = time.monotonic()
-        if now < self._next_query_at:
-            return False
-        pause = min(max((now - self._submitted_at) / 10, _MIN_QUERY_SECONDS), _MAX_QUERY_SECONDS)
-        self._next_query_at = now + pause
+        nodes = ",".join(sorted(self._bad_nodes))
+        exclusion = shlex.quote(f"--exclude={nodes}") + " " if nodes else ""
         try:
-            listed = [
-                each for each in slurm.list_allocations() if each.submission == self._submission
-            ]
-        except PyboincError as error:  # a busy controller often times out
-            self._show_once(f"{error}; trying again", is_trouble=True)
+            number = slurm.submit(self._script, exclusion + self._options)
+        except BackendError as error:
+            log.info("%s", error)
+            self._refusals.append(str(error))
+            self._is_in_doubt = self._may_have_strays = True
+            self._bad_nodes.clear()  # they may be the only ones that fit
+        else:
+            entry = SlurmEntry(number, number, number, "PENDING", "", _NO_REASON, str(self._script))
+            self._entries = {number: entry}
+            self._note_submission()
+        if len(self._refusals) < _MAX_REFUSALS or not self._earlier:
+            self._query_soon()
+
+    def _note_submission(self) -> None:
+        self._refusals.clear()
+        numbers = ", ".join(sorted({entry.submission for entry in self._entries.values()}))
+        again = ", since the earlier allocations have ended" if self._earlier else ""
+        text = f"submitted to Slurm as {numbers}{again}"
+        log.info("%s", text)
+        self._show_once(text, topic=f"submitted{again}")
+
+    def _settle_doubt(self) -> None:
+        """The controller has answered after an error of sbatch, which is then tried again."""
+        self._is_in_doubt = False
+        if self._entries:
+            self._note_submission()
+        elif len(self._refusals) >= (
+            _MAX_REFUSALS_OF_PROVEN_OPTIONS if self._earlier else _MAX_REFUSALS
+        ):
+            raise ConfigurationError(
+                f"{self._refusals[-1]}; check the options of --slurm: {self._options}"
+            )
+        elif len(self._refusals) >= _MAX_REFUSALS:
+            self._show_once(f"{self._refusals[-1]}; trying again", is_trouble=True)
+
+    def _query_soon(self) -> None:
+        self._query_count = 0
+        self._next_query_at = time.monotonic() + _PAUSES[0]
+
+    def _is_query_due(self, reports: Mapping[str, AllocationReport]) -> bool:
+        ended_count = sum(report.has_ended for report in reports.values())
+        if len(reports) == ended_count > self._ended_count:  # the last at work has just ended
+            self._query_soon()
+        self._ended_count = ended_count
+        return time.monotonic() >= self._next_query_at
+
+    def _list(self) -> list[SlurmEntry]:
+        """Return this round's allocations, and clear up after the earlier runs'."""
+        listed = slurm.list_allocations()
+        live = [each for each in listed if not each.has_ended]
+        ended = self._other_holders - {each.id for each in live}
+        Seat.free(ended)
+        self._other_holders -= ended
+        submissions = {each.submission for each in self._entries.values()}
+
+        def is_own(entry: SlurmEntry) -> bool:
+            return entry.script == str(self._script) or entry.submission in submissions
+
+        here = (each for each in live if Path(each.script).parent == self._directory)
+        slurm.cancel(sorted({each.submission for each in here if not is_own(each)}))
+        return [each for each in listed if is_own(each) and each.id not in self._earlier]
+
+    def _query(self, reported: Collection[str]) -> bool:
+        """Update the entries, which include the *reported* ones; return whether Slurm answered."""
+        try:
+            listed = {each.id: each for each in self._list()}
+        except BackendError as error:  # a busy controller often times out
+            log.info("%s", error)
+            self._failed_queries += 1
+            if self._failed_queries >= len(_PAUSES) and not self._has_worked:
+                self._show_once(f"{error}; trying again every minute", True, topic="query")
             return False
-        # Slurm forgets an allocation a few minutes after its end.
-        forgotten = {n: each for n, each in self._entries.items() if each.has_ended}
-        self._entries = forgotten | {each.id: each for each in listed}
+        finally:
+            self._query_count += 1
+            pause = _PAUSES[min(self._query_count, len(_PAUSES) - 1)]
+            self._next_query_at = time.monotonic() + pause
+        self._failed_queries = 0
+        unlisted = {n: SlurmEntry(n, n, n, "RUNNING", "", "", "") for n in reported}
+        self._entries = unlisted | self._entries | listed
+        missing = {n for n, each in self._entries.items() if not (n in listed or each.has_ended)}
+        for number in missing & self._missing:  # one empty answer must not end a round
+            self._entries[number] = self._entries[number]._replace(state=slurm.FORGOTTEN)
+        if missing - self._missing:
+            self._query_soon()
+        self._missing = missing
         return True
 
     def _show_once(self, text: str, is_trouble: bool = False, topic: str = "") -> None:
@@ -186,8 +305,8 @@ class Allocations:
     def _show_news(self, reports: Mapping[str, AllocationReport]) -> None:
         for entry in self._entries.values():
             if entry.state == "PENDING" and entry.reason != _NO_REASON:
-                topic = f"{entry.submission} {entry.reason}"
-                self._show_once(f"Slurm: {entry.name} is pending ({entry.reason})", topic=topic)
+                text = f"Slurm: {entry.name} is pending ({entry.reason})"
+                self._show_once(text, topic=f"pending {entry.reason}")
         for report in reports.values():
             if report.stage == Stage.WORKING and not self._has_worked:
                 self._has_worked = True
@@ -205,31 +324,65 @@ class Allocations:
                 reports[allocation] = ended = report._replace(stage=Stage.STOPPED)
                 disk.publish(self._directory / f"{allocation}.json", json.dumps(ended).encode())
                 seats.add(report.seat)
+                Seat.free([allocation] if entry.has_ended else [])
         return seats - {each.seat for each in reports.values() if not each.has_ended}
 
-    def _failures(self, reports: Mapping[str, AllocationReport]) -> list[str]:
-        failed = (each for each in reports.values() if each.stage == Stage.FAILED)
-        failures = [f"{report.node}: not used: {report.cause}" for report in failed]
-        for entry in self._entries.values():
-            if entry.state == "FAILED" and entry.id not in reports:
-                log = self._directory / f"{entry.id}.log"
-                cause = (
-                    f"your Python did not start there; see {log}"
-                    if log.exists()
-                    else "it wrote no log, so it may lack the job directory; work on a disk that "
-                    "the nodes share"
-                )
-                failures.append(f"{entry.node}: not used: {cause}")
+    def _failures(self, reports: Mapping[str, AllocationReport]) -> dict[str, tuple[str, str]]:
+        """Return the node and the cause of each allocation that has failed."""
+        failures = {}
+        for number, entry in self._entries.items():
+            report = reports.get(number)
+            if report is not None and report.stage == Stage.FAILED:
+                failures[number] = report.node, report.cause
+            elif entry.state == "FAILED" or (entry.state == slurm.FORGOTTEN and not reports):
+                node = entry.node or f"allocation {entry.name}"
+                failures[number] = node, self._explain_log(number, has_started=report is not None)
         return failures
 
-    def _end_round(self, reports: Mapping[str, AllocationReport], workload: Workload) -> None:
+    def _explain_log(self, allocation: str, has_started: bool) -> str:
+        path = self._directory / f"{allocation}.log"
+        try:
+            lines = path.read_text(errors="replace").strip().splitlines()
+        except OSError:
+            lines = None
+        if lines is None and not has_started:
+            return (
+                f"it wrote no log, so it may lack the job directory {self._job_directory}; work on "
+                "a disk that the nodes share"
+            )
+        if has_started or not lines:
+            return f"its allocation has failed; see {path}"
+        return (
+            f"your Python, {_describe_python()}, does not start there ({excerpt_line(lines[-1])}); "
+            "use one that is on a disk which the nodes share, with its packages"
+        )
+
+    def _end_round(
+        self, reports: Mapping[str, AllocationReport], workload: Workload, failure_count: int
+    ) -> None:
         checkpoints = self._saved_in_place().union(*(each.checkpoints for each in reports.values()))
         has_progressed = (
             workload.finished > self._finished_before or checkpoints - self._checkpoints
         )
         self._checkpoints |= checkpoints
-        if workload.unfinished and not has_progressed:
-            states = {entry.state for entry in self._entries.values()}
-            raise BackendError(explain_no_progress(reports.values(), states))
-        self._earlier.update(reports)
-        self._submission = ""
+        entries = self._entries.values()
+        self._bad_nodes |= {each.node for each in entries if each.state in _NODE_FAILURES} - {""}
+        if has_progressed or not workload.unfinished:
+            self._failure_count = 0
+        else:
+            interrupted = sum(each.state in _INTERRUPTIONS for each in entries)
+            # Once one has worked, the failures of a round count as one.
+            self._failure_count += 1 if self._has_worked else failure_count + interrupted
+            if failure_count and self._failure_count >= _MAX_FAILURES:
+                raise BackendError(_HAVE_FAILED)
+            if self._failure_count >= _MAX_FAILURES or not (failure_count or interrupted):
+                states = {each.state for each in entries}
+                raise BackendError(explain_no_progress(reports.values(), states))
+        self._earlier.update(reports, self._entries)
+        self._entries = {}
+
+
+def _describe_python() -> str:
+    """A virtual environment's Python links to an interpreter that may be on another disk."""
+    target = os.path.realpath(sys.executable)
+    return sys.executable if target == sys.executable else f"{sys.executable} -> {target}"

@@ -17,6 +17,9 @@ TEMPORARY_VARIABLE = "PYBOINC_SLOT_HOST_TMPDIR"
 END_VARIABLE = "PYBOINC_SLOT_END"
 """Has the time at which the host stops, in seconds since the epoch, if that is known."""
 
+SITE_VARIABLE = "PYBOINC_SLOT_SITE"
+"""Has the variables that the site has set for the allocation, as a shell's assignments."""
+
 _PREFIXES = ("SLURM_", "SLURMD_", "PYBOINC_SLOT")
 _NAMES = frozenset(
     {

@@ -77,7 +77,7 @@ def test_calls_survive_a_cancelled_allocation_and_a_time_limit(
             "local/study",
             "-c 1",
             "localhost: not used: it wrote no log, so it may lack the job dir",
-            1,
+            3,
         ),
     ],
 )

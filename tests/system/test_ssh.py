@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import sys
 from collections.abc import Iterator
@@ -106,8 +107,11 @@ def test_script_survives_a_cut_connection_a_killed_client_and_its_own_kill(tmp_p
     assert "unknown: not used: " in killed.stderr, killed
     assert "ws1: working, with 1 core" in killed.stderr and "ws1: working again" in killed.stderr
     until(lambda: not host.processes())
+    keys = workdir / ".pyboinc/ssh"
+    keys_changed_at = keys.stat().st_mtime_ns
     status = workdir.run("status", environ=environ, command=PYBOINC)
-    assert "--ssh ws1,unknown --ssh-cores 1" in status.stdout, status
+    assert "--ssh ws1,unknown --ssh-cores 1" in status.stdout and not status.stderr, status
+    assert keys.stat().st_mtime_ns == keys_changed_at, "no server has started"
     assert "1 running" not in status.stdout
 
     for number in 1, 2:
@@ -115,6 +119,8 @@ def test_script_survives_a_cut_connection_a_killed_client_and_its_own_kill(tmp_p
     last = workdir.run(environ=environ | {"PYBOINC_SSH": "ws1"}, command=STUDY)
     lines = [f"{number} {HOST_NAME} 19" for number in range(3)]
     assert (last.code, last.stdout.splitlines()) == (0, lines), last
+    assert "putting about" in killed.stderr and "putting about" not in last.stderr
+    assert not re.search(r"\blab\b|boinccmd", killed.stderr + last.stderr)
     assert "copying" not in last.stderr and started(host).count("0") == 1
     assert account.read_text() != first_account, "each run has its own key, in the same directory"
     assert "signing key" not in client_log(host).lower()
@@ -123,6 +129,18 @@ def test_script_survives_a_cut_connection_a_killed_client_and_its_own_kill(tmp_p
 
     removal = workdir.run("host", "--remove", "--ssh", "ws1", environ=environ, command=PYBOINC)
     assert removal.code == 0 and not host.place.exists(), removal
+
+
+@pytest.mark.parametrize("askpass", [{}, {"SSH_ASKPASS": "/bin/false"}])
+def test_jump_host_gets_no_password_that_was_not_typed(tmp_path, askpass):
+    gateway = SshHost(tmp_path / "gateway")
+    gateway.allow_logins(False)  # so sshd asks for a password
+    workdir = Workdir(tmp_path / "study")
+    environ = {"PATH": f"{gateway.bin}:{os.environ['PATH']}", **askpass}
+    with gateway.running():
+        run = workdir.run("host", "--remove", "--ssh", "behind", environ=environ, command=PYBOINC)
+    assert run.code == 1 and "asks a question, such as for a password" in run.stderr, run
+    assert "Connection from" in gateway.log() and "Failed password" not in gateway.log()
 
 
 def test_lent_computer_works_for_a_lab_and_says_goodbye(tmp_path, host, environ):

@@ -228,6 +228,7 @@ class LabBackend(Backend):
             takes_samples,
             takes_extras,
             self._sends_environment and bool(reply.get("takes_environment")),
+            self._client.tell_user,
         )
         self._packages = sender if reply.get("takes_packages") else None
         if reply.get("note") and self._session_id is None:
@@ -250,7 +251,7 @@ class LabBackend(Backend):
 
         Those are the *settled* jobs: the master has their outcomes, although the lab has lost them.
         """
-        say(f"pyboinc: {lost.describe()}")
+        self._show_note(lost.describe())
         archives = self._directory.run_record.replacement_archives()
         self._upload_replacements(archives)
         settled = lost.settled(0, self._calls_at_lab)

@@ -111,6 +111,9 @@ class LabApiClient:
     def _locate(self) -> JoinedLab:
         return self._lab
 
+    def tell_user(self, text: str) -> None:
+        say(f"pyboinc: {text}")
+
     def _send(self, path: str, fields: Mapping[str, Any], data: RequestData = b"") -> _Exchange:
         self._lab = lab = self._locate()
         headers = {"Authorization": f"Bearer {lab.key}", "PyBOINC-Master": self._program_id}
@@ -200,7 +203,7 @@ class LabApiClient:
         # of the outage until the next response.
         if self._reported_outage and not message.fields.get("expired"):
             self._reported_outage = None
-            say("pyboinc: the lab answers again")
+            self.tell_user("the lab answers again")
         if status != HTTPStatus.OK:
             raise _ERROR_CLASSES.get(str(message.fields.get("kind")), BackendError)(explanation)
         return message
@@ -208,7 +211,7 @@ class LabApiClient:
     def _report_outage(self, error: LabUnreachable) -> None:
         if self._reported_outage not in (type(error), LabPaused):
             self._reported_outage = type(error)
-            say(f"pyboinc: {error.waiting_note}")
+            self.tell_user(error.waiting_note)
 
 
 class _Exchange:

@@ -73,7 +73,9 @@ class PackageSender:
         takes_samples: bool,
         takes_extras: bool = True,
         sends_environment: bool = False,
+        tell_user: Callable[[str], None] = lambda text: say(f"pyboinc: {text}"),
     ) -> None:
+        self._tell_user = tell_user
         self._post = post
         self._platforms = platforms
         self._takes_samples = takes_samples
@@ -271,7 +273,7 @@ class PackageSender:
     def _say_once(self, text: str) -> None:
         if text not in self._shown_messages:
             self._shown_messages.add(text)
-            say(f"pyboinc: {text}")
+            self._tell_user(text)
 
 
 def _open_member(name: str, file: Path | bytes) -> IO[bytes]:

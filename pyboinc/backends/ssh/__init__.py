@@ -9,22 +9,37 @@ started on first use.  Once there is work, it starts a BOINC client on each comp
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
+from typing import Any, TypeVar
 
 from pyboinc.backends.lab import LabBackend
-from pyboinc.backends.lab.api_client import LabApiClient, LabPaused, LabUnreachable
+from pyboinc.backends.lab.api_client import LabApiClient, LabPaused, LabUnreachable, Message
 from pyboinc.backends.lab.membership import JoinedLab
+from pyboinc.backends.ssh.batch_reader import BatchReader
 from pyboinc.backends.ssh.lab_process import HAS_ENDED, PrivateLabLink
+from pyboinc.backends.ssh.wording import reword
 from pyboinc.config import Settings
-from pyboinc.errors import BackendError, ConfigurationError
-from pyboinc.jobs.backend_api import Counts
+from pyboinc.errors import BackendError, ConfigurationError, PyboincError, RejectedResult
+from pyboinc.jobs.backend_api import NOTE, Backend, Counts, failure_from_bytes
 from pyboinc.jobs.backend_api.hosts import LAB, OWN_COMPUTERS, Hosts
-from pyboinc.jobs.jobdir import JobDirectory
+from pyboinc.jobs.jobdir import JobDirectory, read_outcome
 from pyboinc.shipping.validation.output_rules import load_user_rules
-from pyboinc.utils.messages.log import log
+from pyboinc.utils.messages.log import log, say
 
 _HOSTS = replace(LAB, label=OWN_COMPUTERS.label, destination=OWN_COMPUTERS.destination)
+
+_T = TypeVar("_T")
+
+
+@contextmanager
+def _rewording_errors() -> Iterator[None]:
+    try:
+        yield
+    except PyboincError as error:
+        error.args = (reword(str(error)),)
+        raise
 
 
 class SshBackend(LabBackend):
@@ -32,12 +47,18 @@ class SshBackend(LabBackend):
 
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
         self._link = PrivateLabLink(directory, settings)
+        self._settings = settings
+        self._held_errors: list[str] = []
         self._has_computers = bool(settings.ssh or settings.slurm)
         self._label = "Slurm's nodes" if settings.slurm else _HOSTS.label
         super().__init__(directory, settings)
 
     def _make_client(self, master_id: str) -> LabApiClient:
         return _PrivateLabClient(self._link, master_id)
+
+    def reader(self) -> Backend:
+        """Return the backend for a command that only reads.  It never starts a server."""
+        return self if self._link.is_served_here else BatchReader(self._directory, self._settings)
 
     def check_settings(self) -> None:
         load_user_rules(self._directory.path)  # raises if app_types.py is broken
@@ -79,6 +100,35 @@ class SshBackend(LabBackend):
         self._link.lend_computers()
         return super()._count_at_hosts(query, greeting_field, since)
 
+    def _in_session(self, action: Callable[[], _T]) -> _T:
+        with _rewording_errors():
+            return super()._in_session(action)
+
+    def _look_up(self, method: str, *arguments: Any) -> Any:
+        with _rewording_errors():
+            return super()._look_up(method, *arguments)
+
+    def _receive(self, news: Message) -> int:
+        """Hold back the errors of instances until a job fails, since a retry may deal with them."""
+        errors = news.fields.get("errors", [])
+        notes = [text for text in errors if text.startswith(f"{NOTE}: ")]
+        for text in errors:
+            if text not in notes:
+                log.info("first error of its kind, in task %s", text)
+                self._held_errors.append(text)
+        count = super()._receive(news._replace(fields=news.fields | {"errors": []}))
+        self.first_errors += map(reword, notes)
+        if self._held_errors and any(self._is_failure(name) for name, _ in news.fields["outcomes"]):
+            self.first_errors += self._held_errors
+            self._held_errors = []
+        return count
+
+    def _is_failure(self, outcome: str) -> bool:
+        with suppress(RejectedResult):  # the master reports that
+            data = outcome.endswith(".error") and read_outcome(self._directory.path, outcome)
+            return bool(data and not failure_from_bytes(data).cancelled)
+        return False
+
     def _show_note(self, text: str) -> None:
         log.info("%s", text)  # a lab's advice is about its administrator
 
@@ -111,6 +161,9 @@ class _PrivateLabClient(LabApiClient):
 
     def _locate(self) -> JoinedLab:
         return self._link.connect()
+
+    def tell_user(self, text: str) -> None:
+        say(f"pyboinc: {reword(text)}")
 
     def _report_outage(self, error: LabUnreachable) -> None:
         self._link.show_news()

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.backends.lab.membership import JoinedLab
+from pyboinc.backends.ssh.wording import reword
 from pyboinc.config import Settings
 from pyboinc.errors import BackendError
 from pyboinc.jobs.jobdir import JobDirectory, locks
@@ -159,8 +160,14 @@ class PrivateLabLink:
         return locks.lock_holder(self._paths.lock) is not None
 
     @property
+    def is_served_here(self) -> bool:
+        """Whether a lab is running on this computer.  Another's may listen only on its loopback."""
+        is_here = self.is_running and not locks.other_computer_with(self._paths.lock)
+        return is_here and self._paths.access.exists()
+
+    @property
     def has_stopped_computers(self) -> bool:
-        """Whether the lab was started only to answer a command."""
+        """Whether the lab was started only for a command, such as ``pyboinc cancel``."""
         return self._process is not None and not self._process.order.has_hosts
 
     def connect(self) -> JoinedLab:
@@ -168,8 +175,9 @@ class PrivateLabLink:
         if self._failure:
             raise BackendError(self._failure)
         if self._lab is None:
-            path = self._directory.path
-            is_others = path not in _processes and self.is_running and self._paths.access.exists()
+            is_others = self._directory.path not in _processes and self.is_served_here
+            if self._directory.read_only and not is_others:
+                raise BackendError(HAS_ENDED)
             if self._order.has_hosts or not is_others:
                 self._use(self._order)
             self._lab = JoinedLab(*json.loads(self._paths.access.read_bytes()))
@@ -239,6 +247,7 @@ class PrivateLabLink:
         """Show what the lab has reported, or raise its failure; return whether it is ready."""
         is_ready = False
         for event, text in self._process.read_events(seconds) if self._process else ():
+            text = reword(text)
             if event == LabEvent.FAILED:
                 self._failure = text
                 raise BackendError(text)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -116,7 +117,9 @@ def _environment_for(program: dict[str, str]) -> dict[str, str]:
     if temporary := os.environ.get(host_variables.TEMPORARY_VARIABLE):
         own["TMPDIR"] = temporary
     threads = variables_for(slave.pyboinc_cores())
-    return host_variables.of_user(program) | own | threads
+    assignments = shlex.split(os.environ.get(host_variables.SITE_VARIABLE, ""))
+    site = dict(assignment.split("=", 1) for assignment in assignments)
+    return host_variables.of_user(program) | site | own | threads
 
 
 class _Supervisor:
@@ -156,6 +159,11 @@ class _Supervisor:
 
     def _start_worker(self, permit: Permit, instance: str) -> subprocess.Popen[bytes]:
         launch = WorkerLaunch(*json.loads(Path(permit.launch).read_bytes()))
+        if not os.path.isdir(launch.directory):
+            sys.exit(
+                f"{os.uname().nodename} lacks the working directory {launch.directory}; work on a "
+                "disk that the hosts share"
+            )
         program = launch.environment
         environment = _environment_for(program)
         names = {*program, *environment}

@@ -28,7 +28,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
@@ -97,6 +97,8 @@ class ProgramPackages:
         self._lab = lab
         self._project = project
         self.add_command = add_command
+        self.describe_transfer: Callable[[BatchCatalogue, str], str] = lambda *_: ""
+        """Returns a note on what computers will download for an archive, before they do."""
         self._builds: dict[str, asyncio.Task[dict[str, str]]] = {}  # by Python version
         self._deferred_fetch: asyncio.Task[None] | None = None
         # After a failed fetch, by the batch's name and the archive's digest.
@@ -179,6 +181,9 @@ class ProgramPackages:
         save = partial(_save, batch, app, request.digest, platforms, programs, deferred, bundled)
         await batch.in_thread(save)
         self._reported.pop(batch, None)  # this may be another master
+        catalogue = await batch.in_thread(_open_catalogue, batch)
+        if transfer := await asyncio.to_thread(self.describe_transfer, catalogue, request.digest):
+            notes.append(transfer)
         notes = _log_notes(batch, notes + notes_about(request.description, platforms, hosts))
         return {"notes": notes + self._report_old_systems(batch, hosts)}
 

@@ -292,6 +292,19 @@ class BatchCatalogue(Catalogue):
         sizes = {wheel_name(wheel): size for wheel, size, _ in wheels}
         return {name: size + self._software.contents_of(name).size for name, size in sizes.items()}
 
+    def software_sizes(self, digest: str, platform: str) -> dict[str, int]:
+        """Return what each file of Python and of the packages takes on a host, once unpacked."""
+        sizes = self.package_sizes(digest, platform)
+        if environment := self.plan.environments.get(digest, {}).get(platform):
+            prefixes = self.plan.prefixes_of(digest, platform)
+            from_conda = {wheel_name(each) for prefix in prefixes for each in prefix.packages}
+            sizes = {name: sizes[name] for name in from_conda & sizes.keys()}
+            for wheel, size, *_ in environment:
+                sizes[wheel_name(wheel)] = size + self._software.contents_of(wheel_name(wheel)).size
+        version = self._software.version_for((platform,), self.plan.app)
+        files = version.files if version else ()
+        return sizes | {file.name: 2 * file.size for file in files}  # they are not compressed
+
     def brought_programs(self, digest: str) -> frozenset[str]:
         planned = self.plan.programs.get(digest)
         prefixes = chain(*planned["prefixes"].values()) if planned else ()

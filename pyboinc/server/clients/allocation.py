@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import math
 import os
+import shlex
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from pyboinc.config.table import count_cores, physical_memory
 from pyboinc.errors import PyboincError
 from pyboinc.server.clients import slurm
+from pyboinc.server.clients.shared_disk import NAME_PATTERN
 from pyboinc.slave.gpus import DEVICES_VARIABLE
 from pyboinc.utils.messages.log import say
 from pyboinc.worker import host_variables
@@ -19,6 +21,9 @@ MARGIN_SECONDS = 20.0
 """A client is stopped this long before the time limit, which leaves time for its goodbye."""
 
 _MEGABYTE = 1 << 20
+
+_OF_THE_BATCH_SCRIPT = frozenset({"ENVIRONMENT", "OLDPWD", "PWD", "SHLVL", "_"})
+"""The variables that Slurm or a shell sets for any batch script."""
 
 
 @dataclass(frozen=True)
@@ -61,6 +66,27 @@ class Allocation:
             has_gpus=has_gpus,
             variables=own,
         )
+
+    def with_site_variables(
+        self, received: Mapping[str, str], submitted: Mapping[str, str]
+    ) -> Allocation:
+        """Add what the site has set for it, as in a ``TaskProlog`` (slurm.conf(5)).
+
+        Its batch script has *received* these variables, and sbatch has *submitted* those.
+        """
+        # Otherwise, a changed value may only be a new login's; see --export in sbatch(1).
+        is_inherited = received.get("SLURM_EXPORT_ENV", "ALL").upper().startswith("ALL")
+        site = {
+            name: value
+            for name, value in host_variables.of_user(received).items()
+            if NAME_PATTERN.fullmatch(name) and name not in _OF_THE_BATCH_SCRIPT
+            if name not in submitted or (is_inherited and value != submitted[name])
+        }
+        # In place, they are set after the user's.  Other jobs have neither the user's nor the PATH.
+        assignments = shlex.join(map("=".join, site.items()))
+        added = {name: site[name] for name in site if name not in submitted}
+        variables = {**added, **self.variables, host_variables.SITE_VARIABLE: assignments}
+        return replace(self, variables=variables)
 
 
 def _seconds_left(allocation: str) -> float | None:

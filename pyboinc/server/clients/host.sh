@@ -8,6 +8,8 @@
 #   connected    exists while the owner's heartbeats arrive
 #   client-*/    a copy of BOINC's client
 #   project-*/   the client's data directory for one project: its ID, cache and checkpoints
+#
+# A Slurm allocation has a seat in its place, and all seats share one copy; see seats.py.
 
 umask 077
 base=${XDG_CACHE_HOME:-$HOME/.cache}/pyboinc/hosts
@@ -75,7 +77,7 @@ pass_on() {
 # claim OWNER: takes the lock, unless this owner's keeper has outlived its connection.
 claim() {
     for program in flock timeout tar gzip; do
-        command -v $program > /dev/null || fail "it lacks the program $program; install that"
+        command -v $program > /dev/null || fail "it lacks the program $program; put one on the PATH there"
     done
     check mkdir -p "$place"
     # Whoever may rename one of these could put their own programs in its place.
@@ -133,10 +135,21 @@ enter() {
     fi
 }
 
+list_downloads() {
+    answer ok "$(cd "$data"/projects/*/ 2> /dev/null && echo *)"
+}
+
 # use_copy NAME: runs that copy in place of the computer's own client.
 use_copy() {
     copy=$place/$1
     if [ -d "$copy" ]; then answer ok present; else answer ok missing; fi
+}
+
+# share_copy PATH: likewise, for a copy that is outside of this directory.
+share_copy() {
+    rm -rf client-* # earlier versions kept one in each seat
+    copy=$1
+    answer ok
 }
 
 # receive_copy BYTES: answers, reads the copy from the shell's input, and answers again.
@@ -235,7 +248,21 @@ remove() {
     rm -rf client-* project-* 2> /dev/null || chmod -R u+w .
     exec 9>&-
     cd / && check rm -rf "$place"
+    remove_free_seats
     answer ok "$place"
+}
+
+remove_free_seats() {
+    is_any_held=
+    for seat in "$base"/slurm-[0-9]*; do
+        if mv "$seat/free" "$seat/removed" 2> /dev/null || [ -e "$seat/removed" ]; then
+            chmod -R u+w "$seat"
+            check rm -rf "$seat"
+        elif [ -d "$seat" ]; then
+            is_any_held=yes
+        fi
+    done
+    [ -n "$is_any_held" ] || check rm -rf "$base/slurm-clients"
 }
 
 # The keeper.  USR1 is a heartbeat, USR2 says that the tunnel is gone, and TERM ends it.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from enum import StrEnum, auto
 from pathlib import Path
@@ -16,6 +16,7 @@ from pyboinc.server.clients import slurm
 from pyboinc.server.clients.allocation import Allocation
 from pyboinc.server.clients.lent_hosts import PATIENCE_SECONDS, Lending, LentHost
 from pyboinc.server.clients.seats import Seat
+from pyboinc.utils.filesystem.user_cache import user_cache
 
 IDLE_SECONDS = 60.0
 """An allocation without a job is given back after this time, which bridges a program's rounds."""
@@ -60,18 +61,28 @@ class RunOrder(NamedTuple):
     start_script: str
     """Empty unless jobs run in place."""
     max_cores: int | None
+    environment: Mapping[str, str] = {}
+    """The variables that sbatch has got."""
 
     @classmethod
     def load(cls, path: Path) -> RunOrder:
         return cls(*json.loads(path.read_bytes()))
 
 
-def _ended_holders() -> set[str]:
-    """Return the allocations that have ended without giving up their seats."""
-    holders = Seat.holders()  # first, or a new allocation might be missing from Slurm's list
-    with suppress(PyboincError):
-        return holders - {entry.id for entry in slurm.list_allocations() if not entry.has_ended}
-    return set()
+def explain_cache(error: Exception) -> str:
+    return (
+        f"it cannot use {user_cache()} ({getattr(error, 'strerror', None) or error}); set "
+        "XDG_CACHE_HOME to a directory that the nodes share, and can write to"
+    )
+
+
+def free_abandoned_seats() -> None:
+    """Ask Slurm which allocations have ended without giving up their seats."""
+    if holders := Seat.holders():  # first, or a new allocation might be missing from Slurm's list
+        with suppress(PyboincError):
+            Seat.free(
+                holders - {each.id for each in slurm.list_allocations() if not each.has_ended}
+            )
 
 
 class LentAllocation:
@@ -98,14 +109,17 @@ class LentAllocation:
 
     async def run(self) -> AllocationReport:
         lending = self._lending
-        ended = _ended_holders()
-        seat = Seat.claim(lending.project.directory, self._allocation.id, ended)
+        try:
+            seat = Seat.claim(lending.project.directory, self._allocation.id)
+        except (PyboincError, OSError) as error:
+            self._update(self._report._replace(stage=Stage.FAILED, cause=explain_cache(error)))
+            return self._report
         try:
             self._update(self._report._replace(seat=seat.name))
             lending.allocation = self._allocation
             lending.seat = seat.name
             if not (lending.start_script or seat.checkpoints()):
-                lending.known_files = await self._share_downloads(seat, ended)
+                lending.known_files = await self._share_downloads(seat)
             async with lending.of([None], says_goodbye=lambda: not seat.checkpoints()) as (host,):
                 stage = await self._watch(host, seat)
             final = self._report._replace(
@@ -126,11 +140,11 @@ class LentAllocation:
             await asyncio.wait_for(self._stopped.wait(), _POLL_SECONDS)
         return self._stopped.is_set()
 
-    async def _share_downloads(self, seat: Seat, ended: set[str]) -> str:
+    async def _share_downloads(self, seat: Seat) -> str:
         now = time.time()
         deadline = now + min(_MAX_DOWNLOAD_SECONDS, (self._allocation.ends_at - now) / 2)
         while (elements := await asyncio.to_thread(seat.link_downloads)) is None:
-            if seat.leads(ended) or time.time() > deadline or await self._is_stopped_soon():
+            if seat.leads() or time.time() > deadline or await self._is_stopped_soon():
                 return ""
         return elements
 

@@ -11,11 +11,13 @@ import math
 import os
 import secrets
 import shlex
+import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import count
 from typing import NamedTuple
 from xml.sax.saxutils import escape
 
@@ -27,6 +29,7 @@ from pyboinc.server.clients.client_copy import ClientCopy, copy_for
 from pyboinc.server.clients.host_shell import ConnectionLost, HostShell, HostUnusable
 from pyboinc.server.clients.logins import Logins
 from pyboinc.server.clients.project_login import ProjectLogin, say_goodbye
+from pyboinc.server.clients.seats import unpack_for_seats
 from pyboinc.server.scheduler.protocol.scheduler_request import END_PLATFORM, GLIBC_PLATFORM
 from pyboinc.utils.messages.formatting import format_size, pluralize, printable_line
 from pyboinc.worker.host_variables import START_VARIABLE
@@ -42,6 +45,7 @@ _HEARTBEAT_SECONDS = 3.0
 _STARTING_SECONDS = 0.2  # a goodbye needs the ID that a heartbeat's answer has
 _CONTACT_SECONDS = 90.0
 _MAX_PAUSE_SECONDS = 30.0
+_MAX_EARLY_DROPS = 2
 
 _preferences = partial(client_files.preferences_file, 10, 1_000_000)
 
@@ -66,7 +70,7 @@ class HostFacts(NamedTuple):
     def check(self) -> None:
         if self.system != "Linux":
             raise HostUnusable(
-                f"it runs {self.system}, but only Linux can be lent; attach it to a lab"
+                f"it runs {self.system}, but only Linux can be lent; see: pyboinc docs serve"
             )
         if self.machine not in PLATFORMS:
             known = " and ".join(PLATFORMS)
@@ -105,6 +109,9 @@ class Lending:
         self.may_start = asyncio.Event()
         """Clear it to make the clients wait after the login."""
         self.may_start.set()
+        self.names_each_host = True
+        """Whether each computer gets a line when it starts to work."""
+        self.has_copied_client = False
         self.gate = tunnel_gate.TunnelGate(self.project)
         self.logins = Logins()
         self._copies: dict[str, asyncio.Task[ClientCopy]] = {}
@@ -145,6 +152,9 @@ class LentHost:
         self.cores = 0
         self.own_name = ""
         """What it calls itself, and so what the server calls it."""
+        self.platform = ""
+        self.downloads: list[str] = []
+        """The names of the project's files that it had when its client started."""
         self.has_logged_in = False
         self.has_worked = False
         """Whether the server has answered its client."""
@@ -170,14 +180,19 @@ class LentHost:
     async def _work(self) -> None:
         try:
             await self._open_shell()
-            await self._await_start()
-            while True:
+            for drops in count():
                 try:
+                    if not self.has_worked:
+                        await self._await_start()
                     await self._run_session()
                 except ConnectionLost as error:
-                    if not self.has_worked:
+                    if self.has_worked:
+                        await self._reconnect(error)
+                    elif drops < _MAX_EARLY_DROPS:
+                        await self._close_shell()
+                        await self._open_shell()
+                    else:
                         raise
-                    await self._reconnect(error)
         except ConnectionLost as error:
             check = f"; check that this works: ssh {self.name}" if self._ssh_name else ""
             self.failure = f"{error}{check}"
@@ -193,6 +208,11 @@ class LentHost:
         self._shell = await lending.logins.open(self._ssh_name, lending.gate.port, is_first)
         self.has_logged_in = True
 
+    async def _close_shell(self) -> None:
+        assert self._shell is not None
+        await self._shell.close(seconds=0)
+        self._shell = None
+
     async def _await_start(self) -> None:
         lending = self._lending
         self.obstacle = await self._ask_for_proof() if lending.start_script else ""
@@ -206,9 +226,10 @@ class LentHost:
         command = self._lending.start_script, "-m", shared_disk.__name__, os.getcwd()
         script, answer = await self._shell.call("prove", *command, count=2)
         if script != "found":
-            return "it does not see the job directory, or not as your own"
+            directory = shared_disk.job_directory_of(self._lending.start_script)
+            return f"it does not see the job directory {directory}, or not as your own"
         if not answer.startswith("python-"):
-            return f"your Python does not run there ({answer})"
+            return f"your Python, {sys.executable}, does not run there ({answer})"
         self.has_same_python = answer == await asyncio.to_thread(shared_disk.fingerprint)
         return ""
 
@@ -239,7 +260,7 @@ class LentHost:
         raise ConnectionLost("its client does not reach the server")
 
     def _note_contact(self) -> None:
-        if not self._has_contact:
+        if not self._has_contact and (self.has_worked or self._lending.names_each_host):
             again = " again" if self.has_worked else ""
             self._report(f"working{again}, with {pluralize(self.cores, 'core')}")
         self._has_contact = self.has_worked = True
@@ -250,6 +271,7 @@ class LentHost:
         facts = HostFacts(*await shell.call("describe", count=len(HostFacts._fields)))
         facts.check()
         self.own_name = facts.name
+        self.platform = PLATFORMS[facts.machine]
         cores = lending.allocation.cores if lending.allocation else int(facts.cores)
         self.cores = min(cores, lending.max_cores or cores)
         return facts
@@ -269,6 +291,7 @@ class LentHost:
         is_running = await shell.call("claim", self._owner, count=1) == ["running"]
         (state,) = await shell.call("enter", project.directory, count=1)
         is_new = state == "new" or (state == "keyless" and bool(project.signing_key))
+        self.downloads = (await shell.call("list_downloads", count=1))[0].split()
         if not facts.own_client:
             await self._provide_client(shell, facts.machine)
         (version_text,) = await shell.call("client_version", count=1)
@@ -289,7 +312,7 @@ class LentHost:
                 )
         for name, text in files.items():
             await shell.call("put", name, text)
-        await lending.prepare_platform(lending, PLATFORMS[facts.machine])
+        await lending.prepare_platform(lending, self.platform)
         await shell.call("start", project.url, PATIENCE_SECONDS, *_CLIENT_FLAGS)
 
     def _options_for(self, facts: HostFacts) -> dict[str, object]:
@@ -305,16 +328,21 @@ class LentHost:
 
     async def _provide_client(self, shell: HostShell, machine: str) -> None:
         copy = await self._lending.client_for(machine)
-        if await shell.call("use_copy", copy.name, count=1) == ["missing"]:
-            self._report(f"copying BOINC's client ({format_size(len(copy.data))})")
+        if self._lending.seat:
+            await shell.call("share_copy", await asyncio.to_thread(unpack_for_seats, copy))
+        elif await shell.call("use_copy", copy.name, count=1) == ["missing"]:
+            text = f"copying BOINC's client ({format_size(len(copy.data))})"
+            if self._lending.names_each_host:
+                self._report(text)
+            elif not self._lending.has_copied_client:
+                self._lending.show(f"{text} to the computers that lack it")
+            self._lending.has_copied_client = True
             await shell.upload("receive_copy", copy.data)
 
     async def _reconnect(self, cause: ConnectionLost) -> None:
         patience = pluralize(PATIENCE_SECONDS // 60, "minute")
         self._report(f"{cause}; it computes on for {patience}, while this reconnects", True)
-        assert self._shell is not None
-        await self._shell.close(seconds=0)
-        self._shell = None
+        await self._close_shell()
         deadline = time.monotonic() + PATIENCE_SECONDS
         pause = 1.0
         while True:

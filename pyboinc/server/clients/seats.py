@@ -4,20 +4,25 @@ Later allocations use the seats again, on any node.  To its server, a seat is on
 that have checkpoints there resume.  A seat has one token, which is named ``free`` or ``held-ID``.
 It is claimed by renaming that, which is atomic on every shared disk.
 
-A seat without such jobs takes its downloads from a working one, as hard links.
+A seat without such jobs takes its downloads from a working one, as hard links.  All seats run one
+copy of the client.
 """
 
 from __future__ import annotations
 
+import io
 import os
 import re
 import shutil
-from collections.abc import Container, Iterable
+import tarfile
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from pyboinc import slave
+from pyboinc.server.clients.client_copy import ClientCopy
 from pyboinc.server.clients.client_files import STATE_FILE
 from pyboinc.slave.package_cache import CACHE
 from pyboinc.utils.filesystem import disk
@@ -39,6 +44,23 @@ def checkpoint_marks(files: Iterable[Path]) -> set[str]:
     return marks
 
 
+def unpack_for_seats(copy: ClientCopy) -> Path:
+    """Return the directory with the files of *copy*, and unpack them unless that is done."""
+    target = user_cache() / "hosts" / f"{_PREFIX}clients" / copy.name
+    if not target.exists():
+        disk.make_private_directory(target.parent.parent)
+        disk.make_private_directory(target.parent)
+        with (
+            TemporaryDirectory(dir=target.parent) as temporary,
+            tarfile.open(fileobj=io.BytesIO(copy.data)) as archive,
+        ):
+            archive.extraction_filter = lambda member, _: member  # this account has packed it
+            archive.extractall(unpacked := Path(temporary, copy.name))
+            with suppress(OSError):  # another allocation was quicker
+                unpacked.rename(target)
+    return target
+
+
 class Seat:
     """The seat with this *name*, for the project whose data directory is called *project*."""
 
@@ -56,16 +78,15 @@ class Seat:
         return [cls(name, project) for name in sorted(names, key=lambda name: (len(name), name))]
 
     @classmethod
-    def claim(cls, project: str, allocation: str, ended: Container[str]) -> Seat:
-        """Take a seat for *allocation*.  Those of *ended* ones are free, even without a goodbye."""
+    def claim(cls, project: str, allocation: str) -> Seat:
 
         def rank(seat: Seat) -> tuple[bool, bool]:
             return seat._holder() != allocation, not seat.checkpoints()  # Slurm may requeue it
 
         for seat in sorted(cls._all(project), key=rank):
             holder = seat._holder()
-            is_free = holder is None or holder == allocation or holder in ended
-            if is_free and seat._take(_FREE if holder is None else _HELD + holder, allocation):
+            token = _FREE if holder is None else _HELD + holder
+            if holder in (None, allocation) and seat._take(token, allocation):
                 return seat
         disk.make_private_directory(user_cache() / "hosts")
         seats = (cls(f"{_PREFIX}{number}", project) for number in count(1))
@@ -74,6 +95,18 @@ class Seat:
     @classmethod
     def holders(cls) -> set[str]:
         return set(filter(None, (seat._holder() for seat in cls._all(""))))
+
+    @classmethod
+    def downloads(cls, project: str) -> set[str]:
+        return {path.name for seat in cls._all(project) for path in seat._data.glob("projects/*/*")}
+
+    @classmethod
+    def free(cls, ended: Collection[str]) -> None:
+        """Release the seats of allocations that have *ended* without doing so."""
+        for seat in cls._all("") if ended else ():
+            if (holder := seat._holder()) in ended:
+                seat._token = seat._place / f"{_HELD}{holder}"
+                seat.release()
 
     def _holder(self) -> str | None:
         names = disk.listing_if_any(self._place)
@@ -121,10 +154,9 @@ class Seat:
                     seats.append(seat)
         return seats
 
-    def leads(self, ended: Container[str]) -> bool:
+    def leads(self) -> bool:
         """Whether no seat before this one is about to download the same files."""
-        others = (seat for seat in self._colleagues() if seat._holder() not in ended)
-        return next(others, self).name == self.name
+        return next(iter(self._colleagues()), self).name == self.name
 
     def link_downloads(self) -> str | None:
         """Start afresh with the files of a seat that runs a job; None if there is no such seat.

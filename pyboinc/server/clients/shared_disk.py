@@ -17,7 +17,7 @@ import sys
 from hashlib import sha256
 from pathlib import Path
 
-from pyboinc.jobs.jobdir.paths import JobPaths
+from pyboinc.jobs.jobdir.paths import RELATIVE_PATHS, JobPaths
 from pyboinc.utils.filesystem import disk
 from pyboinc.worker import host_variables
 from pyboinc.worker.host_variables import DIRECTORY_VARIABLE, START_VARIABLE, TEMPORARY_VARIABLE
@@ -25,12 +25,13 @@ from pyboinc.worker.host_variables import DIRECTORY_VARIABLE, START_VARIABLE, TE
 APP_SCRIPT = f'#!/bin/sh\nexec /bin/sh "${START_VARIABLE}"\n'.encode()
 """The app version of such hosts.  Clients keep it under one number, so it must never change."""
 
-_NAME_PATTERN = re.compile("[A-Za-z_][A-Za-z0-9_]*")
+NAME_PATTERN = re.compile("[A-Za-z_][A-Za-z0-9_]*")
 
 _START_SCRIPT = """\
 unset LD_LIBRARY_PATH  # BOINC's client has set it
 umask {umask:03o}
 {exports}
+[ -z "${site_variable}" ] || eval "command export ${site_variable}"
 [ "${{TMPDIR:-/tmp}}" = /tmp ] && [ -w {temporary} ] && export TMPDIR={temporary}
 export {temporary_variable}="$TMPDIR"
 [ $# = 0 ] && set -- -m pyboinc.slave.volunteer --public-key {public_key}
@@ -45,7 +46,7 @@ def write_start_script(job_directory: Path, public_key: str) -> Path:
     disk.make_private_directory(directory)
     disk.publish(directory / "key", public_key.encode())
     variables = host_variables.of_user(os.environ) | {DIRECTORY_VARIABLE: str(job_directory)}
-    names = filter(_NAME_PATTERN.fullmatch, variables)
+    names = filter(NAME_PATTERN.fullmatch, variables)
     umask = os.umask(0o077)  # Python can only read it by setting it
     os.umask(umask)
     text = _START_SCRIPT.format(
@@ -55,6 +56,7 @@ def write_start_script(job_directory: Path, public_key: str) -> Path:
             f"command export {name}={shlex.quote(variables[name])}" for name in names
         ),
         temporary=shlex.quote(os.environ.get("TMPDIR", "")),
+        site_variable=host_variables.SITE_VARIABLE,
         temporary_variable=TEMPORARY_VARIABLE,
         public_key=shlex.quote(str(directory / "key")),
         python=shlex.quote(sys.executable),
@@ -62,6 +64,10 @@ def write_start_script(job_directory: Path, public_key: str) -> Path:
     path = directory / f"{secrets.token_hex(16)}.sh"
     disk.publish(path, os.fsencode(text), private=True)
     return path
+
+
+def job_directory_of(start_script: str) -> Path:
+    return Path(start_script).parents[len(RELATIVE_PATHS.private_lab.start.parts)]
 
 
 def fingerprint() -> str:

@@ -11,6 +11,7 @@ import re
 import shlex
 import socket
 import subprocess
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -21,7 +22,11 @@ from pyboinc.utils.messages.formatting import excerpt_line
 from pyboinc.worker import host_variables
 
 _TIMEOUT_SECONDS = 120.0
+_RETRY_SECONDS = 3.0
 _MAX_NODES_TRIED = 20
+
+FORGOTTEN = "FORGOTTEN"
+"""Stands for the state of an allocation that Slurm no longer lists (``MinJobAge``)."""
 
 _ENDED_STATES = frozenset(
     {
@@ -30,6 +35,7 @@ _ENDED_STATES = frozenset(
         "COMPLETED",
         "DEADLINE",
         "FAILED",
+        FORGOTTEN,
         "NODE_FAIL",
         "OUT_OF_MEMORY",
         "PREEMPTED",
@@ -61,9 +67,12 @@ class SlurmEntry(NamedTuple):
 def _run(*command: str) -> str:
     # Within another allocation, its variables would pass for options.
     environment = host_variables.of_user(os.environ)
-    environment = {
-        name: environment[name] for name in environment if not name.startswith("SQUEUE_")
-    }
+    if command[0] != "sbatch":
+        environment = {
+            name: value
+            for name, value in environment.items()
+            if not name.startswith(("SQUEUE_", "SCANCEL_"))
+        }
     try:
         done = subprocess.run(
             command,
@@ -87,14 +96,21 @@ def _run(*command: str) -> str:
     return done.stdout
 
 
+def _run_with_retry(*command: str) -> str:
+    with suppress(BackendError):
+        return _run(*command)
+    time.sleep(_RETRY_SECONDS)
+    return _run(*command)
+
+
 def submit(script: Path, options: str) -> str:
-    """Submit *script* with the user's *options*, and return the ID.  The logs go beside it."""
+    """Submit *script* with the user's *options*, and return the ID.  The logs go beside it.
+
+    After a ``BackendError``, the controller may have accepted it all the same.
+    """
     log = f"{str(script.parent).replace('%', '%%')}/%j.log"
     defaults = "--parsable", "--job-name=pyboinc", f"--output={log}"
-    try:
-        answer = _run("sbatch", *defaults, *shlex.split(options), str(script))
-    except BackendError as error:
-        raise ConfigurationError(f"{error}; check the options of --slurm: {options}") from None
+    answer = _run("sbatch", *defaults, *shlex.split(options), str(script))
     match = re.search(r"^([0-9]+)(?:;(.+))?$", answer, re.MULTILINE)
     if match is None:
         raise ConfigurationError(f"sbatch has submitted nothing; check its options: {options}")
@@ -118,7 +134,7 @@ def cancel(submissions: Sequence[str]) -> None:
 
 def seconds_left(allocation: str) -> float | None:
     """Return None for an *allocation* without a time limit."""
-    for line in _run("squeue", "-h", "-a", "-j", allocation, "-o", "%A %L").splitlines():
+    for line in _run_with_retry("squeue", "-h", "-a", "-j", allocation, "-o", "%A %L").splitlines():
         number, _, duration = line.partition(" ")
         if number == allocation and (match := _DURATION_PATTERN.fullmatch(duration)):
             days, hours, minutes, seconds = (int(part or 0) for part in match.groups())
@@ -131,7 +147,9 @@ def address_for_nodes() -> str:
 
     A login node usually has several, and its name may stand for one that nodes can't reach.
     """
-    nodes = list(dict.fromkeys(_run("sinfo", "-h", "-N", "-o", "%o").split()))
+    nodes = []
+    with suppress(BackendError):
+        nodes = list(dict.fromkeys(_run_with_retry("sinfo", "-h", "-N", "-o", "%o").split()))
     address = ""
     for node in nodes[:_MAX_NODES_TRIED]:
         with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:

@@ -5,16 +5,22 @@ from __future__ import annotations
 import json
 import math
 import os
+import shlex
+import tarfile
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
 from served_site import free_port
 
 from pyboinc.cli import host
+from pyboinc.errors import BackendError
 from pyboinc.server.clients import allocation, slurm
 from pyboinc.server.clients.allocation import Allocation
+from pyboinc.server.clients.client_copy import ClientCopy
 from pyboinc.server.clients.lent_allocation import AllocationReport, RunOrder, Stage
-from pyboinc.server.clients.seats import Seat
+from pyboinc.server.clients.seats import Seat, unpack_for_seats
+from pyboinc.worker.host_variables import SITE_VARIABLE
 
 STATE = """\
 <client_state>
@@ -72,25 +78,26 @@ def hosts(tmp_path, monkeypatch):
 
 
 def test_seat_is_reused_only_after_its_allocation_has_ended(hosts):
-    first, second = (Seat.claim("project", number, ended=()) for number in "12")
-    assert Seat.claim("project", "3", ended=()).name == "slurm-3"
+    first, second = (Seat.claim("project", number) for number in "12")
+    assert Seat.claim("project", "3").name == "slurm-3"
     first.release()
-    assert Seat.claim("project", "4", ended=()).name == first.name
-    assert Seat.claim("project", "5", ended={"2"}).name == second.name
+    assert Seat.claim("project", "4").name == first.name
+    Seat.free({"2"})
+    assert Seat.claim("project", "5").name == second.name
     assert Seat.holders() == {"3", "4", "5"}
 
 
 def test_seat_with_a_checkpoint_is_taken_first(hosts):
-    for seat in [Seat.claim("project", number, ended=()) for number in "12"]:
+    for seat in [Seat.claim("project", number) for number in "12"]:
         seat.release()
     (hosts / "slurm-2/project/slots/0").mkdir(parents=True)
     (hosts / "slurm-2/project/slots/0/checkpoint").write_text("state")
-    assert Seat.claim("project", "3", ended=()).name == "slurm-2"
+    assert Seat.claim("project", "3").name == "slurm-2"
 
 
 def test_seat_links_the_complete_lasting_downloads_of_a_working_one(hosts):
-    first, second = (Seat.claim("project", number, ended=()) for number in "12")
-    assert first.leads(()) and not second.leads(()) and second.leads({"1"})
+    first, second = (Seat.claim("project", number) for number in "12")
+    assert first.leads() and not second.leads()
     assert second.link_downloads() is None
     files = hosts / "slurm-1/project/projects/lab"
     files.mkdir(parents=True)
@@ -119,9 +126,9 @@ def test_later_commands_ask_the_cluster_that_has_taken_the_submission(monkeypatc
 
 
 def test_requeued_allocation_returns_to_its_seat(hosts):
-    first, second = (Seat.claim("project", number, ended=()) for number in "12")
+    first, second = (Seat.claim("project", number) for number in "12")
     first.release()
-    assert Seat.claim("project", "2", ended=()).name == second.name
+    assert Seat.claim("project", "2").name == second.name
 
 
 @pytest.mark.slow
@@ -133,3 +140,42 @@ def test_node_that_cannot_reach_the_server_reports_that(tmp_path, monkeypatch):
     report = AllocationReport(*json.loads((tmp_path / "5.json").read_text()))
     assert result.exit_code and report.stage == Stage.FAILED
     assert "cannot reach the login node at 127.0.0.1" in report.cause
+
+
+@pytest.mark.parametrize(
+    ("export", "assignments"),
+    [("ALL", ["SCRATCH=/local/a b", "PATH=/site:/own"]), ("NONE", ["SCRATCH=/local/a b"])],
+)
+def test_jobs_get_what_the_site_has_added_or_changed(export, assignments):
+    submitted = {"PATH": "/own", "SAME": "1", "ENVIRONMENT": "production"}
+    received = {"SCRATCH": "/local/a b", **submitted, "PATH": "/site:/own", "ENVIRONMENT": "BATCH"}
+    received |= {"SLURM_JOB_ID": "5", "SLURM_EXPORT_ENV": export, "BASH_FUNC_module%%": "() { }"}
+    lent = Allocation.from_variables(received, None).with_site_variables(received, submitted)
+    assert shlex.split(lent.variables[SITE_VARIABLE]) == assignments
+    assert lent.variables["SCRATCH"] == "/local/a b" and "PATH" not in lent.variables
+
+
+def test_failed_question_is_asked_again(monkeypatch):
+    answers = [BackendError("Socket timed out"), "5 1:00\n"]
+    monkeypatch.setattr(slurm, "_run", Mock(side_effect=answers))
+    monkeypatch.setattr(slurm, "_RETRY_SECONDS", 0)
+    assert slurm.seconds_left("5") == 60
+
+
+@pytest.mark.linux
+@pytest.mark.slow
+@pytest.mark.parametrize("is_held", [False, True])
+def test_seats_share_one_client_which_is_removed_with_the_last(
+    hosts, tmp_path, monkeypatch, is_held
+):
+    with tarfile.open(tmp_path / "copy.tar.gz", "w:gz") as archive:
+        archive.addfile(tarfile.TarInfo("boinc"))
+    copy = ClientCopy.load(tmp_path / "copy.tar.gz")
+    assert unpack_for_seats(copy) == unpack_for_seats(copy)
+    assert list(hosts.rglob("boinc")) == [unpack_for_seats(copy) / "boinc"]
+    seats = [Seat.claim("project", number) for number in "123"]
+    seats[0].release()
+    running = [slurm.SlurmEntry(*"333", "RUNNING", "", "", "")] * is_held
+    monkeypatch.setattr(slurm, "list_allocations", lambda: running)
+    assert CliRunner().invoke(host.command, ["--remove"]).exit_code == 0
+    assert sorted(os.listdir(hosts)) == ["slurm-3", "slurm-clients"] * is_held

@@ -11,6 +11,7 @@ import os
 import signal
 import subprocess
 import sys
+from itertools import accumulate
 
 import pytest
 
@@ -43,7 +44,9 @@ def install(tmp_path, monkeypatch):
     (tmp_path / "cache").mkdir()
     monkeypatch.setenv("PATH", f"{tmp_path / 'bin'}:{os.environ['PATH']}")
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-    monkeypatch.setattr(logins, "_can_prompt", lambda: False)
+    monkeypatch.setattr(logins, "_has_terminal", lambda: False)
+    monkeypatch.setattr(logins, "_RETRY_PAUSES", [0, 0])
+    monkeypatch.delenv("SSH_ASKPASS", raising=False)
     for name, text in {"ssh": SSH, "boinc": CLIENT, "boinccmd": ""}.items():
         install(name, text)
     return install
@@ -103,9 +106,44 @@ def test_name_is_never_taken_for_an_option_of_ssh(install, tmp_path):
 
 
 def test_refused_login_is_repeated_with_prompts(install, tmp_path, monkeypatch):
-    monkeypatch.setattr(logins, "_can_prompt", lambda: True)
+    monkeypatch.setattr(logins, "_has_terminal", lambda: True)
     install("ssh", f'case "$*" in *BatchMode*) {REFUSES} ;; esac\n{SSH}')
     assert lend("ws1", lambda host: until(lambda: client_of(tmp_path))) == []
+
+
+DROPS = "echo 'kex_exchange_identification: Connection closed by remote host' >&2; exit 255"
+
+
+@pytest.mark.parametrize(
+    ("text", "count"),
+    [
+        (DROPS, 3),
+        (f"echo 'ann@gateway: Permission denied (publickey).' >&2; {DROPS}", 1),
+        (SSH.replace("exec sh", "sed -u /^describe$/Q | sh"), 3),
+    ],
+    ids=["dropped", "refused by a jump host", "dropped after the login"],
+)
+def test_dropped_login_is_repeated_but_not_a_refused_one(install, tmp_path, text, count):
+    install("ssh", f'[ "$1" = -O ] && exit; echo >> {tmp_path}/tries\n{text}')
+    (line,) = lend("ws1")
+    assert "not used" in line and len((tmp_path / "tries").read_text()) == count
+
+
+def test_only_a_few_logins_are_under_way(monkeypatch):
+    changes = []
+
+    async def open_shell(*_):
+        changes.append(1)
+        await asyncio.sleep(0)
+        changes.append(-1)
+
+    async def log_in():
+        opener = logins.Logins()
+        await asyncio.gather(*(opener.open(f"ws{n}", None, True) for n in range(30)))
+
+    monkeypatch.setattr(logins.HostShell, "open", open_shell)
+    asyncio.run(log_in())
+    assert changes.count(1) == 30 and max(accumulate(changes)) < 10
 
 
 def test_lent_computers_keys_are_private_and_in_no_command_line(install, tmp_path):
