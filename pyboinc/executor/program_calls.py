@@ -144,6 +144,8 @@ class HostDetails(NamedTuple):
     """Whether each changed path in a stand-in exists; see ``in_place/left_files.py``."""
     ended_at: int = 0
     """In nanoseconds, by the host's clock."""
+    lacking_file: str = ""
+    """If the call has raised: a module of the program's that the host does not have."""
 
 
 class CallRecord(NamedTuple):

@@ -193,12 +193,13 @@ class Allocations:
         failures = self._failures(reports)
         killed = self._note_silent_ends(reports, earlier)
         self._show_news(reports)
-        for node, cause in list(failures.values())[:_MAX_FAILURES]:
+        for node, cause in list(failures.items())[:_MAX_FAILURES]:
             self._show_once(f"{node}: not used: {cause}", is_trouble=True, topic=node)
         states = {entry.state for entry in self._entries.values() if not entry.has_ended}
-        nodes = {node for node, _ in failures.values()}
         # One bad node can use up many allocations, so those in the queue get their turn.
-        is_hopeless = len(nodes) >= _MAX_FAILURES and not (self._has_worked or "RUNNING" in states)
+        is_hopeless = len(failures) >= _MAX_FAILURES and not (
+            self._has_worked or "RUNNING" in states
+        )
         if is_hopeless and workload.unfinished:
             raise BackendError(_HAVE_FAILED)
         if not states:
@@ -269,7 +270,8 @@ class Allocations:
             return entry.script == str(self._script) or entry.submission in submissions
 
         here = (each for each in live if Path(each.script).parent == self._directory)
-        slurm.cancel(sorted({each.submission for each in here if not is_own(each)}))
+        with suppress(BackendError):  # the next query tries again
+            slurm.cancel(sorted({each.submission for each in here if not is_own(each)}))
         return [each for each in listed if is_own(each) and each.id not in self._earlier]
 
     def _query(self, reported: Collection[str]) -> bool:
@@ -327,16 +329,17 @@ class Allocations:
                 Seat.free([allocation] if entry.has_ended else [])
         return seats - {each.seat for each in reports.values() if not each.has_ended}
 
-    def _failures(self, reports: Mapping[str, AllocationReport]) -> dict[str, tuple[str, str]]:
-        """Return the node and the cause of each allocation that has failed."""
+    def _failures(self, reports: Mapping[str, AllocationReport]) -> dict[str, str]:
+        """Return a cause for each node on which an allocation has failed."""
         failures = {}
         for number, entry in self._entries.items():
             report = reports.get(number)
             if report is not None and report.stage == Stage.FAILED:
-                failures[number] = report.node, report.cause
+                failures[report.node] = report.cause
             elif entry.state == "FAILED" or (entry.state == slurm.FORGOTTEN and not reports):
                 node = entry.node or f"allocation {entry.name}"
-                failures[number] = node, self._explain_log(number, has_started=report is not None)
+                if node not in failures:
+                    failures[node] = self._explain_log(number, has_started=report is not None)
         return failures
 
     def _explain_log(self, allocation: str, has_started: bool) -> str:
@@ -370,9 +373,9 @@ class Allocations:
         if has_progressed or not workload.unfinished:
             self._failure_count = 0
         else:
-            interrupted = sum(each.state in _INTERRUPTIONS for each in entries)
+            interrupted = any(each.state in _INTERRUPTIONS for each in entries)
             # Once one has worked, the failures of a round count as one.
-            self._failure_count += 1 if self._has_worked else failure_count + interrupted
+            self._failure_count += 1 if self._has_worked else max(1, failure_count)
             if failure_count and self._failure_count >= _MAX_FAILURES:
                 raise BackendError(_HAVE_FAILED)
             if self._failure_count >= _MAX_FAILURES or not (failure_count or interrupted):

@@ -183,6 +183,8 @@ def test_run_ends_only_at_the_third_failure(bench, state, report, log, text):
 def test_bad_node_is_avoided_unless_slurm_refuses_that(bench):
     bench.review()
     bench.end("FAILED")
+    for _ in range(5):
+        bench.add_element("FAILED", "node1")
     bench.errors["sbatch"] = [False]
     for _ in range(4):
         bench.review()

@@ -23,7 +23,7 @@ from pyboinc.backends.ssh.wording import reword
 from pyboinc.config import Settings
 from pyboinc.errors import BackendError, ConfigurationError, PyboincError, RejectedResult
 from pyboinc.jobs.backend_api import NOTE, Backend, Counts, failure_from_bytes
-from pyboinc.jobs.backend_api.hosts import LAB, OWN_COMPUTERS, Hosts
+from pyboinc.jobs.backend_api.hosts import LAB, LACKING_PATH_ADVICE, OWN_COMPUTERS, Hosts
 from pyboinc.jobs.jobdir import JobDirectory, read_outcome
 from pyboinc.shipping.validation.output_rules import load_user_rules
 from pyboinc.utils.messages.log import log, say
@@ -110,14 +110,14 @@ class SshBackend(LabBackend):
 
     def _receive(self, news: Message) -> int:
         """Hold back the errors of instances until a job fails, since a retry may deal with them."""
-        errors = news.fields.get("errors", [])
-        notes = [text for text in errors if text.startswith(f"{NOTE}: ")]
-        for text in errors:
-            if text not in notes:
+        count = super()._receive(news._replace(fields=news.fields | {"errors": []}))
+        for text in news.fields["errors"]:
+            name, _, cause = text.partition(": ")
+            if name == NOTE or cause.endswith(LACKING_PATH_ADVICE):
+                self.first_errors.append(f"{NOTE}: {reword(cause)}")
+            else:
                 log.info("first error of its kind, in task %s", text)
                 self._held_errors.append(text)
-        count = super()._receive(news._replace(fields=news.fields | {"errors": []}))
-        self.first_errors += map(reword, notes)
         if self._held_errors and any(self._is_failure(name) for name, _ in news.fields["outcomes"]):
             self.first_errors += self._held_errors
             self._held_errors = []

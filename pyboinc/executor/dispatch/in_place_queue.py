@@ -22,6 +22,7 @@ from pyboinc.executor.in_place.permits import Permit, Permits
 from pyboinc.executor.in_place.stand_ins import UnsharedPath
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.program_calls import HostDetails, PoolCall
+from pyboinc.jobs.backend_api.hosts import LACKING_PATH_ADVICE
 from pyboinc.master.batch import MasterBatch
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import Alert, excerpt_line, printable_line
@@ -120,9 +121,9 @@ class InPlaceQueue(CallQueue):
             self._shown_exceptions.add(type(error))
             cause = excerpt_line(f"{type(error).__name__}: {error}")
             text = f"{self.name}() raised {cause}, on {details.name}"
-            self._batch.show_note_once(Alert(text + self._explain_lacking_path(error)))
+            self._batch.show_note_once(Alert(text + self._explain_lacking_path(error, details)))
 
-    def _explain_lacking_path(self, error: BaseException) -> str:
+    def _explain_lacking_path(self, error: BaseException, details: HostDetails) -> str:
         """Return advice if the *error* is about a file, a program or a module that is here."""
         path = None
         if isinstance(error, FileNotFoundError) and isinstance(error.filename, str | Path):
@@ -131,9 +132,11 @@ class InPlaceQueue(CallQueue):
         elif isinstance(error, ModuleNotFoundError) and error.name:
             spec = PathFinder.find_spec(error.name) if "." not in error.name else None
             path = spec.origin if spec else None
-        if path is None:
+        if not path and isinstance(error, ImportError | NameError | AttributeError):
+            path = details.lacking_file  # a worker skips a top-level import that fails
+        if not path:
             return ""
-        return f", which lacks {printable_line(path)}; put that on a disk that the hosts share"
+        return f", which lacks {printable_line(path)}; {LACKING_PATH_ADVICE}"
 
     def _await_files(self, details: HostDetails) -> None:
         deadline = time.monotonic() + _MAX_LAG_SECONDS

@@ -13,7 +13,11 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc.errors import EncodeError
-from pyboinc.executor.in_place.saved_sources import files_of_modules, read_sources
+from pyboinc.executor.in_place.saved_sources import (
+    files_of_modules,
+    files_of_packages,
+    read_sources,
+)
 from pyboinc.executor.in_place.task import WorkerLaunch
 from pyboinc.executor.in_place.worker import SavedProgram
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot, LiveFunction
@@ -53,7 +57,12 @@ class InPlaceFunction(FunctionSnapshot):
         self._pickler.on_dependencies = self._prepare_for_arguments
         runner = live.runner.without_user_code()
         program = SavedProgram(
-            self._sender.take_state(), runner, sources, files_of_modules(), describe_loggers()
+            self._sender.take_state(),
+            runner,
+            sources,
+            files_of_modules(),
+            describe_loggers(),
+            files_of_packages(),
         )
         self.sources_digest = digest(*sorted(sources.values())).hex()
         launch = WorkerLaunch(

@@ -7,13 +7,14 @@ has imported, and a worker imports those in place of the files.
 from __future__ import annotations
 
 import linecache
+import os
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import decode_source, spec_from_file_location
 from pathlib import Path
-from types import CodeType
+from types import CodeType, ModuleType
 
 from pyboinc.slave import files
 from pyboinc.slave.program import compile_file
@@ -43,6 +44,14 @@ def files_of_modules() -> dict[str, str]:
     """Return the source file of each of the user's modules, wherever the program has found it."""
     paths = {name: users_file(module) for name, module in list(sys.modules.items())}
     return {name: path for name, path in paths.items() if path.endswith(".py")}
+
+
+def files_of_packages() -> list[str]:
+    """Return the files of the top-level modules whose source is not saved."""
+    modules = [module for name, module in list(sys.modules.items()) if "." not in name]
+    paths = (vars(module).get("__file__") for module in modules if type(module) is ModuleType)
+    unsaved = (path for path in paths if isinstance(path, str) and path not in _first_seen)
+    return list(filter(os.path.exists, unsaved))
 
 
 def import_from(sources: Mapping[str, bytes], modules: Mapping[str, str]) -> None:

@@ -24,6 +24,7 @@ from pyboinc.executor.in_place import leases
 from pyboinc.executor.in_place.permits import Permit, Permits
 from pyboinc.executor.in_place.stand_ins import StandInUser
 from pyboinc.executor.local.finished_calls import CallLogs
+from pyboinc.jobs.backend_api.hosts import LACKING_PATH_ADVICE
 from pyboinc.jobs.jobdir.paths import JobPaths
 from pyboinc.jobs.state_names import STATE_DIRECTORY
 from pyboinc.slave.boinc_api import Task
@@ -160,10 +161,7 @@ class _Supervisor:
     def _start_worker(self, permit: Permit, instance: str) -> subprocess.Popen[bytes]:
         launch = WorkerLaunch(*json.loads(Path(permit.launch).read_bytes()))
         if not os.path.isdir(launch.directory):
-            sys.exit(
-                f"{os.uname().nodename} lacks the working directory {launch.directory}; work on a "
-                "disk that the hosts share"
-            )
+            sys.exit(f"{os.uname().nodename} lacks {launch.directory}; {LACKING_PATH_ADVICE}")
         program = launch.environment
         environment = _environment_for(program)
         names = {*program, *environment}

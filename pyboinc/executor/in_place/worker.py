@@ -7,8 +7,10 @@ import os
 import pickle
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields
+from functools import cache
+from itertools import filterfalse
 from typing import Any, NamedTuple
 
 from pyboinc import slave
@@ -27,6 +29,7 @@ from pyboinc.executor.local.spawning.program_import import ProgramImporter
 from pyboinc.executor.local.spawning.program_state import ProgramState
 from pyboinc.executor.local.spawning.repeated_import import refusing_programs
 from pyboinc.executor.program_calls import CallRecord, HostDetails
+from pyboinc.jobs.backend_api.hosts import LACKING_PATH_ADVICE
 from pyboinc.reuse import os_hooks
 from pyboinc.slave.calls.results.call_report import records_left_out
 from pyboinc.slave.calls.results.log_records import RecordCollector
@@ -45,10 +48,16 @@ class SavedProgram(NamedTuple):
     sources: Mapping[str, bytes]
     modules: Mapping[str, str]
     loggers: Mapping[str, Sequence[int]]
+    package_files: Sequence[str]
+    """Those of the top-level modules that the program has imported."""
+
+    def lacking_file(self) -> str:
+        return next(filterfalse(os.path.exists, self.package_files), "")
 
 
 class _InPlaceRunner(LocalRunner):
     permit: Permit
+    lacking_file: Callable[[], str]
     log_records: RecordCollector
     stand_ins: StandIns
     ends_at: float
@@ -93,9 +102,10 @@ class _InPlaceRunner(LocalRunner):
         root = os.path.dirname(self.state_directory)
         with recorder.paused():
             times = visibility.change_times(os.path.join(root, name) for name in record.writes)
+            lacking = self.lacking_file() if outcome.kind == "raised" else ""
         return record._replace(
             warnings=(*record.warnings, *self.stand_ins.warnings),
-            on_host=HostDetails(os.uname().nodename, times, records, changes, ended_at),
+            on_host=HostDetails(os.uname().nodename, times, records, changes, ended_at, lacking),
         )
 
     def _must_stop(self, call_log: CallLogWriter) -> bool:
@@ -104,13 +114,17 @@ class _InPlaceRunner(LocalRunner):
         return now + (now - self._began_at) > self.ends_at or call_log.must_stop()
 
 
-def _restore(permit: Permit) -> tuple[LocalRunner, RecordCollector]:
-    first, *updates = permit.states
-    with open(first, "rb") as file:
-        program: SavedProgram = pickle.load(file)
+def _restore(program: SavedProgram, updates: Sequence[str]) -> tuple[LocalRunner, RecordCollector]:
     saved_sources.import_from(program.sources, program.modules)
-    with refusing_programs():
-        importer = ProgramImporter(program.state, program.runner, is_worker=True)
+    try:
+        with refusing_programs():
+            importer = ProgramImporter(program.state, program.runner, is_worker=True)
+    except (ImportError, AttributeError) as error:
+        if path := program.lacking_file():
+            raise ImportError(
+                f"{os.uname().nodename} lacks {path}; {LACKING_PATH_ADVICE}"
+            ) from error
+        raise
     for update in updates:
         importer.apply_update(read_bytes(update))
     return importer.runner, RecordCollector(program.loggers, mark_paths=str)
@@ -132,11 +146,15 @@ def main() -> int:
     name_as_worker(int(sequence) + 1)  # scripts name their scratch files after that number
     job_server.redirect_output(slot)
     script_files.refresh_for_job(permit.changed_directories)
-    restored, log_records = _restore(permit)
+    first, *updates = permit.states
+    with open(first, "rb") as file:
+        program: SavedProgram = pickle.load(file)
+    restored, log_records = _restore(program, updates)
     runner = _InPlaceRunner(
         **{each.name: getattr(restored, each.name) for each in fields(restored)}
     )
     runner.permit = permit
+    runner.lacking_file = cache(program.lacking_file)
     runner.log_records = log_records
     runner.ends_at = ends_at
     job_server.redirect_output(slot)  # this discards what the import has printed

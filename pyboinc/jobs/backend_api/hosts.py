@@ -6,6 +6,9 @@ from dataclasses import dataclass
 
 EMULATED_HOST_PREFIX = "host-"
 
+LACKING_PATH_ADVICE = "put that on a disk that the hosts share"
+"""Ends the error of a job whose host lacks a path.  The user is told even if a retry works."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class Hosts:

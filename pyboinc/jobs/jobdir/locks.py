@@ -165,6 +165,16 @@ def other_computer_with(path: Path) -> str:
     return holder.host if holder.is_running_elsewhere else ""
 
 
+def is_held_beyond_flock(path: Path) -> bool:
+    """Whether another computer holds the lock *path*, on a disk where ``flock`` does not tell."""
+    if not other_computer_with(path):
+        return False
+    descriptor = _try_open_locked(path, shared=True)
+    if descriptor is not None:
+        close(descriptor)
+    return descriptor is not None
+
+
 def _read_holder(path: Path) -> Holder | None:
     """Return who holds the lock *path*, or None if it is free."""
     try:

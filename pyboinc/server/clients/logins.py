@@ -108,7 +108,7 @@ async def _open_without_prompts(arguments: list[str]) -> HostShell:
 
 async def _open_with_prompts(arguments: list[str]) -> HostShell:
     command = ["ssh", *arguments]
-    if _has_terminal():
+    if _has_terminal() and os.environ.get("SSH_ASKPASS_REQUIRE") != "force":
         return await HostShell.open(command, seconds=None, has_terminal=True)
     with askpass.environment(os.environ.get("SSH_ASKPASS", "")) as variables:
         return await HostShell.open(command, None, variables)

@@ -101,7 +101,8 @@ class ServerDiscovery:
         """Connect to the shared server; return None if none is listening now."""
         if not locks.has_shared_server(self._paths):
             return None
-        if computer := locks.other_computer_with(self.lock_path):
+        if locks.is_held_beyond_flock(self.lock_path):
+            computer = locks.other_computer_with(self.lock_path)
             self.refuse_if_served(f"start this again; or run it on {computer}, where the server is")
         if self._legacy_socket_path.exists():
             self.refuse_if_served("start it again: it is from an earlier version of PyBOINC")
@@ -120,7 +121,7 @@ class ServerDiscovery:
         """Lock out all other servers, and return the descriptor; raise if one is running."""
         disk.make_private_directory(self._local_directory)
         # A master's shared lock has no heartbeat.
-        is_free = not locks.other_computer_with(self._paths.lock)
+        is_free = not locks.is_held_beyond_flock(self._paths.lock)
         descriptor = locks.try_lock_exclusive(self.lock_path) if is_free else None
         if descriptor is not None:
             disk.remove(self._legacy_socket_path)
