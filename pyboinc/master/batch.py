@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from itertools import chain
 from pathlib import Path
@@ -31,9 +31,9 @@ from typing import Any, Protocol
 
 from pyboinc import config
 from pyboinc.backends.finding import find_backend
-from pyboinc.errors import ConfigurationError, Interrupted
-from pyboinc.jobs.backend_api import Backend, Hosts
-from pyboinc.jobs.jobdir import JobDirectory, OutcomeFile, cleaning, locks
+from pyboinc.errors import ConfigurationError, Interrupted, RejectedResult
+from pyboinc.jobs.backend_api import Backend, Hosts, failure_from_bytes
+from pyboinc.jobs.jobdir import ERROR, JobDirectory, OutcomeFile, cleaning, locks, read_outcome
 from pyboinc.jobs.jobdir.compact import JobSet
 from pyboinc.jobs.jobdir.wrong_outputs import WRONG_OUTPUTS_ALERT, has_wrong_outputs
 from pyboinc.master import master_faults
@@ -306,6 +306,14 @@ class MasterBatch:
         """Return the number of unhandled calls in this phase and the earlier ones."""
         return self.directory.program.count_up_to(self.phase) - len(self.handled)
 
+    def _is_output_of_cancelled_job(self, outcome: OutcomeFile) -> bool:
+        """A host may finish a job before it hears that the job is cancelled."""
+        name = f"{outcome.job_name}.{ERROR}"
+        with suppress(RejectedResult):
+            report = read_outcome(self.directory.path, name) if outcome.file != name else None
+            return report is not None and failure_from_bytes(report).cancelled
+        return False
+
     def triage_arrivals(self) -> list[OutcomeFile]:
         """Tidy up new/, and return the outcomes there that this phase must handle, in order.
 
@@ -315,9 +323,12 @@ class MasterBatch:
         """
         self.uncalled.unarchive_called()
         arrivals = self.directory.collect_arrivals()
-        duplicates = [arrival.file for arrival in arrivals if arrival.sequence in self.handled]
-        if duplicates:
-            self.directory.quarantine("a second outcome of a job already handled", *duplicates)
+        if duplicates := [arrival for arrival in arrivals if arrival.sequence in self.handled]:
+            self.directory.quarantine(
+                "a second outcome of a job already handled",
+                *(arrival.file for arrival in duplicates),
+                is_routine=all(map(self._is_output_of_cancelled_job, duplicates)),
+            )
         phase_of = self.directory.program.phase_of
         self.uncalled.archive_uncalled(arrivals)
         due = [

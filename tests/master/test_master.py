@@ -28,7 +28,7 @@ import scripted
 from scripted import Project, run, sorted_names
 
 from pyboinc import Failure, JobsFailed, codec, pyboinc_call, pyboinc_master
-from pyboinc.backends import Counts, Job
+from pyboinc.backends import Counts, Job, failure_to_bytes
 from pyboinc.errors import (
     ConfigurationError,
     DirectoryBusy,
@@ -40,6 +40,7 @@ from pyboinc.errors import (
 )
 from pyboinc.jobs.jobdir import JobDirectory, OutcomeFile, previous
 from pyboinc.jobs.jobdir.compact import HandledLog
+from pyboinc.jobs.project.states import ErrorMask
 from pyboinc.master import master, outcome_handling
 from pyboinc.master.batch import OUTCOMES_PER_COMMIT
 from pyboinc.master.reporting.progress import Display
@@ -881,6 +882,23 @@ def test_outcome_lost_before_handling_is_recomputed(
     run(directory, calls(3), handled.append)
     assert sorted(handled) == [0, 1, 2]
     assert [entry for entry in project.log if entry[0] == "reissue"] == [("reissue", 1, 2)]
+
+
+def test_late_output_of_a_cancelled_job_is_set_aside_quietly(
+    project: Project, directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def answer(sequence: int, value: int) -> int:
+        if sequence == 1:
+            cancelled = Failure(0, "1_0", "cancelled", ErrorMask.CANCELLED)
+            (directory / "old/1_0.error").write_bytes(failure_to_bytes(cancelled))
+            (directory / "new/1_0.out").write_bytes(codec.encode(99))
+        return value
+
+    project.answer = answer
+    project.at_once = 1
+    run(directory, calls(3), [].append)
+    assert (directory / ".pyboinc/quarantine/1_0.out").exists()
+    assert "aside" not in capsys.readouterr().err
 
 
 def test_duplicate_outcome_is_handled_once(project: Project, directory: Path) -> None:

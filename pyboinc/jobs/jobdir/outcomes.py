@@ -147,13 +147,15 @@ class OutcomeDirectories:
         files = {self.outcome(sequence, ERROR).file: data for sequence, data in failures.items()}
         disk.publish_all({self.new / name: data for name, data in files.items()})
 
-    def quarantine(self, reason: str, *names: str, source: Path | None = None) -> None:
+    def quarantine(
+        self, reason: str, *names: str, source: Path | None = None, is_routine: bool = False
+    ) -> None:
         """Set the refused files *names* aside in ``.pyboinc/quarantine/``, recording *reason*.
 
         They are taken from *source*, or else from new/.
         """
         self.master_lock.verify()
-        self.quarantined.add([(source or self.new) / name for name in names], reason)
+        self.quarantined.add([(source or self.new) / name for name in names], reason, is_routine)
 
 
 def read_outcome(directory: Path, name: str, limit: int = MAX_FAILURE_BYTES) -> bytes | None:

@@ -37,8 +37,8 @@ class Quarantine:
         self._has_read_earlier_files = False
         self._times_removed: Counter[str] = Counter()
 
-    def add(self, files: Sequence[Path], reason: str) -> None:
-        """Move *files* into quarantine, all with the same *reason*."""
+    def add(self, files: Sequence[Path], reason: str, is_routine: bool = False) -> None:
+        """Move *files* into quarantine, all with the same *reason*, and say so unless routine."""
         disk.make_directory(self._path)
         self._read_earlier_files()
         kept = [path for path in files if self._reserve_space(path)]
@@ -51,6 +51,8 @@ class Quarantine:
         moved = [path for path, target in targets.items() if _try_move(path, target)]
         if moved:
             disk.sync_directory(self._path)
+        if is_routine:
+            return
         for path in moved[:_MAX_FILES_SHOWN]:
             say(f"pyboinc: set {path.name!a} aside in {self._path}: {reason!a}")
         if len(moved) > _MAX_FILES_SHOWN:
