@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from pyboinc.utils.messages.formatting import Detail, Remark, SendingSummary
+from pyboinc.utils.messages.formatting import Detail, Remark, RoutineRemark, SendingSummary
 
-_MAX_REMARKS = 3
-"""The route itself prints up to five lines."""
+_MAX_NOTES = 2
+"""A first run prints up to six other lines."""
 
 
 class FewRemarks:
-    """Leaves all but the first few remarks to the log and to ``--verbose``."""
+    """Leaves routine remarks to the log and to ``--verbose``, once a few notes have been shown."""
 
     def __init__(self) -> None:
         self._count = 0
@@ -17,12 +17,12 @@ class FewRemarks:
 
     def select(self, note: str) -> list[str]:
         """Return what to show or log in place of *note*."""
-        if not isinstance(note, Remark) or isinstance(note, Detail):
-            return [note]
         if isinstance(note, SendingSummary):
             is_new = note.headline not in self._headlines
             self._headlines.add(note.headline)
             brief = Remark(f"{note.headline}: {note.brief}")
             return [Detail(note), *(self.select(brief) if is_new else ())]
-        self._count += 1
-        return [note if self._count <= _MAX_REMARKS else Detail(note)]
+        if isinstance(note, RoutineRemark) and self._count >= _MAX_NOTES:
+            return [Detail(note)]
+        self._count += not isinstance(note, Detail)
+        return [note]

@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 from pyboinc.master.few_remarks import FewRemarks
-from pyboinc.utils.messages.formatting import Alert, Detail, Remark, SendingSummary
+from pyboinc.utils.messages.formatting import Alert, Detail, Remark, RoutineRemark, SendingSummary
 
 
-def test_summary_is_one_line_and_only_warnings_are_unlimited():
+def test_summary_is_one_line_and_only_routine_remarks_are_dropped():
     summary = SendingSummary("fit() takes this:\n  files  a.py")
     summary.headline = "fit() takes this"
     summary.brief = "a.py"
-    notes = [summary, summary, *map(Remark, "abc"), "a warning", Alert("an alert")]
+    notes = [
+        summary,
+        summary,
+        *map(RoutineRemark, "ac"),
+        Remark("b"),
+        "a warning",
+        Alert("an alert"),
+    ]
     remarks = FewRemarks()
     texts = [text for note in notes for text in remarks.select(note)]
     shown = [text for text in texts if not isinstance(text, Detail)]

@@ -28,7 +28,7 @@ from pyboinc.executor.dispatch.program_wait import ProgramWait
 from pyboinc.master.batch import WAIT_SECONDS
 from pyboinc.master.caller import Caller
 from pyboinc.master.reporting.stall_watch import StallWatch
-from pyboinc.utils.messages.formatting import Remark, span_text
+from pyboinc.utils.messages.formatting import RoutineRemark, span_text
 from pyboinc.utils.messages.log import log
 
 _LINGER_SECONDS = 1.0
@@ -307,7 +307,9 @@ class PoolMaster:
         self._waited_for_trial += _TRIAL_POLL_SECONDS
         if self._waited_for_trial > _LONG_CHECK_SECONDS:
             self.batch.show_note_once(
-                Remark("waiting for a trial on this computer, which checks the hosts' results")
+                RoutineRemark(
+                    "waiting for a trial on this computer, which checks the hosts' results"
+                )
             )
         with self._allowing_forks():
             time.sleep(_TRIAL_POLL_SECONDS)

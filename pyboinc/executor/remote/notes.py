@@ -32,6 +32,7 @@ from pyboinc.utils.messages.formatting import (
     Alert,
     Detail,
     Remark,
+    RoutineRemark,
     excerpt_line,
     printable_line,
     shorten_list,
@@ -58,7 +59,7 @@ def trial_skipped(function: str, missing_programs: Sequence[str]) -> Remark:
 
 
 def jobs_replaced(function: str, missing: Iterable[str]) -> Remark:
-    return Remark(
+    return RoutineRemark(
         f"the trial has shown that {function}() also needs {shorten_list(sorted(missing))}, so its "
         "first jobs are sent again"
     )
@@ -126,7 +127,7 @@ def granted_request(function: RemoteFunction, names: Sequence[str]) -> Remark:
         f"{function.name}() has missed {shown} on a host, and is sent again with such files; to "
         f"spare that wait, {advice}"
     )
-    return Remark(printable_line(text))
+    return RoutineRemark(printable_line(text))
 
 
 def prefetched(function: RemoteFunction, names: Sequence[str]) -> Remark:
@@ -138,12 +139,12 @@ def prefetched(function: RemoteFunction, names: Sequence[str]) -> Remark:
 def granted_variable(function: str, name: str) -> Remark:
     text = f"{function}() has missed {name} on a host, and is sent again with it"
     if name == COMMAND_LINE:
-        return Remark(f"{text}; to spare that wait, read it in the main program")
-    return Remark(f"{text}; to spare that wait, give the pool send_env={[name]!r}")
+        return RoutineRemark(f"{text}; to spare that wait, read it in the main program")
+    return RoutineRemark(f"{text}; to spare that wait, give the pool send_env={[name]!r}")
 
 
 def granted_modules(function: str, names: Sequence[str]) -> Remark:
-    return Remark(f"{function}() also imports {shorten_list(names)}, and is sent again")
+    return RoutineRemark(f"{function}() also imports {shorten_list(names)}, and is sent again")
 
 
 def refused_request(function: RemoteFunction, names: Sequence[str]) -> str:
@@ -189,18 +190,18 @@ def unobserved_program(program: str) -> str:
 
 def missed_programs(function: str, names: Sequence[str]) -> Remark:
     if libraries := list(filter(is_library, names)):
-        return Remark(
+        return RoutineRemark(
             f"{function}() has not found the system library {shorten_list(libraries)} on a host, "
             "and is sent again, to hosts that have it"
         )
-    return Remark(
+    return RoutineRemark(
         f"{function}() has not found the program {shorten_list(names)} on a host, and is sent "
         f"again; to spare that wait, give the pool programs={names!r}"
     )
 
 
 def comparing_without(function: str, programs: Sequence[str]) -> Remark:
-    return Remark(
+    return RoutineRemark(
         f"running a call of {function}() here too, to see whether it needs the program "
         f"{shorten_list(programs)}, which its host lacks"
     )

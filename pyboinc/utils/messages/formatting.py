@@ -49,6 +49,12 @@ class HostRequirement(Remark):
     __slots__ = ()
 
 
+class RoutineRemark(Remark):
+    """A remark about a delay that PyBOINC deals with by itself."""
+
+    __slots__ = ()
+
+
 class SendingSummary(Remark):
     """A list of what is sent to hosts.  Its *headline* and its *brief* form fit on one line."""
 
