@@ -22,12 +22,16 @@ from pyboinc.cli.common.stored_batch import StoredBatch, open_to_read
 from pyboinc.config.limits import Limits
 from pyboinc.config.table import count_cores
 from pyboinc.errors import ConfigurationError
+from pyboinc.jobs.backend_api.measurements import Total
 from pyboinc.jobs.jobdir import OUTPUT
 from pyboinc.jobs.jobdir.run_record import EXECUTOR_ORIGIN
 from pyboinc.utils.messages.formatting import pluralize
 
 _MAX_JOBS_READ = 10_000
 """Reading a job's times takes one query, so only a sample of a larger batch is read."""
+
+_MAX_CLIENT_OVERHEAD_SECONDS = 4.0
+"""A client's time for a job includes up to this many idle seconds at its start and its end."""
 
 _CROWDED = 1.2
 """With more than this many jobs at once for each core, their run times include waiting for one."""
@@ -82,6 +86,7 @@ def plan_like(path: Path, plan: Plan, takes_hosts: bool) -> PlanFromRun:
         shared_bytes, own_bytes = _sizes_of_large_files(batch, sample)
         # "project" is the simulator's model of a full BOINC server with PyBOINC's daemon.
         scheduler = {"boinc": "project", "lab": "lab", "ssh": "lab"}.get(batch.record.backend)
+        cpu_time = batch.backend.measurements().totals.get("cpu_seconds") if is_remote else None
         is_pool = EXECUTOR_ORIGIN in batch.record.origins
     plan = replace(
         run.with_job_sizes(plan, measure_gflops()),
@@ -97,7 +102,8 @@ def plan_like(path: Path, plan: Plan, takes_hosts: bool) -> PlanFromRun:
         scheduler=scheduler,
     )
     if is_remote:  # a client's run times include the start of each job
-        plan = plan.with_value("start_delay", 0)
+        share = _computing_share(fmean(run.job_seconds), fmean(job_cores), cpu_time)
+        plan = replace(plan.with_value("start_delay", 0), computing_share=share)
     echo(f"pyboinc: note: {_describe_times(run, len(all_jobs), is_remote)}", err=True)
     if len(finished) < len(all_jobs):
         echo(
@@ -120,6 +126,14 @@ def plan_like(path: Path, plan: Plan, takes_hosts: bool) -> PlanFromRun:
         return PlanFromRun(plan, None)
     plan = replace(plan, hosts=(), host_groups=run.host_groups(cores, measure_gflops(), gpus))
     return PlanFromRun(plan, run.days if len(sample) == len(all_jobs) else None)
+
+
+def _computing_share(job_seconds: float, cores: float, cpu_time: Total | None) -> float:
+    """Return which part of a client's time for a job the job would also take on this computer."""
+    if cpu_time is None:
+        return 1.0
+    idle_seconds = max(0.0, job_seconds - cpu_time.sum / cpu_time.instances / cores)
+    return 1.0 - min(idle_seconds, _MAX_CLIENT_OVERHEAD_SECONDS) / job_seconds
 
 
 def _finished_jobs(batch: StoredBatch) -> list[int]:

@@ -93,6 +93,7 @@ class Plan:
       PyBOINC's scheduling policy) or "stock" (without it); None selects :attr:`scheduler_name`;
     * ``start``: the day of the week and the time at which the batch starts, as in "Fri 17:30";
     * ``job_sizes``: the sizes of the jobs as multiples of ``job_gflop``; a run draws from them;
+    * ``computing_share``: the part of those sizes that is not a client's overhead (``--like``);
     * ``host_groups``: the hosts of a real batch (``--like``), which are used if ``hosts`` is empty.
 
     >>> Plan(hosts=("200",), jobs=5000).with_value("quorum", "2").quorum
@@ -119,6 +120,7 @@ class Plan:
     gpus: int = 0
     gpu_memory: float = 0.0
     checkpoint_minutes: float = 0.0
+    computing_share: float = 1.0
 
     def __post_init__(self) -> None:
         if self.scheduler not in (None, *SCHEDULERS):
@@ -211,7 +213,8 @@ class Plan:
         GPU jobs count as one large job, because a single GPU runs them one at a time.
         """
         largest = self.jobs if self.gpus else max(self.job_sizes)
-        return self.jobs * self.job_gflop, largest * self.job_gflop / self.cores
+        gflop = self.job_gflop * self.computing_share
+        return self.jobs * gflop, largest * gflop / self.cores
 
     def server_policies(self) -> Policies:
         return SCHEDULERS[self.scheduler_name].policies.with_values(**dict(self.policies))

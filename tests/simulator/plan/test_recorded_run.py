@@ -159,6 +159,16 @@ def test_other_batch_is_not_compared_with_the_run(served_run: Path, flags: tuple
     assert "measured" not in run_simulate("--like", served_run, *flags).stdout
 
 
+@pytest.mark.parametrize(("elapsed", "cpu_seconds", "alone"), [(3, 0.5, "4.0 s"), (10, 1, "48 s")])
+def test_time_on_this_computer_leaves_out_a_clients_overhead(
+    served_run: Path, monkeypatch: pytest.MonkeyPatch, elapsed: int, cpu_seconds: float, alone: str
+) -> None:
+    monkeypatch.setattr("pyboinc_simulator.plan.this_computer.count_cores", lambda: 1)
+    measurements = json.dumps({"cpu_seconds": cpu_seconds})
+    edit_database(served_run, f"update result set elapsed={elapsed}, measurements='{measurements}'")
+    assert f"; {alone} on this computer" in run_simulate("--like", served_run).stdout
+
+
 def test_partial_run_plans_all_jobs(served_run: Path) -> None:
     next((served_run / "old").glob("*.out")).unlink()
     result = run_simulate("--like", served_run)
