@@ -154,8 +154,10 @@ class StoredBatch:
         reruns = {kind: len(list(jobs_in(jobs))) for kind, jobs in self.record.reruns.items()}
         done = max(0, counts.done - reruns.get(OUTPUT, 0))
         failed = max(0, counts.failed - reruns.get(ERROR, 0) - len(self._jobs_to_retry))
-        queued = max(0, journal.call_count - done - failed - counts.running)
-        return replace(counts, total=journal.call_count, queued=queued, done=done, failed=failed)
+        unfinished = max(0, journal.call_count - done - failed)
+        running = min(counts.running, unfinished)
+        counts = replace(counts, queued=unfinished - running, running=running)
+        return replace(counts, total=journal.call_count, done=done, failed=failed)
 
     def failures_by_job(self) -> dict[int, Failure]:
         """Return the failure reports of the program's jobs, keyed by sequence."""

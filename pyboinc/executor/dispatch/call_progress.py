@@ -85,11 +85,12 @@ class CallProgress:
         if self._initial_counts is None:
             self._initial_counts = jobs if has_history else Counts()
         calls_per_job = sum(job_sizes) / max(1, len(job_sizes))
-        running = min(sum(job_sizes), jobs.running)  # a job runs one call at a time
         finished, total = self.finished_and_total()
+        # A job runs one call at a time, and goes on after Ctrl-C has cancelled its calls.
+        running = min(sum(job_sizes), jobs.running, total - finished)
         return Counts(
             total=total,
-            queued=len(self.unfinished) - running,
+            queued=total - finished - running,
             running=running,
             done=finished - self._failed,
             failed=self._failed,
