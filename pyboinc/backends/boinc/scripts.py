@@ -12,7 +12,12 @@ from __future__ import annotations
 import re
 import shlex
 import sys
+from functools import cache
+from hashlib import sha256
 from importlib.resources import files
+from pathlib import Path
+
+import pyboinc
 
 ASSIMILATE = "pyboinc_assimilate"
 VALIDATE = "pyboinc_validate"
@@ -30,7 +35,18 @@ _SHARED_SOURCES = {COMPARE: VALIDATE, SAME: PRESENT}
 def read_script(name: str, python: str = sys.executable) -> str:
     """Return the text of the script *name*, with *python* as its interpreter if it needs one."""
     source = files("pyboinc.backends.boinc") / "bin" / _SHARED_SOURCES.get(name, name)
-    return source.read_text("utf-8").replace("@PYTHON@", shlex.quote(python))
+    text = source.read_text("utf-8").replace("@CODE@", _digest_of_code())
+    return text.replace("@PYTHON@", shlex.quote(python))
+
+
+@cache
+def _digest_of_code() -> str:
+    """Return a digest of all of PyBOINC's modules, any of which a daemon may import."""
+    root = Path(pyboinc.__file__).parent
+    digest = sha256()
+    for path in sorted(root.rglob("*.py")):
+        digest.update(path.read_bytes())
+    return digest.hexdigest()[:16]
 
 
 def find_interpreter(script: str) -> str:
