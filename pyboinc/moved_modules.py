@@ -23,7 +23,7 @@ _PREFIX = "pyboinc."
 
 _SPLIT_OFF = {
     "backends.boinc.checks": (
-        "job_needs permissions project_checks public_addresses quorum_check diagnoses standstill"
+        "job_needs permissions project_checks public_addresses quorum_check diagnoses"
     ),
     "backends.boinc.configuration": (
         "app_cores app_versions daemon_config gpu_app job_limit plan_classes xml_elements"
@@ -52,7 +52,7 @@ _SPLIT_OFF = {
     ),
     "master.reporting": (
         "failure_advice failures_text first_jobs forgotten_master late_changes missed_files_check "
-        "next_command notes progress slave_reports stall_watch terminal_bar"
+        "next_command notes progress slave_reports terminal_bar"
     ),
     "master.resuming": (
         "changed_slaves phase_calls program_variables remembered_settings run_comparison uncalled "

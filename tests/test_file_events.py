@@ -66,5 +66,3 @@ def test_observer_handles_every_way_to_touch_a_file(tmp_path: Path, observer: st
 @pytest.mark.parametrize("address", ["", ":memory:", "file::memory:", "file:name?mode=memory"])
 def test_database_in_memory_is_no_file(address: str) -> None:
     assert file_events.decode("sqlite3.connect", (address,)) is None
-
-

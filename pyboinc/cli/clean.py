@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import click
 
 from pyboinc.cli.common.options import confirm, directory_argument, echo
 from pyboinc.cli.common.stored_batch import StoredBatch
-from pyboinc.errors import CheckpointMismatch, ConfigurationError, DirectoryDamaged
+from pyboinc.errors import CheckpointMismatch, ConfigurationError, DirectoryDamaged, PyboincError
 from pyboinc.executor.cache.outdated_results import find_outdated
 from pyboinc.jobs.jobdir import JobDirectory, cleaning, copies
 from pyboinc.master.reporting.next_command import directory_suffix
@@ -124,7 +124,11 @@ def _cancel_jobs(batch: StoredBatch) -> bool:
     journal = batch.directory.journal
     is_finished = len(journal.handled) >= journal.call_count
     # A batch without a number has never reached a backend, so it has no jobs to cancel.
-    if batch.record.batch is None or is_finished or copies.original_of(batch.directory) is not None:
+    if batch.record.batch is None or copies.original_of(batch.directory) is not None:
+        return True
+    if is_finished:  # its master may have been killed before it could tidy up at the project
+        with suppress(PyboincError), closing(batch.backend) as backend:
+            backend.all_is_handled()
         return True
     batch.directory.abandon()  # so that no master resumes the batch if we are killed halfway
     try:

@@ -246,7 +246,7 @@ class HostedBatch(DatabaseBackend):
 
     def start(self) -> None:
         """Tell a new master why jobs wait.  Computers get jobs as soon as they are created."""
-        self.dispatcher.explainer.announce_again()
+        self.dispatcher.explainer.announcer.announce_again()
 
     def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
         self._cancelled = None
@@ -273,6 +273,7 @@ class HostedBatch(DatabaseBackend):
 
         The lab asks the master to compare the outputs that it can't compare itself.
         """
+        self.dispatcher.explainer.advice = self._lab.wait_advice
         with self.transaction():
             self.dispatcher.review()
             self.instances = self.project.held_results.instances()

@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, TypeVar
 
+from pyboinc.jobs.waits.facts import Advice
 from pyboinc.lab.hosts.computers import Computers
 from pyboinc.lab.monitoring.load_history import LoadHistory
 from pyboinc.lab.packages.software import Software
@@ -78,6 +79,8 @@ class LabProject:
         self.account_keys = AccountKeys(path / "keys" / "accounts", office_password)
         self.held_results: set[HeldResults] = set()
         """For each open batch, the instances that computers hold."""
+        self.wait_advice = Advice()
+        """What its users are told to do about jobs that wait."""
         self.thread = ThreadPoolExecutor(1, "project")
         # An SQLite connection can be used only in the thread that has opened it.
         self.thread.submit(self._open, path).result()

@@ -27,6 +27,7 @@ from pyboinc.backends.ssh.lab_process import LabEvent, LabOrder, LabWish
 from pyboinc.errors import BackendError, ConfigurationError, DirectoryBusy, PyboincError
 from pyboinc.jobs.jobdir import locks
 from pyboinc.jobs.jobdir.paths import JobPaths, PrivateLabPaths
+from pyboinc.jobs.waits.facts import LENT_HOSTS
 from pyboinc.lab import absent_batches
 from pyboinc.lab.lab_server import Lab, LabOptions, archive_public_key
 from pyboinc.lab.packages.software import APP, BatchCatalogue
@@ -184,6 +185,7 @@ class PrivateLab:
         self._path = choose_directory(self._paths, may_move=order.has_hosts)
         disk.remove(self._path / "address")  # any port will do
         self._lab = _open_lab(self._path, order)
+        self._lab.project.wait_advice = LENT_HOSTS
         link_batch(self._path, self._lab.project.name, self._paths, token)
         self._lab.packages.describe_transfer = self._describe_transfer
         self._list_caches: Callable[[], list[HostCache]] = list

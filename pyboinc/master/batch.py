@@ -43,7 +43,7 @@ from pyboinc.master.calls import CallRegistrar
 from pyboinc.master.exits import Interrupts
 from pyboinc.master.few_remarks import FewRemarks
 from pyboinc.master.outcome_loader import OutcomeLoader
-from pyboinc.master.reporting.next_command import RUN_CELL_AGAIN, master_command
+from pyboinc.master.reporting.next_command import RUN_CELL_AGAIN, directory_suffix, master_command
 from pyboinc.master.reporting.progress import Display
 from pyboinc.master.resuming.changed_slaves import update_slaves
 from pyboinc.master.resuming.uncalled import UncalledJobs
@@ -264,7 +264,12 @@ class MasterBatch:
         handled, total = (0, 0) if record is None else self._owner.handled_and_total()
         if not total:
             return Interrupted(f"stopped before any job was made; {how_to_start} to start")
-        return Interrupted(f"stopped with {handled} of {total} handled; to resume: {command}")
+        text = f"stopped with {handled} of {total} handled; to resume: {command}"
+        has_jobs = self._backend is not None and self.directory.journal.job_count
+        if has_jobs and handled < total and (place := self.backend.continues_at()):
+            cancel = f"pyboinc cancel{directory_suffix(self.directory.path)}"
+            text += f"\n  the jobs continue at {place}; to cancel them: {cancel}"
+        return Interrupted(text)
 
     # Making jobs.
 

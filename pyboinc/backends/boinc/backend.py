@@ -16,6 +16,7 @@ import os
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
+from dataclasses import replace
 from functools import cached_property
 from typing import NamedTuple
 
@@ -147,8 +148,8 @@ class BoincBackend(Backend):
             job_maker = WorkunitMaker(
                 directory, project, batch, archives, large_files, held, self._needs, raised
             )
-            watcher = BatchWatcher(batch, delivery)
-            diagnoses = BackgroundDiagnoses(project, batch)
+            watcher = BatchWatcher(project, batch, delivery)
+            diagnoses = BackgroundDiagnoses(project, batch, self._errors)
             self._cached_session = _OpenBatch(
                 batch, archives, large_files, job_maker, delivery, watcher, held, diagnoses
             )
@@ -172,7 +173,7 @@ class BoincBackend(Backend):
             self._database.timeout = self._settings.project_timeout or math.inf
             project_checks.check_ready(self._project)
             project_checks.grant_write_access(self._project, self._directory.new)
-            batch_id = self._find_or_create_batch(f"pyboinc-{token}")
+            batch_id = self._find_or_create_batch(batch_table.NAME_PREFIX + token)
             if batch_id != self._begun_batch_id:
                 self._begun_batch_id = batch_id
                 self._cached_session = None
@@ -337,6 +338,8 @@ class BoincBackend(Backend):
         workunit_ids = session.batch.open_ids()
         session.batch.update(state=BatchState.ABORTED)
         self._cancel_workunits(workunit_ids)
+        # BOINC's `db_purge --batch` deletes only the jobs of retired batches.
+        session.batch.update(state=BatchState.RETIRED)
         if len(workunit_ids) <= MAX_REPORTS_OF_CANCEL and not self._is_abandoned():
             cancelled = session.batch.find_by_id(workunit_ids)
             self._count_and_deliver([workunit.sequence for workunit in cancelled])
@@ -393,8 +396,6 @@ class BoincBackend(Backend):
             session.diagnoses.note_progress()
         if session.held:
             self._review_held_jobs()
-            # Keep this from being diagnosed as a standstill: the user knows why held jobs wait.
-            session.diagnoses.note_progress()
 
     def _save_progress(self, counts: Counts) -> None:
         """Write *counts* to the batch's row, where the project's web pages read them."""
@@ -408,13 +409,22 @@ class BoincBackend(Backend):
         if not self._batch_id:
             return Counts()
         if not self._is_master:  # a master's counts are kept up to date by polling
-            try:
-                self._session.watcher.count_without_delivering()
-            except BackendError as error:
-                say(f"pyboinc: {error}; showing only what has arrived in the job directory")
-                return Counts.of_outcomes(self._directory)
+            self._session.watcher.count_without_delivering()
         handled = self._read_journal().handled
-        return self._session.watcher.progress(self._submitted_count, len(handled), handled.failures)
+        watcher = self._session.watcher
+        counts = watcher.progress(self._submitted_count, len(handled), handled.failures)
+        if not self._is_master and watcher.outcomes and watcher.outcomes.total < counts.total:
+            return self._correct_for_purged_jobs(counts, watcher.outcomes)
+        return counts
+
+    def _correct_for_purged_jobs(self, counts: Counts, at_project: OutcomeCounts) -> Counts:
+        """Only the job directory says how a purged job has ended.  If it does not, it is redone."""
+        stored = Counts.of_outcomes(self._directory)
+        finished = counts.done + counts.failed
+        done = min(finished, max(stored.done, at_project.done))
+        failed = min(finished - done, max(stored.failed, at_project.failed))
+        queued = counts.queued + finished - done - failed
+        return replace(counts, queued=queued, done=done, failed=failed)
 
     def _read_journal(self) -> Journal:
         if not self._directory.read_only:
@@ -461,20 +471,14 @@ class BoincBackend(Backend):
             return results.find_longest_running(self._session.batch)
         return None
 
+    def continues_at(self) -> str:
+        return "the project"
+
     def is_at_client(self, sequence: int) -> bool:
         return is_any_in_progress(self.describe(f"{self._batch_id}_{sequence}"))
 
     def wait_reasons(self) -> list[WaitReason]:
-        counts = self.counts()
-        reasons = self._session.delivery.missing_programs.wait_reasons() if counts.queued else []
-        # A job also counts as running if its host has lost the GPU.
-        may_wait = counts.queued or (counts.running and self._session.batch.gpu_app_id)
-        found = self._session.diagnoses.find_standstill() if may_wait else None
-        if found is None:
-            return reasons
-        symptom, diagnosis = found
-        text = f"{symptom}: {diagnosis.cause}; {diagnosis.remedy}"
-        return [*reasons, WaitReason("project", counts.queued or counts.running, text)]
+        return self._session.diagnoses.find_reasons_now() if self._batch_id else []
 
     def host_cores(self, since: float) -> dict[str, int]:
         """Return the cores of each host that has contacted the project *since* that time.
@@ -512,7 +516,7 @@ class BoincBackend(Backend):
     def retire(self) -> None:
         """End the batch, whose outcomes have all been delivered, and remove its project files."""
         now = int(time.time())
-        self._end_batch(BatchState.RETIRED, self.counts(), fraction_done=1.0, completion_time=now)
+        self._end_batch(self.counts(), fraction_done=1.0, completion_time=now)
         self._is_master = False
 
     def close(self) -> None:
@@ -538,16 +542,16 @@ class BoincBackend(Backend):
             self.retire()
         elif self._is_abandoned():
             fraction_done = counts.done / max(1, counts.total)
-            self._end_batch(BatchState.ABORTED, counts, fraction_done=fraction_done)
+            self._end_batch(counts, fraction_done=fraction_done)
         elif job_count and watcher.outcomes and watcher.outcomes.total:
             self._save_progress(counts)
 
-    def _end_batch(self, state: BatchState, counts: Counts, **columns: float) -> None:
-        """Write the final *state* to the batch's row, and remove its files from the project."""
+    def _end_batch(self, counts: Counts, **columns: float) -> None:
+        """Retire the batch, and remove its files from the project."""
         batch = self._session.batch
         disk.crash_point("retire batch", batch.id)
         self._session.held.cancel_trials()
-        batch.update(state=state, nerror_jobs=counts.failed, **columns)
+        batch.update(state=BatchState.RETIRED, nerror_jobs=counts.failed, **columns)
         BatchFiles(self._project.pyboinc_folder, batch.id).remove()
         self._session.large_files.release()
         self._session.archives.release()  # last, since `all_is_handled` looks for its usage file

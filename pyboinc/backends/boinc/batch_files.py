@@ -15,7 +15,8 @@ from __future__ import annotations
 
 import os
 import secrets
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from pyboinc.backends.boinc.batch_registration import BatchRegistration
@@ -51,6 +52,12 @@ class BatchFiles:
                 disk.crash_point("register", path.name)
                 write_shared_file(path, data)
                 disk.sync_directory(path.parent)
+
+    def read_imports(self) -> Sequence[str]:
+        """Return the third-party modules that the batch's jobs import; none if it has ended."""
+        with suppress(OSError):
+            return BatchRegistration.from_bytes(self._registration.read_bytes()).imports
+        return ()
 
     def read_or_create_secret(self) -> bytes:
         """Return the batch's random secret.  A lost or damaged one is replaced."""

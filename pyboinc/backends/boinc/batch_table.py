@@ -12,6 +12,9 @@ from pyboinc.backends.boinc.checks.permissions import user_name
 from pyboinc.backends.boinc.database import Database
 from pyboinc.errors import ConfigurationError
 
+NAME_PREFIX = "pyboinc-"
+"""Begins the name of each of PyBOINC's batches."""
+
 _NEWEST_BATCHES_SEARCHED = 200
 
 

@@ -61,7 +61,7 @@ class Delivery:
         self._batch = batch
         self._errors = errors
         self.limit_stops = LimitStops(directory, batch, errors)
-        self.missing_programs = MissingProgramReports(directory, batch, errors)
+        self.missing_programs = MissingProgramReports(directory, errors)
         self._files = BatchFiles(project.pyboinc_folder, batch.id)
         self._jobs_without_output: set[int] = set()
 

@@ -61,6 +61,7 @@ from pyboinc.backends.boinc.project import (
     ONE_RESULT_PER_USER,
     Project,
     is_enabled,
+    request_interval,
     requires_distinct_hosts,
 )
 from pyboinc.backends.boinc.queries.host_activity import HostRow, HostTracker
@@ -77,9 +78,6 @@ from pyboinc.utils.messages.log import say
 _PAUSE_SECONDS = 2.0
 _MAX_BUSY_SHARE = 0.1
 """On a large project the pauses grow, so that reviews take at most this fraction of the time."""
-
-_MAX_REQUEST_INTERVAL = 86400.0
-"""Without ``next_rpc_delay`` in config.xml, a client that gets no work may wait this long."""
 
 _OTHER_UNSENT_RESULTS_READ = 100
 
@@ -181,7 +179,7 @@ class _AppPolicy:
 
     def review(self, now: float, gpu_app_id: int) -> None:
         config = self._project.read_config()
-        interval = _request_interval(config)
+        interval = request_interval(config)
         app_cores = read_app_cores(self._project)
         gpu_memory = read_gpu_memory(self._project) if self._on_gpus else None
         if takes_from_the_front(self._project.read_daemons()):
@@ -419,13 +417,6 @@ class _AppPolicy:
         return HostLoad(
             host.id, host.cores, len(host.tasks) + expected_instances - finishing, job_seconds
         )
-
-
-def _request_interval(config: Element) -> float:
-    with suppress(ValueError):
-        if 0 < (seconds := float(config.value("next_rpc_delay"))) < _MAX_REQUEST_INTERVAL:
-            return seconds
-    return _MAX_REQUEST_INTERVAL
 
 
 def run(project: Project, stop: threading.Event) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import re
+from contextlib import suppress
 from dataclasses import dataclass, field
 from hashlib import md5
 from pathlib import Path
@@ -45,6 +46,9 @@ PYBOINC_SUBFOLDERS = ("batches", "failed", "kept", "archives")
 ONE_RESULT_PER_HOST = "one_result_per_host_per_wu"
 ONE_RESULT_PER_USER = "one_result_per_user_per_wu"
 """Options in ``<config>``; either one prevents a host from getting two instances of one job."""
+
+_MAX_REQUEST_INTERVAL = 86400.0
+"""Without ``next_rpc_delay`` in config.xml, a client that gets no work may wait this long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,6 +192,19 @@ class Project:
 def requires_distinct_hosts(config: Element) -> bool:
     """Return whether the instances of a job must go to different hosts."""
     return is_enabled(config, ONE_RESULT_PER_USER) or is_enabled(config, ONE_RESULT_PER_HOST)
+
+
+def request_interval(config: Element) -> float:
+    """Return the longest time between the regular requests of a host that is on."""
+    with suppress(ValueError):
+        if 0 < (seconds := float(config.value("next_rpc_delay"))) < _MAX_REQUEST_INTERVAL:
+            return seconds
+    return _MAX_REQUEST_INTERVAL
+
+
+def max_host_silence(config: Element) -> float:
+    """Return after how long without a request a host counts as absent."""
+    return min(max(90.0, 1.5 * request_interval(config)), 3600.0)
 
 
 def is_enabled(config: Element, option: str) -> bool:

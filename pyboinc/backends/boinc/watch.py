@@ -23,7 +23,9 @@ from pyboinc.backends.boinc.batch_rows import (
     fail_results_without_output,
     split_into_pages,
 )
+from pyboinc.backends.boinc.configuration.app_cores import read_app_cores
 from pyboinc.backends.boinc.delivery import Delivery
+from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.queries.hosts import count_tasks_with_a_core
 from pyboinc.backends.boinc.queries.job_counts import (
     InstanceCounts,
@@ -45,7 +47,8 @@ _MAX_SCAN_SECONDS_PER_POLL = 0.1
 class BatchWatcher:
     """Counts the jobs of one batch, and has *delivery* pass on their outcomes."""
 
-    def __init__(self, batch: BatchRows, delivery: Delivery) -> None:
+    def __init__(self, project: Project, batch: BatchRows, delivery: Delivery) -> None:
+        self._project = project
         self._batch = batch
         self._delivery = delivery
         self._tally = JobTally(batch)
@@ -161,10 +164,9 @@ class BatchWatcher:
         self._count_cores_in_use()
 
     def _count_cores_in_use(self) -> None:
-        batch = self._batch
         self._max_running = None
         if self._instances.running:
-            self._max_running = count_tasks_with_a_core(batch)
+            self._max_running = count_tasks_with_a_core(self._batch, read_app_cores(self._project))
 
     def progress(self, submitted: int, handled: int, handled_failures: int) -> Counts:
         """Combine the last count, which may be 30 seconds old, with what the master knows.

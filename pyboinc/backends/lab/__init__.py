@@ -469,6 +469,9 @@ class LabBackend(Backend):
             return sequence, time.time() - seconds
         return None
 
+    def continues_at(self) -> str:
+        return LAB.label
+
     def is_at_client(self, sequence: int) -> bool:
         return is_any_in_progress(self.describe(f"{self._directory.batch_number}_{sequence}"))
 

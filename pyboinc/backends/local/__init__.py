@@ -14,9 +14,12 @@ This backend is the default::
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
+from math import inf
 from socket import socket
 
 from pyboinc.backends.local.server_link import Message, ServerLink
@@ -26,6 +29,10 @@ from pyboinc.jobs.backend_api.attempt_rows import INTERRUPTED, AttemptRow
 from pyboinc.jobs.backend_api.attempts import Phase
 from pyboinc.jobs.backend_api.hosts import OWN_COMPUTERS, THIS_COMPUTER, Hosts, is_emulated
 from pyboinc.jobs.jobdir import JobDirectory, locks, ownership
+from pyboinc.jobs.jobdir.run_record import EXECUTOR_ORIGIN
+from pyboinc.jobs.waits.announcer import WaitAnnouncer
+from pyboinc.jobs.waits.diagnosis import diagnose
+from pyboinc.jobs.waits.facts import WaitFacts
 from pyboinc.server.batch.submission import Submission
 from pyboinc.server.batch_database import running_progress
 from pyboinc.server.batch_database.queries import DatabaseBackend
@@ -39,6 +46,8 @@ from pyboinc.slave.emulated_instance import SEED_RECORDS, VARIABLE_RECORDS
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.log import say
 from pyboinc.worker.worker import choose_isolation
+
+_DIAGNOSIS_SECONDS = 10.0
 
 
 class LocalBackend(DatabaseBackend):
@@ -66,6 +75,9 @@ class LocalBackend(DatabaseBackend):
         jobs_run_here = not settings.is_served and not self._has_shared_server()
         self.variables = self._paths.root / VARIABLE_RECORDS if jobs_run_here else None
         self.makes_backups = not jobs_run_here
+        # A server for BOINC clients announces why jobs wait by itself.
+        self._wait_announcer = WaitAnnouncer(self.first_errors)
+        self._next_diagnosis = time.monotonic() + _DIAGNOSIS_SECONDS if jobs_run_here else inf
 
     # The server.
 
@@ -96,6 +108,10 @@ class LocalBackend(DatabaseBackend):
         self._link.connect()
         self._link.wait(0.0 if self._has_unseen_news else timeout)
         self._has_unseen_news = False
+        now = time.monotonic()
+        if now >= self._next_diagnosis:
+            self._next_diagnosis = now + _DIAGNOSIS_SECONDS
+            self._wait_announcer.update(self.wait_reasons(), now)
 
     def wait_for_news(self, timeout: float) -> bool:
         """Like :meth:`wait`, but leave the messages unread; return False if there is no server."""
@@ -178,12 +194,22 @@ class LocalBackend(DatabaseBackend):
         return running_progress.counts_of(self._tally(), sent)
 
     def wait_reasons(self) -> list[WaitReason]:
-        is_served = bool(self._directory.run_record.serve_settings) and self._has_any_server()
-        return super().wait_reasons() if is_served or self._has_shared_server() else []
+        if not self._has_any_server():
+            return []
+        if self._directory.run_record.serve_settings or self._has_shared_server():
+            return super().wait_reasons()
+        if EXECUTOR_ORIGIN in self._directory.run_record.origins:
+            return []  # a local pool's jobs differ in size by design
+        instances = self._sent_instances()
+        find = partial(running_progress.find_oldest_job, instances=instances, now=time.time())
+        return diagnose(WaitFacts(unfinished=len(instances), oldest_job=self._query(find, None)))
 
     def attempt_rows(self, first: int, last: int) -> list[AttemptRow]:
         rows = super().attempt_rows(first, last)
         return rows if self._has_any_server() else list(map(_without_server, rows))
+
+    def continues_at(self) -> str:
+        return "pyboinc serve" if self._has_shared_server() else ""
 
     def left_at_clients(self) -> int:
         return 0 if self._has_any_server() else len(self._sequences_at_clients())

@@ -138,6 +138,9 @@ class SshBackend(LabBackend):
             return replace(counts, queued=counts.queued + counts.running, running=0, pace=0.0)
         return counts
 
+    def continues_at(self) -> str:
+        return ""
+
     def _require_computers(self) -> None:
         if not self._has_computers:
             raise ConfigurationError("the backend ssh has no computers; give --ssh or --slurm")

@@ -9,7 +9,9 @@ from pyboinc.backends.local import LocalBackend
 from pyboinc.config import Settings
 from pyboinc.errors import BackendError
 from pyboinc.jobs.backend_api import WaitReason
+from pyboinc.jobs.backend_api.waiting import WaitCause
 from pyboinc.jobs.jobdir import JobDirectory
+from pyboinc.jobs.waits.diagnosis import explain
 from pyboinc.server.batch_database.queries import DatabaseBackend
 from pyboinc.server.batch_database.reading import open_to_read
 from pyboinc.server.scheduler.accounts_and_hosts import Host, HostRegistry
@@ -30,7 +32,11 @@ class BatchReader(LocalBackend):
         self._lab = lab_of(path.parent.parent.name)
 
     def wait_reasons(self) -> list[WaitReason]:
-        return DatabaseBackend.wait_reasons(self) if self._has_any_server() else []
+        if self._has_any_server():
+            return DatabaseBackend.wait_reasons(self)
+        count = self._tally().unfinished
+        text = "the hosts work only while the script runs"
+        return [explain(WaitCause.STOPPED, count, text)] if count else []
 
     def left_at_clients(self) -> int:
         return 0  # they have stopped with the run

@@ -7,6 +7,7 @@ proxy that limits the size of requests until their first job has been computed.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryFile
 
@@ -14,7 +15,9 @@ from pyboinc import config
 from pyboinc.backends.lab import PROTOCOL
 from pyboinc.backends.lab.api_client import LabApiClient, LabUnreachable, RequestTooLarge
 from pyboinc.backends.lab.membership import load_membership
+from pyboinc.cli.common.stored_batch import StoredBatch
 from pyboinc.cli.doctor.findings import DoctorFinding, refused_upload
+from pyboinc.cli.doctor.local_checks import check_waiting_jobs
 from pyboinc.errors import PyboincError
 from pyboinc.master.resuming.remembered_settings import with_remembered
 from pyboinc.server.scheduler.protocol.upload_request import MAX_OVERHEAD
@@ -31,6 +34,8 @@ def check_all(job_directory: Path) -> Iterator[DoctorFinding]:
         yield DoctorFinding.fault("the lab cannot be checked", str(error))
         return
     yield DoctorFinding.ok(f"the lab at {lab.url} accepts your key")
+    with suppress(PyboincError):  # there is no batch, or the check of the directory reports it
+        yield from check_waiting_jobs(StoredBatch(job_directory))
     unknown = f"cannot tell whether results of {format_size(max_output)} can be uploaded"
     limit = greeting.get("max_checked_bytes")
     if greeting.get("forwards"):

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from platform import python_version
 
@@ -158,6 +159,21 @@ def check_private_files(path: Path) -> DoctorFinding:
     )
 
 
+def check_waiting_jobs(batch: StoredBatch) -> Iterator[DoctorFinding]:
+    """Say why jobs wait, as ``pyboinc status`` does."""
+    if len(batch.journal.handled) >= batch.journal.call_count:
+        return
+    try:
+        with closing(batch):
+            reasons = batch.ask_project(lambda backend: backend.wait_reasons())
+    except PyboincError:
+        reasons = None  # check_settings() reports it
+    if reasons is None and batch.record.batch:
+        yield DoctorFinding.unchecked("cannot tell whether its jobs are waiting")
+    for reason in reasons or ():
+        yield DoctorFinding.of_wait(batch.record.batch, reason)
+
+
 def check_stored_batch(path: Path) -> Iterator[DoctorFinding]:
     if not JobPaths(path).state.is_dir():
         yield DoctorFinding.ok("no batch has been started here")
@@ -172,6 +188,7 @@ def check_stored_batch(path: Path) -> Iterator[DoctorFinding]:
     yield DoctorFinding.ok(
         f"batch {record.batch or '-'}: {len(journal.handled)} of {journal.call_count} handled"
     )
+    yield from check_waiting_jobs(batch)
     if project := record.project.get("project_dir"):
         command = shell_quote("pyboinc", "doctor", batch.path, "--project", project)
         if app := record.project.get("app"):

@@ -19,8 +19,8 @@ from pyboinc.backends.boinc.checks.quorum_check import (
     explain_how_to_grant_read,
     try_loading_rules,
 )
+from pyboinc.backends.boinc.configuration.daemon_states import host_name
 from pyboinc.backends.boinc.project import cron_line
-from pyboinc.backends.boinc.setup.daemon_processes import host_name
 from pyboinc.cli.doctor.findings import DoctorFinding, check_free_space
 from pyboinc.cli.doctor.project_checks import InspectedProject
 from pyboinc.jobs.jobdir.paths import JobPaths

@@ -17,16 +17,17 @@ from pathlib import Path
 
 from pyboinc.backends.boinc.batch_registration import BatchRegistration
 from pyboinc.backends.boinc.batch_table import find_account_id
-from pyboinc.backends.boinc.checks.permissions import explain_access_denied, user_name
+from pyboinc.backends.boinc.checks.permissions import user_name
 from pyboinc.backends.boinc.checks.project_checks import find_misplacement
 from pyboinc.backends.boinc.checks.public_addresses import find_loopback_address
-from pyboinc.backends.boinc.configuration import app_versions
+from pyboinc.backends.boinc.configuration import app_versions, daemon_states
 from pyboinc.backends.boinc.configuration.app_cores import read_app_cores
 from pyboinc.backends.boinc.configuration.app_versions import VersionId
+from pyboinc.backends.boinc.configuration.daemon_states import STOP_FILES, find_pid, host_name
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.project import CONFIG_XML, RECORD_FILE, Project
 from pyboinc.backends.boinc.setup import registration
-from pyboinc.backends.boinc.setup.daemon_processes import find_pid, host_name
+from pyboinc.backends.boinc.setup.daemon_processes import runs_outdated_code
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.registration import AppRegistration
 from pyboinc.backends.boinc.setup.setup_planner import SetupPlanner, SetupRequest
@@ -46,9 +47,6 @@ _REQUIRED_DAEMONS = ("feeder", "transitioner", "file_deleter")
 The feeder passes instances to the scheduler, the transitioner advances the state of jobs, and the
 file deleter removes files that are no longer needed.
 """
-
-#: The files whose presence in a project stops part of it, each with its effect.
-_STOP_FILES = {"stop_daemons": "its daemons end", "stop_sched": "volunteers get no jobs"}
 
 _MIN_PURGE_AGE_DAYS = 60
 """The minimum age at which BOINC's db_purge may delete finished jobs from the database.
@@ -230,6 +228,12 @@ def check_setup(project: InspectedProject) -> Iterator[DoctorFinding]:
         )
     else:
         yield DoctorFinding.ok("pyboinc setup has nothing left to do")
+    for daemon in project.daemons:
+        if find_pid(project.root, daemon) and runs_outdated_code(project.root, daemon):
+            yield DoctorFinding.fault(
+                f"out of date: the daemon {daemon.program} runs another PyBOINC than this one",
+                f"to restart it: {project.setup_command}",
+            )
     yield from map(DoctorFinding.note, plan.notes)
 
 
@@ -264,16 +268,10 @@ def _purges_too_early(command: str) -> bool:
 
 
 def check_daemons_running(project: InspectedProject) -> Iterator[DoctorFinding]:
-    pid_directory = project.root / f"pid_{host_name()}"
-    if pid_directory.is_dir() and not os.access(pid_directory, os.X_OK):
-        reason = explain_access_denied(pid_directory, project.root)
-        yield DoctorFinding.unchecked("cannot tell whether the daemons are running", reason)
+    if not daemon_states.can_observe(project.root):
+        yield project.only_owner_can_tell("whether the daemons are running")
         return
-    expected = [
-        daemon
-        for daemon in project.daemons
-        if not daemon.disabled and (daemon.host or project.options.value("host")) == host_name()
-    ]
+    expected = daemon_states.expected_here(project.daemons, project.options)
     if elsewhere := [
         daemon for daemon in project.daemons if not daemon.disabled and daemon not in expected
     ]:
@@ -305,11 +303,9 @@ def _read_last_line(log: Path) -> str:
 
 
 def check_stop_files(project: InspectedProject) -> Iterator[DoctorFinding]:
-    for name, effect in _STOP_FILES.items():
-        if (project.root / name).exists():
-            yield DoctorFinding.fault(
-                f"{name} is there: {effect}", f"if that is not intended: {project.start_command}"
-            )
+    for name in daemon_states.find_stop_files(project.root):
+        remedy = f"if that is not intended: {project.start_command}"
+        yield DoctorFinding.fault(f"{name} is there: {STOP_FILES[name]}", remedy)
 
 
 def check_keys(project: InspectedProject) -> Iterator[DoctorFinding]:

@@ -13,7 +13,7 @@ from contextlib import closing
 
 from pyboinc.backends.boinc.batch_registration import BatchRegistration
 from pyboinc.backends.boinc.batch_table import find_app_id
-from pyboinc.backends.boinc.checks.standstill import StandstillFinder
+from pyboinc.backends.boinc.checks.wait_facts import find_wait_reasons
 from pyboinc.backends.boinc.configuration import app_versions
 from pyboinc.backends.boinc.configuration.app_versions import VersionContents, VersionId
 from pyboinc.backends.boinc.configuration.gpu_app import find_gpu_app_id, read_gpu_memory
@@ -21,54 +21,34 @@ from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.queries.host_gpus import read_host_gpus
 from pyboinc.backends.boinc.queries.hosts import read_host_sample
 from pyboinc.backends.boinc.setup.registration import AppRegistration, files_match
-from pyboinc.cli.doctor.findings import DoctorFinding, DoctorStatus
+from pyboinc.cli.doctor.findings import DoctorFinding
 from pyboinc.cli.doctor.project_checks import InspectedProject
 from pyboinc.errors import PyboincError, RejectedArchive
 from pyboinc.jobs.project.policy import ACTIVE_HOST_SECONDS
-from pyboinc.jobs.project.states import ServerState
+from pyboinc.jobs.project.states import AssimilateState
 from pyboinc.shipping.app_versions import versions_in
 from pyboinc.shipping.archive import signing
 from pyboinc.slave.archive import key_id
 from pyboinc.utils.messages.formatting import format_size, pluralize
 
-_LONG_WAIT_SECONDS = 600
-"""Every host should ask for work within this time, so a longer wait needs an explanation."""
-
-_BATCHES_WITH_UNSENT_RESULTS = f"""
-    select distinct batch from result force index (res_app_state)
-    where appid in %s and server_state in ({ServerState.INACTIVE:d}, {ServerState.UNSENT:d})
-    order by batch"""
+_BATCHES_WITH_UNDELIVERED_JOBS = f"""
+    select distinct batch from workunit force index (wu_assim) where appid in %s and batch<>0
+    and assimilate_state in ({AssimilateState.INIT:d}, {AssimilateState.READY:d}) order by batch"""
 
 
 def check_waiting_batches(project: InspectedProject) -> Iterator[DoctorFinding]:
-    """Explain why batches get no work done.  ``registered`` is what the database has of the app."""
+    """Explain why batches wait.  ``registered`` is what the database has of the app."""
     if project.registered is None or not project.registered.has_app:
         return  # doctor_project.check_database() reports it
     try:
         with closing(Database.for_diagnosis(project.login)) as database:
             app_id = find_app_id(database, project.app)
             gpu_app_id = find_gpu_app_id(database, project)
-            for (batch,) in database.execute(_BATCHES_WITH_UNSENT_RESULTS, [app_id, gpu_app_id]):
-                finder = StandstillFinder(database, project, app_id, batch, gpu_app_id)
-                yield from _diagnose_batch(finder, batch)
+            for (batch,) in database.execute(_BATCHES_WITH_UNDELIVERED_JOBS, [app_id, gpu_app_id]):
+                for reason in find_wait_reasons(database, project, batch, app_id, gpu_app_id):
+                    yield DoctorFinding.of_wait(batch, reason)
     except PyboincError as error:
         yield DoctorFinding.unchecked("cannot tell whether jobs are waiting", str(error))
-
-
-def _diagnose_batch(finder: StandstillFinder, batch: int) -> Iterator[DoctorFinding]:
-    """Yield the reason if the batch has been waiting for a long time, and none of its jobs runs."""
-    unsent = finder.find_unsent_jobs()
-    if unsent is None or time.time() - unsent.create_time < _LONG_WAIT_SECONDS:
-        return
-    # A job counts as running however long its host has been silent: the limit given here is the
-    # number of seconds since 1970.
-    if finder.has_running_jobs(max_silence=time.time()):
-        return
-    if diagnosis := finder.diagnose_unsent_jobs(unsent):
-        minutes = pluralize(int(time.time() - unsent.create_time) // 60, "minute")
-        text = f"batch {batch} has waited for {minutes}, and none of its jobs is sent"
-        status = DoctorStatus.FAULT if diagnosis.is_fault else DoctorStatus.NOTE
-        yield DoctorFinding(status, f"{text}: {diagnosis.cause}", diagnosis.remedy)
 
 
 def check_gpus(project: InspectedProject) -> Iterator[DoctorFinding]:

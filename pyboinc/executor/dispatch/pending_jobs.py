@@ -55,8 +55,6 @@ class PendingJobs:
         self, batch: MasterBatch, earlier: EarlierResults, summary: PlacementSummary
     ) -> None:
         self.earlier = earlier
-        self.computed_jobs = 0
-        """How many results this run has had to wait for."""
         self.reused_calls = 0
         self.delivered_from_cache = 0
         """How many of the ``reused_calls`` have got their result, and were not made again."""
@@ -292,7 +290,6 @@ class PendingJobs:
             self._handle_failure(job, replace(outcome, index=index))
             self._resolve_held_back_jobs(job)
             return
-        self.computed_jobs += not job.is_cached
         outcome = self._stored.load_pickles(sequence, outcome)
         if outcome.exceptions:
             self.earlier.history.record_raised_call()

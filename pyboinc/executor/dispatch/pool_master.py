@@ -27,7 +27,6 @@ from pyboinc.executor.dispatch.pool_batch import PoolBatch
 from pyboinc.executor.dispatch.program_wait import ProgramWait
 from pyboinc.master.batch import WAIT_SECONDS
 from pyboinc.master.caller import Caller
-from pyboinc.master.reporting.stall_watch import StallWatch
 from pyboinc.utils.messages.formatting import RoutineRemark, span_text
 from pyboinc.utils.messages.log import log
 
@@ -60,7 +59,6 @@ class PoolMaster:
         reentrant, because a future's callback runs in the master's thread and may submit calls."""
         self._inbox = inbox
         self.progress = CallProgress()
-        self._stalls = StallWatch(handled=0)
         self._program_wait = ProgramWait()
         self._followed_jobs_at = 0.0
         self._waited_for_trial = 0.0
@@ -162,7 +160,6 @@ class PoolMaster:
             batch.make_jobs()  # submits the recorded jobs to the backend
             if batch.uncalled:
                 batch.triage_arrivals()  # sets the outcomes of uncalled jobs aside
-            self._stalls = StallWatch(batch.jobs.computed_jobs)
             self._program_wait = ProgramWait()
             while self._dispatch_calls():
                 if not batch.handle_due_outcomes(batch.jobs.handle_outcome):
@@ -321,12 +318,8 @@ class PoolMaster:
         with self._allowing_forks():
             has_waited = backend.wait_for_news(WAIT_SECONDS)
         self.batch.wait_for_more(0 if has_waited else WAIT_SECONDS)
-        if not are_jobs_local:
-            self.batch.show_notes(
-                self._stalls.check(self.batch.directory, backend, self._jobs.computed_jobs)
-            )
-            if self._may_lack_unnamed_program():
-                self._program_wait.check(backend)
+        if not are_jobs_local and self._may_lack_unnamed_program():
+            self._program_wait.check(backend)
         retries = backend.counts().retries
         # A retry may be due to a timeout.  A local job that keeps timing out is cancelled, since it
         # would do so again.  Volunteers miss deadlines for all sorts of reasons, so their jobs are

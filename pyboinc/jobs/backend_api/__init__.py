@@ -367,6 +367,10 @@ class Backend(Protocol):
         """Return why the queued jobs are not running, as far as that is known."""
         return []
 
+    def continues_at(self) -> str:
+        """Return where the jobs continue without a master, such as "the lab"; empty if nowhere."""
+        return ""
+
     def is_at_client(self, sequence: int) -> bool:
         """Return whether a BOINC client holds this job; a new time limit then can't affect it."""
         return False

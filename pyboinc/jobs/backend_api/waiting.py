@@ -3,7 +3,36 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from enum import StrEnum, auto
 from typing import Any, NamedTuple
+
+
+class WaitCause(StrEnum):
+    """The causes besides a shortage, which is named after its resource."""
+
+    PROJECT = auto()
+    STOPPED = auto()
+    NO_HOSTS = auto()
+    ALLOCATION = auto()
+    OFF = auto()
+    HOST_OFF = auto()
+    SOFTWARE = auto()
+    HOST_FAULT = auto()
+    QUORUM = auto()
+    FAILED_EVERYWHERE = auto()
+    SUSPENDED = auto()
+    GPU_SUSPENDED = auto()
+    NOT_ASKING = auto()
+    DOWNLOADING = auto()
+    NOT_STARTED = auto()
+    UPLOAD_REFUSED = auto()
+    UPLOAD_INTERRUPTED = auto()
+    UPLOAD_NOT_BEGUN = auto()
+    SERVER_DISK = auto()
+    OTHER_MEMBERS = auto()
+    GPU_JOBS = auto()
+    BUSY = auto()
+    LONG_JOB = auto()
 
 
 class WaitReason(NamedTuple):

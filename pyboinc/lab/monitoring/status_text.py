@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from pyboinc.jobs.backend_api.waiting import WaitCause
 from pyboinc.lab.monitoring.status import ComputerStatus, LabStatus, PersonStatus, ProgramStatus
-from pyboinc.server.scheduler.wait_explainer import WaitCause
 from pyboinc.utils.messages.formatting import format_size, pluralize, span_text
 
 DISK_FULL = "The lab's disk is full. Computers keep their results until there is room."

@@ -13,15 +13,18 @@ from __future__ import annotations
 import math
 from collections.abc import Collection
 from dataclasses import asdict
+from operator import attrgetter
 from typing import NamedTuple
 
 from pyboinc.errors import RejectedResult
 from pyboinc.jobs.backend_api import Counts
 from pyboinc.jobs.backend_api.attempts import Phase
-from pyboinc.jobs.backend_api.hosts import is_emulated
+from pyboinc.jobs.backend_api.hosts import THIS_COMPUTER, is_emulated
 from pyboinc.jobs.backend_api.statuses import InstanceStatus
 from pyboinc.jobs.project import Outcome, ServerState
-from pyboinc.server.batch_database.records import Tally
+from pyboinc.jobs.waits.diagnosis import min_long_seconds
+from pyboinc.jobs.waits.facts import OldestJob
+from pyboinc.server.batch_database.records import Tally, sequence_of
 from pyboinc.server.batch_database.store import IS_UNFINISHED, Store
 from pyboinc.slave import FRACTION_DONE, current_call
 from pyboinc.utils.filesystem import disk
@@ -103,6 +106,25 @@ def is_running(instance: SentInstance) -> bool:
     if instance.slot is None:
         return instance.phase in (Phase.RUNNING, "")  # servers of earlier releases store no phase
     return has_begun(instance.slot, instance.sent_time)
+
+
+def find_oldest_job(
+    store: Store, batch: int, instances: Collection[SentInstance], now: float
+) -> OldestJob | None:
+    """Return the job that has run longest without reporting progress, if it may be a long one."""
+    old = (each for each in instances if now - each.sent_time > min_long_seconds(not each.slot))
+    silent = (each for each in old if is_running(each) and not each.progress())
+    oldest = min(silent, key=attrgetter("sent_time"), default=None)
+    if oldest is None:
+        return None
+    ((finished, longest),) = store.execute(
+        "select count(*), max(r.received_time - r.sent_time) from workunit w join result r "
+        "on r.workunit = w.id and r.instance = w.canonical_instance where w.batch = ?",
+        (batch,),
+    )
+    name = f"{batch}_{sequence_of(oldest.job_id)}"
+    host = oldest.host or THIS_COMPUTER.label
+    return OldestJob(name, host, now - oldest.sent_time, finished, longest or 0.0)
 
 
 def phase_of_job(phases: Collection[str]) -> str:

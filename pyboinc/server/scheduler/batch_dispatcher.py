@@ -49,7 +49,8 @@ class BatchDispatcher:
         self.phases = TaskPhases(
             project, {each.processor: each.fit.activities for each in self._all}
         )
-        self.explainer = WaitExplainer(project, {each.processor: each.fit for each in self._all})
+        fits = {each.processor: each.fit for each in self._all}
+        self.explainer = WaitExplainer(project, fits, self.eligibility)
 
     def observe(self, host: Host, request: SchedulerRequest) -> None:
         """Learn from the *request* of *host*, whose finished tasks have been recorded."""

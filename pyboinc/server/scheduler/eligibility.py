@@ -62,7 +62,7 @@ class Eligibility:
 
     def is_suitable(self, host: Host, version: OfferedVersion, job: StoredJob) -> bool:
         """Whether *host*, which uses the app *version*, may get a result of *job*."""
-        if not self._can_agree_with_quorum(version.platform, job):
+        if not self.can_agree_with_quorum(version.platform, job):
             return False
         if self._waits_for_larger_host(host, job):
             return False
@@ -103,7 +103,7 @@ class Eligibility:
         names = {name for name in self._hosts_that_tried(job) | quorum_hosts(job.results) if name}
         if job.workunit.min_quorum > 1 or self._fit.is_demanding(job):
             for host in filter(None, map(self._registry.host_named, idle)):
-                can_agree = self._can_agree_with_quorum(host.platform, job)
+                can_agree = self.can_agree_with_quorum(host.platform, job)
                 if not (can_agree and self._fit.can_start(host, job)):
                     names.add(host.name)
         return names
@@ -124,7 +124,7 @@ class Eligibility:
                 )
                 return
 
-    def _can_agree_with_quorum(self, platform: str, job: StoredJob) -> bool:
+    def can_agree_with_quorum(self, platform: str, job: StoredJob) -> bool:
         """Whether an output computed on *platform* can agree with those of the job's other hosts.
 
         On another operating system the last bits of numbers may differ.  BOINC calls this rule
@@ -156,7 +156,7 @@ class Eligibility:
             and self._hosts[host.name].is_working(now)
             and host.name not in tried
             and self._project.catalogue.version_for((host.platform,), host) is not None
-            and self._can_agree_with_quorum(host.platform, job)
+            and self.can_agree_with_quorum(host.platform, job)
             and self._fit.can_run(host, job)
             for host in self._registry.all_hosts()
         )

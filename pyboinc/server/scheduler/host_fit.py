@@ -89,9 +89,12 @@ class HostFit:
     def meets_requirements(self, host: Host, job: StoredJob) -> bool:
         return self.compare(host, job).fits
 
-    def can_run(self, host: Host, job: StoredJob) -> bool:
+    def has_cores_beside_gpus(self, host: Host, job: StoredJob) -> bool:
         # A host must not wait for the cores of GPU jobs, since further ones may take them again.
-        has_cores = self._processor.count_for(job.details.cores) <= self.activities[host.name].cores
+        return self._processor.count_for(job.details.cores) <= self.activities[host.name].cores
+
+    def can_run(self, host: Host, job: StoredJob) -> bool:
+        has_cores = self.has_cores_beside_gpus(host, job)
         fits = has_cores and self.compare(host, job, may_probe=True).fits
         return fits and self._has_time(host, job) and not self.faults.bars(host, job)
 

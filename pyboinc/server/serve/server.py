@@ -148,7 +148,7 @@ class ClientFacingServer(EmulatorServer):
             directory.load()
             restarts = directory.record.restarts if directory.record else 0
         self._jobs.begin_run(f"restart {restarts}")
-        self._dispatcher.explainer.announce_again()
+        self._dispatcher.explainer.announcer.announce_again()
 
     def _stop_services(self) -> None:
         """Let the web server finish its open requests, and save a snapshot of its page."""

@@ -500,6 +500,22 @@ def test_policy_daemon_of_an_earlier_release_is_restarted(
 
 
 @pytest.mark.linux  # daemons are found in /proc
+def test_policy_daemon_is_restarted_if_only_its_modules_have_changed(
+    project: Path,
+    running_daemons: dict[str, subprocess.Popen[bytes]],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    finding = "FAIL  out of date: the daemon pyboinc_policy"
+    assert finding not in run_cli("doctor", "--project", project).output
+    monkeypatch.setattr(scripts, "_digest_of_code", lambda: "of the next release")
+    assert finding in run_cli("doctor", "--project", project).output
+    assert run_setup(project).exit_code == 0
+    assert [name for name, process in running_daemons.items() if process.poll() is not None] == [
+        "pyboinc_policy"
+    ]
+
+
+@pytest.mark.linux  # daemons are found in /proc
 def test_policy_daemon_is_restarted_after_an_interrupted_upgrade(
     project: Path, running_daemons: dict[str, subprocess.Popen[bytes]]
 ) -> None:

@@ -322,25 +322,6 @@ def test_calls_that_have_left_files_are_recomputed_once_outputs_is_removed(tmp_p
     assert (workdir / "a.png").exists()
 
 
-RESUMES = """
-import sys, time
-from pyboinc import Pool
-
-if __name__ == "__main__":
-    from pyboinc.master.reporting import stall_watch
-    stall_watch._MIN_STALL_SECONDS = stall_watch._STALL_RATIO = 0
-    with Pool(1) as pool:
-        for seconds in sys.argv[1:]:
-            pool.apply(time.sleep, [float(seconds)])
-"""
-
-
-def test_cached_results_do_not_make_the_next_job_seem_stalled(tmp_path):
-    workdir = Workdir(tmp_path, {"fit.py": RESUMES})
-    run(workdir, "fit.py", "0")
-    assert "may never end" not in run(workdir, "fit.py", "0", "1.5").stderr
-
-
 APPENDS_BY_GROUP = """
 import os, sys, time
 from pyboinc import Pool

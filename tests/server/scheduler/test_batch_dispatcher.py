@@ -89,7 +89,7 @@ def test_gpus_are_hidden_only_once_the_batch_has_a_gpu_job(bench):
         ({}, {"more": AMD}, "gpus", "other makers' GPUs, as in boinc-1, are not supported"),
         ({"gpu_memory": 16e9}, {"gpus": 1}, "gpu_memory", "GPU memory; the only host has 8 GB"),
         ({}, {"gpus": 1, "more": GPU_SUSPENDED}, "gpu_suspended", "is suspended on boinc-1"),
-        ({}, {"more": NOT_ASKING}, "not_asking", "asking for no work"),
+        ({}, {"more": NOT_ASKING}, "not_asking", "taking no GPU work"),
         ({}, {"gpus": 2}, "busy", "1 job waits for a free GPU on 1 host"),
     ],
 )

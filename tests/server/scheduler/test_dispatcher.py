@@ -65,6 +65,8 @@ def test_batch_ends_without_a_killed_and_a_suspended_client(cluster: Cluster) ->
     assert suspended.client.tasks == {}
     cluster.bench.jobs._clock_offset += 8 * 86400  # the killed client's deadlines pass
     cluster.run(STEP)
+    (note,) = cluster.bench.jobs.first_errors.take()
+    assert "at an absent host" in note
     cluster.assert_no_errors_or_retries()
     assert cluster.overview()["backups"] == cluster.backups > 0
 

@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 import re
+import shutil
+from dataclasses import replace
 
 import pytest
+from contract import LocalHarness
 from fake_client import names_in_reply
 from served_bench import HAS_LARGE_FILE, LARGE_FILE, ServedBench, output
+from wait_views import agreed_reasons, announced
 
 from pyboinc.jobs.backend_api.causes import parse_stderr
+from pyboinc.jobs.jobdir import locks
+from pyboinc.server.web.page_jobs import JobQueries
+from pyboinc.server.web.page_overview import Overview
 
 DISK_FULL = "Traceback (most recent call last):\nOSError: [Errno 28] No space left on device"
 RAISED = "pyboinc: calls that raised: 1, first ValueError"
@@ -66,6 +73,65 @@ def test_waiting_jobs_name_their_cause(bench, limits, hosts, cause, text):
     assert text in reasons(bench)[cause]
 
 
+@pytest.fixture
+def job_directory(bench, tmp_path_factory):
+    """A job directory with three calls, whose running server is *bench*."""
+    harness = LocalHarness(tmp_path_factory.mktemp("view") / "job")
+    harness.call(1, 2, 3)
+    directory = harness.directory
+    directory.name_batch("1")
+    directory.save(replace(directory.run_record, serve_settings={"serve": "127.0.0.1:0"}))
+    directory.close()
+    shutil.rmtree(directory.paths.server.root, ignore_errors=True)
+    directory.paths.server.root.symlink_to(bench.project.paths.root)
+    lock = locks.take_lock(bench.project.paths.lock)
+    yield harness.path
+    locks.release(lock)
+
+
+def leave(bench, clients):
+    wait(bench, 300)
+
+
+def last_one_leaves(bench, clients):
+    wait(bench, 300, *clients[:-1])
+
+
+def first_job_ends(bench, clients):
+    clients[0].finish("1_0_0", output(1))
+    wait(bench, 700, *clients)
+
+
+@pytest.mark.parametrize(
+    ("limits", "hosts", "then", "cause"),
+    [
+        ({}, [], None, "no_hosts"),
+        ({}, [{}], None, "busy"),
+        ({}, [{}], leave, "off"),
+        ({}, [{}, {"cpus": 2}], last_one_leaves, "host_off"),
+        ({"memory": 32e9}, [{"memory": 8e9}], None, "memory"),
+        ({"quorum": 2}, [{}], None, "quorum"),
+        ({}, [{"cpus": 3}], first_job_ends, "long_job"),
+    ],
+)
+def test_all_views_give_the_same_reason(bench, job_directory, limits, hosts, then, cause):
+    bench.create(3, **limits)
+    clients = [bench.client(number, **host) for number, host in enumerate(hosts)]
+    wait(bench, 10, *clients)
+    if then:
+        then(bench, clients)
+    else:
+        wait(bench, 20, *clients)
+    (reason,) = agreed_reasons(job_directory)
+    assert reason["cause"] == cause
+    page = Overview(JobQueries(bench.path, 1), bench.project.registry.host_named).compute()
+    assert page["waiting"] == [reason]
+    # The master has shown it earlier, with the figures of that moment.
+    words = [re.sub(r"\d+( \w+)+", "", text) for text in announced(bench.jobs.first_errors)]
+    expected = re.sub(r"\d+( \w+)+", "", reason["text"])
+    assert words.count(expected) == (cause not in ("busy", "quorum"))
+
+
 def test_hosts_that_have_gone_silent_are_the_cause(bench):
     bench.create(3)
     wait(bench, 10, bench.client())
@@ -98,7 +164,7 @@ def test_lasting_cause_is_announced_once_to_each_master(bench):
     assert bench.jobs.first_errors == []
     wait(bench, 60, client)
     assert len(bench.jobs.first_errors) == 1
-    bench.work.explainer.announce_again()
+    bench.work.explainer.announcer.announce_again()
     wait(bench, 10, client)
     assert len(bench.jobs.first_errors) == 2
 

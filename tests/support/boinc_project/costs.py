@@ -32,7 +32,7 @@ from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.policy_daemon import PolicyDaemon
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.scheduling import queue_window
-from pyboinc.backends.boinc.scheduling.stuck_jobs import StuckJobs
+from pyboinc.backends.boinc.scheduling.stuck_jobs import StuckJobs, read_waiting_results
 from pyboinc.backends.boinc.setup.account import CreateAccount, own_computers_key
 from pyboinc.lab.real_project import RealProject
 from pyboinc.shipping.app_versions import AppVersion, version_xml, write_version
@@ -180,7 +180,7 @@ class _BatchLifecycle:
         self._end()
 
     def _wait(self) -> None:
-        """Let the master scan its jobs, and finish a diagnosis of a standstill."""
+        """Let the master scan its jobs, and finish a diagnosis of why they wait."""
         backend: Any = self._harness.backend
         for _ in range(2):
             backend._session.watcher.scan_soon()
@@ -232,9 +232,9 @@ class _BatchLifecycle:
             self._park_and_retire(StuckJobs(self._project, connection, app_id=1))
 
     def _park_and_retire(self, stuck_jobs: Any) -> None:
-        waiting = stuck_jobs._read_waiting_results()
+        waiting = read_waiting_results(stuck_jobs._database, app_id=1)
         stuck_jobs._park_only(waiting, [result.id for result in waiting])
-        parked = stuck_jobs._read_waiting_results()
+        parked = read_waiting_results(stuck_jobs._database, app_id=1)
         stuck_jobs._park_only(parked, [])
         stuck_jobs._retire(parked)
 
@@ -291,9 +291,7 @@ class _BatchLifecycle:
         self._execute("update host set serialnum='[CUDA|T4|1|8192MB]', rpc_time=unix_timestamp()")
         with self._meter.actor("status"), closing(Database(self._project.login)) as connection:
             backend: Any = harness.backend
-            finder = backend._session.diagnoses._make_finder(connection)
-            finder.diagnose()
-            finder.diagnose_gpu_jobs()
+            backend._session.diagnoses._find_reasons(connection)
 
     def _end(self) -> None:
         harness = self._harness

@@ -526,7 +526,10 @@ KEEPS_DEFAULT: dict[str, dict[str, str]] = {
     },
     "measurements": {"simulated": "Only `pyboinc status` asks, and it can't reach a simulation."},
     "attempt_rows": {"simulated": "Only `pyboinc jobs` asks, and it can't reach a simulation."},
-    "longest_running": {"simulated": "Warnings about stalls go by real time, not virtual time."},
+    "longest_running": {
+        "simulated": "Only `pyboinc status` asks, and it can't reach a simulation."
+    },
+    "continues_at": {"simulated": "The project ends with the simulation."},
     "is_at_client": {"simulated": "There are no real BOINC clients."},
     "left_at_clients": {
         "lab": "The lab keeps running without a master.",
@@ -909,6 +912,12 @@ def test_only_a_job_that_a_boinc_client_holds_is_at_a_client(
     harness.submit()
     at_clients = [sequence for sequence in range(3) if backend.is_at_client(sequence)]
     assert at_clients == ([] if backend_name == "local" else [running])
+
+
+@covers("continues_at")
+def test_jobs_continue_only_at_a_server_that_outlives_the_master(create_harness, backend_name):
+    places = {"lab": "the lab", "boinc": "the project"}
+    assert create_harness(2).open().continues_at() == places.get(backend_name, "")
 
 
 @covers("left_at_clients")

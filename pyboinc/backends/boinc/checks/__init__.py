@@ -1,5 +1,5 @@
 """Checks that a BOINC project can run a batch, and explains why one makes no progress.
 
 For example, ``quorum_check.py`` refuses a quorum if the validator would not compare outputs, and
-``standstill.py`` finds that no host has the memory that the waiting jobs need.
+``wait_facts.py`` finds that no host has the memory that the waiting jobs need.
 """

@@ -1,8 +1,7 @@
 """Finds out in the background why a batch makes no progress, and tells the master's user.
 
 A *diagnosis* looks for two things.  A job is *hopeless* if all hosts have tried it already; the
-master then cancels it.  A batch is at a *standstill* if no job has finished for a while; the master
-then prints the cause and a remedy.
+master then cancels it.  And jobs may wait for a reason that the user should know of.
 
 The batch can run without diagnoses, so they must never delay a result.  They have their own thread
 and their own database connection.  The database server ends each of their SQL statements after a
@@ -17,16 +16,17 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field
 
 from pyboinc.backends.boinc.batch_rows import BatchRows
-from pyboinc.backends.boinc.checks.standstill import Diagnosis, StandstillFinder
+from pyboinc.backends.boinc.checks.wait_facts import find_wait_reasons
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.scheduling.stuck_jobs import StuckJobs
 from pyboinc.errors import PyboincError
+from pyboinc.jobs.backend_api.waiting import WaitCause, WaitReason
 from pyboinc.jobs.project.states import ErrorMask
-from pyboinc.utils.messages.log import say
+from pyboinc.jobs.waits.announcer import WaitAnnouncer
 
-REPORT_AFTER_SECONDS = 60.0
-"""How long a batch must go without progress before the user is told why."""
+REPORT_AFTER_SECONDS = 15.0
+"""How long a batch must go without progress before it is diagnosed."""
 
 MIN_PAUSE_SECONDS = 2.0
 _MAX_BUSY_SHARE = 0.05
@@ -38,14 +38,17 @@ _STOP_TIMEOUT_SECONDS = 1.0
 @dataclass
 class _Findings:
     hopeless_workunit_ids: list[int] = field(default_factory=list)
-    #: a phrase that describes the standstill to the user, and its cause and remedy
-    standstill: tuple[str, Diagnosis] | None = None
+    #: None if they could not be found out
+    reasons: list[WaitReason] | None = None
 
 
 class BackgroundDiagnoses:
-    """Diagnoses *batch* in a thread from time to time; the master's thread acts on the findings."""
+    """Diagnoses *batch* in a thread from time to time; the master's thread acts on the findings.
 
-    def __init__(self, project: Project, batch: BatchRows) -> None:
+    Messages for the user are added to *notes*.
+    """
+
+    def __init__(self, project: Project, batch: BatchRows, notes: list[str]) -> None:
         self._project = project
         self._batch = batch
         self._database = Database.for_diagnosis(project.login)
@@ -54,29 +57,28 @@ class BackgroundDiagnoses:
         self._findings = _Findings()
         self._next_start = 0.0
         self._last_progress_time = time.monotonic()
-        self._reported_remedy: str | None = None
+        # The user is told of missing software when it is noticed.
+        self._announcer = WaitAnnouncer(notes, known=(WaitCause.SOFTWARE, "programs"))
 
     def note_progress(self) -> None:
-        """Note that the batch is not at a standstill."""
+        """Note that a job has finished."""
         self._last_progress_time = time.monotonic()
-        self._reported_remedy = None
-
-    @property
-    def _is_at_standstill(self) -> bool:
-        return time.monotonic() - self._last_progress_time >= REPORT_AFTER_SECONDS
 
     def check(self, needs_other_hosts: bool) -> None:
         """Act on a diagnosis that has ended, and start the next one if there is a reason.
 
-        The reasons are a standstill, and *needs_other_hosts*: a job that has already been on a host
-        is waiting for another one.
+        The reasons are that no job has finished for a while, and *needs_other_hosts*: a job that
+        has already been on a host is waiting for another one.
         """
         if self._thread is not None:
             if self._thread.is_alive():
                 return
             self._thread = None
             self._act_on(self._findings)
-        if (needs_other_hosts or self._is_at_standstill) and time.monotonic() >= self._next_start:
+        now = time.monotonic()
+        if not needs_other_hosts and now - self._last_progress_time < REPORT_AFTER_SECONDS:
+            self._announcer.update([], now)
+        elif now >= self._next_start:
             self._findings = _Findings()
             self._thread = threading.Thread(target=self._run, name="pyboinc diagnosis", daemon=True)
             self._thread.start()
@@ -94,8 +96,7 @@ class BackgroundDiagnoses:
                 ]
                 self._findings.hopeless_workunit_ids = own_ids
             with suppress(PyboincError):
-                if self._is_at_standstill:
-                    self._findings.standstill = self._make_finder(self._database).diagnose()
+                self._findings.reasons = self._find_reasons(self._database)
         pause = (time.monotonic() - start_time) / _MAX_BUSY_SHARE
         self._next_start = time.monotonic() + max(MIN_PAUSE_SECONDS, pause)
 
@@ -107,25 +108,19 @@ class BackgroundDiagnoses:
             hopeless |= self._stuck_jobs[app_id].review(time.time())
         return hopeless
 
-    def _make_finder(self, database: Database) -> StandstillFinder:
+    def _find_reasons(self, database: Database) -> list[WaitReason]:
         batch = self._batch
-        return StandstillFinder(database, self._project, batch.app_id, batch.id, batch.gpu_app_id)
+        return find_wait_reasons(database, self._project, batch.id, batch.app_id, batch.gpu_app_id)
 
     def _act_on(self, findings: _Findings) -> None:
         self._batch.cancel(findings.hopeless_workunit_ids, ErrorMask.COULDNT_SEND_RESULT)
-        if findings.standstill is None or not self._is_at_standstill:
-            return
-        symptom, diagnosis = findings.standstill
-        # Remedies are compared rather than causes, which contain numbers that keep changing.
-        if diagnosis.remedy != self._reported_remedy:
-            self._reported_remedy = diagnosis.remedy
-            say(f"pyboinc: {symptom}: {diagnosis.cause}; {diagnosis.remedy}")
+        if findings.reasons is not None:
+            self._announcer.update(findings.reasons, time.monotonic())
 
-    def find_standstill(self) -> tuple[str, Diagnosis] | None:
-        """Diagnose the batch now, with a connection of its own, for ``pyboinc status``."""
+    def find_reasons_now(self) -> list[WaitReason]:
+        """Diagnose the batch with a connection of its own, for ``pyboinc status``."""
         with closing(Database.for_diagnosis(self._project.login)) as database:
-            finder = self._make_finder(database)
-            return finder.diagnose() or finder.diagnose_gpu_jobs()
+            return self._find_reasons(database)
 
     def close(self) -> None:
         """Stop a running diagnosis, including its statement on the database server."""

@@ -75,8 +75,11 @@ def read_hosts(database: Database, host_ids: Collection[int]) -> list[BoincHost]
     return [BoincHost(*row) for page in pages for row in database.execute(query, page)]
 
 
-def count_tasks_with_a_core(batch: BatchRows) -> int | None:
-    """Return how many of a batch's instances can be running; None if no host has any queued."""
+def count_tasks_with_a_core(batch: BatchRows, app_cores: int) -> int | None:
+    """Return how many of a batch's instances can be running; None if no host has any queued.
+
+    Each instance that needs no GPU occupies *app_cores*.
+    """
     query = f"""
         select appid, hostid, held, greatest(h.p_ncpus, 1) from (
             select appid, hostid, count(*) as held from result force index (res_app_state)
@@ -90,7 +93,8 @@ def count_tasks_with_a_core(batch: BatchRows) -> int | None:
     running = 0
     for app_id, host_id, held, cores in rows:
         total += held
-        running += min(held, gpus[host_id].devices if app_id == batch.gpu_app_id else cores)
+        is_on_gpu = app_id == batch.gpu_app_id
+        running += min(held, gpus[host_id].devices if is_on_gpu else max(1, cores // app_cores))
     return None if running == total else running
 
 

@@ -2,7 +2,7 @@
 
 A project can forbid sending two instances of a job to the same host, or to the same user.  Once a
 job has failed on all of them, its next instance (BOINC's *result*) would wait forever.  So the
-job's master cancels it after a while.
+job's master cancels it after a while (:func:`give_up_rule`).
 
 Until then such results would fill the *feeder*, the BOINC daemon that offers 100 results to hosts,
 and block all other jobs.  So all but a few are *parked*: they get the state "inactive", which the
@@ -12,26 +12,30 @@ offered again.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
 from pyboinc.backends.boinc.batch_rows import UNFINISHED_SQL, split_into_pages
 from pyboinc.backends.boinc.configuration.daemon_config import evicts_stale_results
+from pyboinc.backends.boinc.configuration.daemon_states import start_time
+from pyboinc.backends.boinc.configuration.xml_elements import Element
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.project import (
     ONE_RESULT_PER_USER,
     Project,
     is_enabled,
+    max_host_silence,
     requires_distinct_hosts,
 )
 from pyboinc.backends.boinc.queries.hosts import AppHostFinder, BoincHost, read_hosts
 from pyboinc.backends.boinc.scheduling.queue_window import offer, park
 from pyboinc.jobs.project.policy import ACTIVE_HOST_SECONDS, NEW_HOST_WAIT_SECONDS
 from pyboinc.jobs.project.states import Outcome, ServerState
+from pyboinc.jobs.waits.facts import GiveUpRule
 
-_PRESENT_HOST_SECONDS = 3600
-"""A result counts as stuck unless a host that has asked for work within this time can take it."""
+_TURNED_AWAY_SECONDS = 3600
+"""A client that found the feeder down stops its regular requests, and backs off for a long time."""
 
 _MAX_REVIEW_GAP_SECONDS = 300
 """After a longer pause between reviews, the list of hosts is read again from scratch.
@@ -44,20 +48,92 @@ _STUCK_RESULTS_OFFERED = 10
 
 
 @dataclass
-class _WaitingResult:
-    """An unsent result of a job of which another instance has already been sent to a host."""
+class WaitingResult:
+    """An unsent result of a job that has been on a host, or a sent one of a job that has failed."""
 
     id: int
     workunit_id: int
     batch: int
-    create_time: int
-    is_parked: bool
+    state: int
+    #: when it was created; if it is sent, when a host last reported on its job
+    since: int
     #: whether its job is still unfinished
     is_needed: bool
-    #: whether another instance of the job is in progress
-    has_sibling_running: bool = False
+    quorum: int
+    successes: int = 0
+    failures: int = 0
+    #: the hosts at which an instance of the job is in progress
+    holders: set[int] = field(default_factory=set)
     tried_hosts: set[int] = field(default_factory=set)
     tried_users: set[int] = field(default_factory=set)
+
+    @property
+    def is_parked(self) -> bool:
+        return self.state == ServerState.INACTIVE
+
+    @property
+    def is_sent(self) -> bool:
+        return self.state == ServerState.IN_PROGRESS
+
+    @property
+    def has_only_failed(self) -> bool:
+        return bool(self.failures and not self.successes)
+
+    def needs_another_host(self, present: Collection[int]) -> bool:
+        """Return whether its job cannot finish on the *present* hosts that hold it."""
+        running = sum(host_id in present for host_id in self.holders)
+        if self.is_sent:
+            return self.has_only_failed and not running
+        return self.is_needed and not (running and running + self.successes >= self.quorum)
+
+
+def read_waiting_results(database: Database, app_id: int) -> list[WaitingResult]:
+    query = f"""
+        select r.id, r.workunitid, r.batch, r.server_state, r.create_time, {UNFINISHED_SQL},
+            w.min_quorum, sent.server_state, sent.outcome, sent.received_time, sent.hostid,
+            sent.userid
+        from result r force index (res_app_state)
+        straight_join result sent force index (res_wuid)
+            on sent.workunitid=r.workunitid and sent.hostid<>0
+        straight_join workunit w on w.id=r.workunitid
+        where r.appid=%s and r.server_state in %s"""
+    states = ServerState.INACTIVE, ServerState.UNSENT, ServerState.IN_PROGRESS
+    results: dict[int, WaitingResult] = {}
+    for row in sorted(database.execute(query, app_id, list(map(int, states)))):
+        result = results.setdefault(row[0], WaitingResult(*row[:7]))
+        state, outcome, received_time, host_id, user_id = row[7:]
+        if state == ServerState.IN_PROGRESS:
+            result.holders.add(host_id)
+        result.successes += outcome == Outcome.SUCCESS
+        result.failures += outcome in (Outcome.CLIENT_ERROR, Outcome.VALIDATE_ERROR)
+        if result.is_sent:
+            result.since = max(result.since, received_time)
+        result.tried_hosts.add(host_id)
+        result.tried_users.add(user_id)
+    return [r for r in results.values() if not r.is_sent or (r.is_needed and r.has_only_failed)]
+
+
+def give_up_rule(result: WaitingResult, live_seconds: float) -> GiveUpRule:
+    """Return how long the job of *result* waits for a new host, and for an absent one.
+
+    A job that has only failed would probably fail again, so it waits only for the live hosts.  Any
+    other may have been computed correctly, and waits for every host that has not left the project.
+    """
+    silence = live_seconds if result.has_only_failed else ACTIVE_HOST_SECONDS
+    return GiveUpRule(NEW_HOST_WAIT_SECONDS, silence)
+
+
+def live_host_seconds(project: Project, hosts: Iterable[BoincHost], now: float) -> float:
+    """Return for how long after its last request one of the *hosts* counts as *live*."""
+    restart = _feeder_start_time(project)
+    if any(now - _TURNED_AWAY_SECONDS < host.request_time < restart for host in hosts):
+        return _TURNED_AWAY_SECONDS
+    return max(NEW_HOST_WAIT_SECONDS, max_host_silence(project.read_config()))
+
+
+def _feeder_start_time(project: Project) -> float:
+    feeders = (daemon for daemon in project.read_daemons() if daemon.program == "feeder")
+    return max((start_time(project.root, daemon) for daemon in feeders), default=0.0)
 
 
 class StuckJobs:
@@ -71,6 +147,7 @@ class StuckJobs:
         # Only hosts that have had a job of the app count, since others may have no app version.
         self._hosts: dict[int, BoincHost] = {}
         self._last_review_time = 0.0
+        self._last_outage_time = 0.0
         self._stuck_ids: set[int] = set()
 
     def review(self, now: float) -> dict[int, int]:
@@ -78,52 +155,44 @@ class StuckJobs:
 
         Return the jobs that should be cancelled, as a mapping from workunit ID to batch ID.
         """
-        waiting = self._read_waiting_results()
+        waiting = read_waiting_results(self._database, self._app_id)
         self._retire([result for result in waiting if result.is_parked and not result.is_needed])
         waiting = [result for result in waiting if result.is_needed]
+        unsent = [result for result in waiting if not result.is_sent]
         config = self._project.read_config()
-        stuck: list[_WaitingResult] = []
-        # The results whose jobs were tried by all hosts of the last week; only these are cancelled.
-        hopeless: list[_WaitingResult] = []
+        stuck: list[WaitingResult] = []
+        hopeless: list[WaitingResult] = []
         if waiting and requires_distinct_hosts(config):
             self._update_hosts(waiting, now)
-            by_user = is_enabled(config, ONE_RESULT_PER_USER)
-            stuck = self._tried_by_all(waiting, now - _PRESENT_HOST_SECONDS, by_user)
+            live_since = now - live_host_seconds(self._project, self._hosts.values(), now)
+            stuck = self._tried_by_all(unsent, live_since, config)
             if self._finder.has_found_all:
-                hopeless = self._tried_by_all(waiting, now - ACTIVE_HOST_SECONDS, by_user)
-        self._park_only(waiting, {result.id for result in stuck[_STUCK_RESULTS_OFFERED:]})
+                hopeless = self._find_hopeless(waiting, config, live_since, now)
+        self._park_only(unsent, {result.id for result in stuck[_STUCK_RESULTS_OFFERED:]})
         self._empty_feeder_if_clogged({result.id for result in stuck})
-        return {
-            result.workunit_id: result.batch
-            for result in hopeless
-            if not result.has_sibling_running and result.create_time < now - NEW_HOST_WAIT_SECONDS
-        }
+        return {result.workunit_id: result.batch for result in hopeless}
 
-    def _read_waiting_results(self) -> list[_WaitingResult]:
-        query = f"""
-            select r.id, r.workunitid, r.batch, r.create_time, r.server_state, {UNFINISHED_SQL},
-                sent.server_state, sent.hostid, sent.userid
-            from result r force index (res_app_state)
-            straight_join result sent force index (res_wuid)
-                on sent.workunitid=r.workunitid and sent.hostid<>0
-            straight_join workunit w on w.id=r.workunitid
-            where r.appid=%s
-            and r.server_state in ({ServerState.INACTIVE:d}, {ServerState.UNSENT:d})"""
-        waiting: dict[int, _WaitingResult] = {}
-        for row in sorted(self._database.execute(query, self._app_id)):
-            result_id, workunit_id, batch, create_time, state, is_needed = row[:6]
-            sent_state, host_id, user_id = row[6:]
-            if result_id not in waiting:
-                is_parked = state == ServerState.INACTIVE
-                waiting[result_id] = _WaitingResult(
-                    result_id, workunit_id, batch, create_time, is_parked, bool(is_needed)
-                )
-            waiting[result_id].has_sibling_running |= sent_state == ServerState.IN_PROGRESS
-            waiting[result_id].tried_hosts.add(host_id)
-            waiting[result_id].tried_users.add(user_id)
-        return list(waiting.values())
+    def _find_hopeless(
+        self, waiting: Sequence[WaitingResult], config: Element, live_since: float, now: float
+    ) -> list[WaitingResult]:
+        """Apply :func:`give_up_rule`."""
+        due = [result for result in waiting if result.since < now - NEW_HOST_WAIT_SECONDS]
+        idle = [result for result in due if not result.holders]
+        hopeless = self._tried_by_all(idle, now - ACTIVE_HOST_SECONDS, config)
+        # After an outage of the project, silent hosts are only waiting to try again.
+        if not self._hosts_seen(now - max_host_silence(config)):
+            self._last_outage_time = now
+        outage_end = max(self._last_outage_time, _feeder_start_time(self._project))
+        if outage_end < now - NEW_HOST_WAIT_SECONDS:
+            live = {host.id for host in self._hosts_seen(live_since)}
+            failed = [r for r in due if r.has_only_failed and live.isdisjoint(r.holders)]
+            hopeless += self._tried_by_all(failed, live_since, config)
+        return hopeless
 
-    def _update_hosts(self, waiting: Sequence[_WaitingResult], now: float) -> None:
+    def _hosts_seen(self, since: float) -> list[BoincHost]:
+        return [host for host in self._hosts.values() if host.request_time > since]
+
+    def _update_hosts(self, waiting: Sequence[WaitingResult], now: float) -> None:
         if now - self._last_review_time > _MAX_REVIEW_GAP_SECONDS:
             self._finder = AppHostFinder(self._database, self._app_id)
             self._hosts = {}
@@ -134,29 +203,29 @@ class StuckJobs:
         self._last_review_time = now
 
     def _tried_by_all(
-        self, waiting: Sequence[_WaitingResult], since: float, by_user: bool
-    ) -> list[_WaitingResult]:
+        self, waiting: Sequence[WaitingResult], since: float, config: Element
+    ) -> list[WaitingResult]:
         """Return the results whose jobs were tried by every host with a request after *since*.
 
-        With *by_user*, a host counts as having tried a job if any host of the same user has.
+        With one result per user, a host has tried a job if any host of the same user has.
         """
-        hosts = [host for host in self._hosts.values() if host.request_time > since]
+        hosts = self._hosts_seen(since)
         if not hosts:
             return []
-        if by_user:
+        if is_enabled(config, ONE_RESULT_PER_USER):
             user_ids = {host.user_id for host in hosts}
             return [result for result in waiting if user_ids <= result.tried_users]
         host_ids = {host.id for host in hosts}
         return [result for result in waiting if host_ids <= result.tried_hosts]
 
-    def _park_only(self, waiting: Sequence[_WaitingResult], result_ids: Collection[int]) -> None:
+    def _park_only(self, waiting: Sequence[WaitingResult], result_ids: Collection[int]) -> None:
         """Park the results with these *result_ids*, and offer all other *waiting* results."""
         to_park = [row.id for row in waiting if row.id in result_ids and not row.is_parked]
         to_offer = [row.id for row in waiting if row.id not in result_ids and row.is_parked]
         park(self._database, to_park)
         offer(self._database, to_offer)
 
-    def _retire(self, parked: Sequence[_WaitingResult]) -> None:
+    def _retire(self, parked: Sequence[WaitingResult]) -> None:
         """End the *parked* results, whose jobs have finished.
 
         BOINC's validator ends the leftover results of a finished job only if they are in the state

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from pyboinc.backends.boinc import scripts
 from pyboinc.backends.boinc.configuration import daemon_config
 from pyboinc.backends.boinc.configuration.daemon_config import ConfiguredDaemon, DaemonKind
+from pyboinc.backends.boinc.configuration.daemon_states import host_name
 from pyboinc.backends.boinc.configuration.xml_elements import (
     Element,
     TextReplacement,
@@ -28,7 +29,6 @@ from pyboinc.backends.boinc.project import (
     requires_distinct_hosts,
 )
 from pyboinc.backends.boinc.setup.change_list import SetupPlan
-from pyboinc.backends.boinc.setup.daemon_processes import host_name
 from pyboinc.errors import ConfigurationError
 
 _DAEMON_XML = """\

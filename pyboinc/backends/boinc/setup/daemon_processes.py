@@ -1,4 +1,4 @@
-"""Restarts a project's daemons if their commands in config.xml have changed.
+"""Restarts a project's daemons if their commands in config.xml, or their code, have changed.
 
 `bin/start` only starts daemons that are not running, and `bin/stop` (under Python 3) does not wait
 for them to exit, so a daemon that is still busy would be skipped by `bin/start`, exit later, and
@@ -9,14 +9,20 @@ from __future__ import annotations
 
 import os
 import signal
-import socket
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from pyboinc.backends.boinc import scripts
 from pyboinc.backends.boinc.configuration.daemon_config import ConfiguredDaemon
+from pyboinc.backends.boinc.configuration.daemon_states import (
+    find_pid,
+    find_stop_files,
+    is_running,
+    start_time,
+)
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.setup.steps import RunProgram, SetupStep
 from pyboinc.errors import BackendError
@@ -28,34 +34,20 @@ _STOP_TIMEOUT_SECONDS = 300.0
 START_DAEMONS = RunProgram(["bin/start"], "starts the daemons that are not running")
 
 
-def find_pid(root: Path, daemon: ConfiguredDaemon) -> int | None:
-    """Return the process ID of *daemon*, or None if it is not running on this computer."""
-    try:
-        pid = int(_pid_path(root, daemon).read_text().split()[0])
-    except (OSError, ValueError, IndexError):
-        return None
-    return pid if _is_running(pid, daemon) else None
+def runs_outdated_code(root: Path, daemon: ConfiguredDaemon) -> bool:
+    """Return whether *daemon* is PyBOINC's, and was started with other code than is installed.
 
-
-def _pid_path(root: Path, daemon: ConfiguredDaemon) -> Path:
-    return root / f"pid_{host_name()}" / daemon.pid_file
-
-
-def is_older_than_its_program(root: Path, daemon: ConfiguredDaemon) -> bool:
-    """Return whether the program in ``bin/`` has been replaced since *daemon* was started."""
-    with suppress(OSError):
-        start_time = _pid_path(root, daemon).stat().st_mtime
-        return start_time < (root / "bin" / daemon.program).stat().st_mtime
-    return False
-
-
-def _is_running(pid: int, daemon: ConfiguredDaemon) -> bool:
-    """Return whether the process with this ID is alive and is running *daemon*.
-
-    The ID in a stale pid file may have been reused.  A zombie has an empty command line, so it does
-    not count as running.
+    The scripts that BOINC's own daemons call start anew, so an upgrade reaches them at once.
     """
-    return daemon.program.encode() in command_line(pid)
+    if daemon.program != scripts.POLICY:
+        return False
+    path = root / "bin" / scripts.POLICY
+    try:
+        # An interrupted setup may have replaced the script without restarting the daemon.
+        was_replaced = start_time(root, daemon) < path.stat().st_mtime
+        return was_replaced or path.read_bytes() != scripts.read_script(scripts.POLICY).encode()
+    except OSError:
+        return True
 
 
 def _is_exiting(pid: int) -> bool:
@@ -68,17 +60,7 @@ def _is_exiting(pid: int) -> bool:
 
 def is_project_started(root: Path, daemons: Iterable[ConfiguredDaemon]) -> bool:
     """Return whether the project has no stop file, and any of its *daemons* is running here."""
-    return not has_stop_file(root) and any(find_pid(root, daemon) for daemon in daemons)
-
-
-def has_stop_file(root: Path) -> bool:
-    """Return whether the administrator has stopped the project."""
-    return (root / "stop_daemons").exists() or (root / "stop_sched").exists()
-
-
-def host_name() -> str:
-    """Return the name of this computer in the form that BOINC uses in config.xml."""
-    return socket.gethostname().partition(".")[0]
+    return not find_stop_files(root) and any(find_pid(root, daemon) for daemon in daemons)
 
 
 @dataclass
@@ -95,7 +77,7 @@ class StopDaemon:
         deadline = time.monotonic() + _STOP_TIMEOUT_SECONDS
         with suppress(ProcessLookupError):
             os.kill(self.pid, signal.SIGHUP)  # as `bin/stop` does
-        while _is_running(self.pid, self.daemon) or _is_exiting(self.pid):
+        while is_running(self.pid, self.daemon) or _is_exiting(self.pid):
             if time.monotonic() > deadline:
                 raise BackendError(
                     f"{self.daemon.program} (process {self.pid}) is still running; once it has "

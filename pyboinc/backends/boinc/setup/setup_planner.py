@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyboinc.backends.boinc import scripts
-from pyboinc.backends.boinc.configuration import daemon_config
+from pyboinc.backends.boinc.configuration import daemon_config, daemon_states
 from pyboinc.backends.boinc.configuration.daemon_config import ConfiguredDaemon
 from pyboinc.backends.boinc.configuration.job_limit import FIXED_LIMIT, is_limit_read_once
 from pyboinc.backends.boinc.configuration.xml_elements import undo_edits
@@ -30,6 +30,7 @@ from pyboinc.backends.boinc.project import (
 )
 from pyboinc.backends.boinc.setup import daemon_processes, registration
 from pyboinc.backends.boinc.setup.account import CreateAccount, account_address, attach_command
+from pyboinc.backends.boinc.setup.cancelled_batches import plan_retirement
 from pyboinc.backends.boinc.setup.change_list import RememberDecisions, SetupPlan
 from pyboinc.backends.boinc.setup.class_planner import Reservation, plan_classes
 from pyboinc.backends.boinc.setup.config_editor import ConfigEditor, with_host_name
@@ -175,6 +176,7 @@ class SetupPlanner:
         # The template may make the output optional.  So it is written after config.xml has replaced
         # the old validator, which might accept a job without an output.
         self._plan_output_template(new_config)
+        self._plan.steps += plan_retirement(self._project)
         self._plan_record()
         return self._plan
 
@@ -192,7 +194,7 @@ class SetupPlanner:
     def _plan_permission_fixes(self) -> None:
         """Plan two fixes that every app needs, and that `--remove` therefore does not undo."""
         # BOINC's scheduler runs as the web server's user, and sends no jobs unless it can log.
-        logs = f"log_{daemon_processes.host_name()}"
+        logs = f"log_{daemon_states.host_name()}"
         if not self._project.is_directory_with_mode(logs, stat.S_IRWXG):
             self._plan.steps.append(MakeDirectory(logs))
         # Anybody who can read these keys can make volunteers run arbitrary programs.
@@ -308,7 +310,7 @@ class SetupPlanner:
             self._plan.notes.append(f"a daemon of {app} is disabled in config.xml, and stays so")
         is_started = daemon_processes.is_project_started(project.root, old_daemons)
         if not is_started:
-            if project.record.uses_server_key and not daemon_processes.has_stop_file(project.root):
+            if project.record.uses_server_key and not daemon_states.find_stop_files(project.root):
                 self._plan.steps.append(daemon_processes.START_DAEMONS)
             else:
                 self._plan.needs_start = after != before
@@ -335,13 +337,8 @@ class SetupPlanner:
     def _is_outdated(self, daemon: ConfiguredDaemon) -> bool:
         """Return whether *daemon* must be restarted even if its command stays the same."""
         project = self._project
-        # PyBOINC's scheduling daemon keeps running the code of the release that started it.
         if daemon.program == scripts.POLICY:
-            script = scripts.read_script(scripts.POLICY).encode()
-            is_replaced_now = project.read_file(f"bin/{scripts.POLICY}") != script
-            was_replaced = daemon_processes.is_older_than_its_program(project.root, daemon)
-            # An interrupted run may have replaced the script without restarting the daemon.
-            return is_replaced_now or was_replaced or self._adds_gpu_app()
+            return daemon_processes.runs_outdated_code(project.root, daemon) or self._adds_gpu_app()
         # The feeder is BOINC's daemon that supplies the scheduler with jobs.  With --allapps, it
         # supplies only those of the apps that existed when it started.
         if daemon.program == "feeder" and "allapps" in daemon.flags:
@@ -353,7 +350,7 @@ class SetupPlanner:
         """Return whether the GPU app is new to the daemons that are running."""
         project = self._project
         return self._reservation.has_gpus and not any(
-            daemon.app == project.gpu_app and daemon_processes.find_pid(project.root, daemon)
+            daemon.app == project.gpu_app and daemon_states.find_pid(project.root, daemon)
             for daemon in project.read_daemons()
         )
 

@@ -8,8 +8,6 @@ from enum import StrEnum
 _STALL_SECONDS = 25.0
 """A client begins an upload within seconds, but after a failure it waits for minutes or hours."""
 
-_RETRY = "boinccmd --network_available"
-
 
 class UploadObstacle(StrEnum):
     """The values are the causes of wait reasons."""
@@ -17,23 +15,6 @@ class UploadObstacle(StrEnum):
     REFUSED = "upload_refused"
     INTERRUPTED = "upload_interrupted"
     NOT_BEGUN = "upload_not_begun"
-
-
-EXPLANATIONS = {
-    UploadObstacle.REFUSED: (
-        "the upload was announced, but no data has come; a proxy probably refuses its size (nginx: "
-        f"client_max_body_size), unless it buffers a slow upload; once that is fixed, run {_RETRY} "
-        "on the host"
-    ),
-    UploadObstacle.INTERRUPTED: (
-        "the connection was interrupted, and BOINC waits minutes or hours before it tries again; "
-        f"to upload now, run {_RETRY} there"
-    ),
-    UploadObstacle.NOT_BEGUN: (
-        "the upload has not reached this server; a firewall, a proxy or BOINC's network "
-        "preferences may block it; see BOINC's event log there"
-    ),
-}
 
 
 @dataclass(slots=True)

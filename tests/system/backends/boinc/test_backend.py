@@ -50,7 +50,6 @@ from pyboinc.backends.boinc import batch_rows, database, watch
 from pyboinc.backends.boinc.backend import BoincBackend
 from pyboinc.backends.boinc.batch_rows import BatchState
 from pyboinc.backends.boinc.batch_table import create_batch
-from pyboinc.backends.boinc.checks import diagnoses
 from pyboinc.backends.boinc.checks.permissions import explain_access_denied, user_name
 from pyboinc.backends.boinc.create_work import JobShape, input_template, template_path
 from pyboinc.backends.boinc.database import Database
@@ -390,7 +389,7 @@ def test_database_outage_is_reported_once(
     status = run_cli("status", harness.path)
     assert "0 of 1 handled: 0 done, 0 failed, 0 running, 1 queued" in status.stdout
     assert "does not answer" in status.stderr
-    assert "showing only what has arrived in the job directory" in status.stderr
+    assert "showing only what is in the job directory" in status.stderr
 
 
 def test_fresh_keeps_batch_if_new_one_cannot_start(tmp_path: Path) -> None:
@@ -412,26 +411,6 @@ def test_fresh_keeps_batch_if_new_one_cannot_start(tmp_path: Path) -> None:
             assert "resume: 4 of 4 handled" in workdir.run().stderr
     finally:
         project.close()
-
-
-def test_stalled_daemons_are_reported_once(
-    create_harness: CreateHarness,
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    monkeypatch.setattr(diagnoses, "REPORT_AFTER_SECONDS", 0.0)
-    harness = create_harness(2)
-    harness.open()
-    harness.submit()
-    stderr = ""
-    while "the project's daemons are not processing them" not in stderr:
-        harness.backend.wait(0.1)
-        stderr += capsys.readouterr().err
-    assert f"pyboinc doctor --project {harness.project.root}" in stderr
-    harness.backend.wait(0.2)
-    assert capsys.readouterr().err == ""
-    harness.world.settle()
-    harness.wait_for_outcomes(1)
 
 
 def test_non_utf8_job_directory_name_is_supported(
@@ -770,6 +749,61 @@ def test_corrupt_archive_list_prevents_archive_removal(create_harness: CreateHar
     harness.backend.close()
     assert harness.project.batch()["state"] == BatchState.RETIRED
     assert any(name.endswith(".zip") for name in harness.project.downloads())
+
+
+def test_cancelled_batch_is_retired_until_its_jobs_run_again(create_harness: CreateHarness) -> None:
+    """BOINC's ``db_purge --batch`` takes only the jobs of retired batches."""
+    harness = create_harness(2)
+    harness.open()
+    harness.submit()
+    harness.backend.cancel()
+    assert harness.project.batch()["state"] == BatchState.RETIRED
+    (harness.directory.new / "1_0.error").unlink()
+    harness.backend.reissue([0])
+    assert harness.project.batch()["state"] == BatchState.IN_PROGRESS
+
+
+def test_purged_jobs_of_a_cancelled_batch_do_not_count_as_done(
+    create_harness: CreateHarness,
+) -> None:
+    harness = create_harness(2, 3)
+    harness.open()
+    harness.submit()
+    harness.backend.cancel()
+    harness.world.settle()
+    harness.world.purge()
+    (harness.directory.new / "1_0.error").unlink()
+    harness.directory.load()
+    assert harness.create_backend().counts() == Counts(total=2, queued=1, failed=1)
+
+
+def test_clean_retires_the_batch_of_a_master_that_was_killed_at_its_end(
+    create_harness: CreateHarness,
+) -> None:
+    harness = create_harness(2)
+    harness.directory.run_record.project = {"project_dir": str(harness.project.root)}
+    harness.open()
+    harness.submit()
+    harness.wait_for_outcomes(1)
+    handle_all(harness)
+    harness.directory.close()
+    assert run_cli("clean", "--yes", harness.path).exit_code == 0
+    assert harness.project.batch()["state"] == BatchState.RETIRED
+
+
+def test_setup_retires_only_its_own_aborted_batches(create_harness: CreateHarness) -> None:
+    """Earlier releases left a cancelled batch as aborted."""
+    harnesses = [create_harness(2, name=name) for name in ("aborted", "foreign", "running")]
+    for harness in harnesses:
+        harness.open()
+        harness.submit()
+    project = harnesses[0].project
+    project.execute("update batch set state=%s where id<3", BatchState.ABORTED)
+    project.execute("update batch set name='of another tool' where id=2")
+    project.set_up()
+    states = [state for (state,) in project.select("select state from batch order by id")]
+    assert states == [BatchState.RETIRED, BatchState.ABORTED, BatchState.IN_PROGRESS]
+    assert project.select("select batch from workunit where error_mask") == [(1,)]
 
 
 def test_web_abort_is_detected(create_harness: CreateHarness) -> None:

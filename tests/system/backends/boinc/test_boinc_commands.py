@@ -6,8 +6,11 @@ the job directory's run record.
 
 from __future__ import annotations
 
+import signal
 import sys
+import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -17,6 +20,8 @@ from boinc_project.place import StandIn
 from boinc_project.recovery import FILES, compute
 from boinc_project.world import World
 from masters import Run
+
+from pyboinc.backends.boinc.batch_rows import BatchState
 
 
 class WorkdirWithoutSettings(BoincWorkdir):
@@ -94,3 +99,17 @@ def test_fresh_finds_project_of_abandoned_batch(workdir: WorkdirWithoutSettings)
     """
     run = workdir.run("--fresh")
     assert run.code == 0 and "not cancelled" not in run.stderr, run
+
+
+@pytest.mark.unmeasured
+def test_ctrl_c_says_that_the_jobs_continue(tmp_path: Path) -> None:
+    mariadb.require()
+    with closing(StandIn(tmp_path / "project")) as project:
+        workdir = BoincWorkdir(tmp_path / "job", project)
+        master = workdir.start(command=(sys.executable, "app_master.py"))
+        while not project.workunits() or project.batch()["state"] != BatchState.IN_PROGRESS:
+            assert master.poll() is None
+            time.sleep(0.05)
+        master.send_signal(signal.SIGINT)
+        _, stderr = master.communicate()
+    assert stderr.endswith("\n  the jobs continue at the project; to cancel them: pyboinc cancel\n")

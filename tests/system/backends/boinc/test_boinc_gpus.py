@@ -142,13 +142,12 @@ def test_job_says_why_it_waits_for_a_gpu(harness: BoincHarness) -> None:
     for change, expected in (
         ("result set create_time=create_time-100", "NVIDIA GPU"),
         ("host set serialnum='[CUDA|T4|1|4096MB|1]'", "--gpu-memory 4294967296 --force"),
-        ("host set serialnum='[CUDA|T4|1|8192MB|1]'", "BOINC may be set not to use it"),
-        ("result set server_state=4, hostid=1 limit 1", "GPUs are busy with 1 other job"),
-        ("host set serialnum='' where id=1", "host 1 holds one of them, but no longer reports"),
+        ("host set serialnum='[CUDA|T4|1|8192MB|1]'", "GPU work, which BOINC may be set not to do"),
+        ("result set server_state=4, hostid=1 limit 1", "1 job waits for a free GPU on 1 host"),
+        ("host set serialnum='' where id=1", "#1, where BOINC no longer finds an NVIDIA GPU"),
     ):
         project.execute(f"update {change}")
-        (reason,) = harness.backend.wait_reasons()
-        assert expected in str(reason)
+        assert expected in harness.backend.wait_reasons()[0].text
 
 
 def test_gpus_are_read_in_both_of_boincs_formats(harness: BoincHarness) -> None:

@@ -162,7 +162,7 @@ def test_clean_removes_batch_from_project(harness: LateResultsHarness) -> None:
     for folder in ("batches", "failed", "kept"):
         assert not (harness.project.pyboinc_folder / folder / batch_id).exists()
     assert not {name for name in harness.project.downloads() if name.startswith("pyb_slave")}
-    assert harness.project.batch()["state"] == BatchState.ABORTED
+    assert harness.project.batch()["state"] == BatchState.RETIRED
     masks = harness.project.select("select distinct error_mask & 16 from workunit")
     assert masks == [(16,)]
 

@@ -31,7 +31,6 @@ from contract import BoincHarness
 
 from pyboinc import codec
 from pyboinc.backends import WITHDRAWN, Counts
-from pyboinc.backends.boinc.checks import diagnoses
 from pyboinc.backends.boinc.configuration.job_limit import write_job_limit
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.policy_daemon import PolicyDaemon
@@ -478,19 +477,14 @@ def test_failure_is_shown_and_retried_before_the_quorum_is_complete(
 @pytest.mark.parametrize(
     ("daemon", "columns"),
     [
-        ("transitioner", "transition_time=1"),
+        ("transitioner", "transition_time=unix_timestamp()"),
         ("validator", "need_validate=1"),
         ("assimilator", "assimilate_state=1"),
     ],
 )
 def test_dead_daemon_is_named_while_other_jobs_run(
-    create_scenario: CreateScenario,
-    daemon: str,
-    columns: str,
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
+    create_scenario: CreateScenario, daemon: str, columns: str
 ) -> None:
-    monkeypatch.setattr(diagnoses, "REPORT_AFTER_SECONDS", 0.0)
     scenario = create_scenario()
     scenario.submit(2)
     scenario.send(0, 0, host=1)
@@ -498,15 +492,12 @@ def test_dead_daemon_is_named_while_other_jobs_run(
         "update result set server_state=5, outcome=1, received_time=%s where hostid=0", time.time()
     )
     scenario.execute(f"update workunit set {columns} where name='pyb_1_1'")
-    scenario.harness.backend.wait(0.2)
-    assert "waiting" not in capsys.readouterr().err
+    backend = scenario.harness.backend
+    assert backend.wait_reasons() == []
     scenario.execute("update result set received_time=received_time-100 where hostid=0")
-    stderr = ""
-    deadline = time.monotonic() + 60
-    while f"its {daemon} has not processed 1 computed job; to find out" not in stderr:
-        assert time.monotonic() < deadline, stderr
-        scenario.harness.backend.wait(0.05)
-        stderr += capsys.readouterr().err
+    scenario.execute("update workunit set transition_time=transition_time-100 where id=2")
+    assert f"1 job waits: the project's {daemon} daemon has not" in backend.wait_reasons()[0].text
+    backend.wait(0.2)
     assert scenario.counts().running == 1 + (daemon == "validator")
 
 

@@ -11,6 +11,7 @@ an instance, and ``settle()`` runs everything until nothing changes any more.
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -19,6 +20,7 @@ from typing import Any
 import pytest
 from boinc_project.world import Feeder
 from contract import BoincHarness
+from project_directory import boinc_host_name
 
 from pyboinc.backends.boinc.checks import diagnoses
 from pyboinc.backends.boinc.database import Database
@@ -105,14 +107,51 @@ def test_job_is_given_up_only_after_all_hosts_were_read(
     assert [len(review(700)) for _ in range(3)] == [0, 0, 3]
 
 
-def test_job_waits_for_a_host_of_the_app_that_is_switched_off(
+def switch_off_a_host(harness: BoincHarness) -> None:
+    """Host 12 has had a job of the app, but has not asked for work for a day; the others ask."""
+    harness.project.execute("insert into host_app_version values (0, 12, 1000002)")
+    harness.project.execute("update host set rpc_time=rpc_time+if(id=12, -86400, 700)")
+
+
+@pytest.mark.parametrize(
+    ("change", "given_up"),
+    [
+        ("do 0", 3),
+        ("update result set server_state=4, hostid=12 where server_state<4", 3),
+        ("update result set server_state=4, hostid=2 where server_state<4", 0),
+        ("update result set outcome=1 where hostid=1", 0),
+        ("update host set rpc_time=unix_timestamp()+200 where id=12", 0),
+    ],
+    ids=["failed", "held by the absent host", "running", "has an output", "absent only briefly"],
+)
+def test_only_a_job_that_has_failed_on_every_live_host_is_given_up(
+    harness: BoincHarness, review: Any, change: str, given_up: int
+) -> None:
+    switch_off_a_host(harness)
+    harness.project.execute(change)
+    assert (len(review(500)), len(review(700))) == (0, given_up)
+
+
+@pytest.mark.parametrize(("restart", "last_request"), [(650, -86400), (50, -1000)])
+def test_hosts_get_time_to_return_after_a_restart_of_the_feeder(
+    harness: BoincHarness, review: Any, restart: int, last_request: int
+) -> None:
+    switch_off_a_host(harness)
+    harness.project.execute(
+        "update host set rpc_time=unix_timestamp()+%s where id=12", last_request
+    )
+    pid_file = harness.project.root / f"pid_{boinc_host_name()}/feeder.pid"
+    pid_file.touch()
+    os.utime(pid_file, (time.time() + restart,) * 2)
+    assert review(700) == {}
+
+
+def test_hosts_get_time_to_return_after_none_was_in_contact(
     harness: BoincHarness, review: Any
 ) -> None:
-    # Host 12 has had a job of the app, but has not asked for work for a day.
-    harness.project.execute("insert into host_app_version values (0, 12, 1000002)")
-    harness.project.execute("update host set rpc_time=rpc_time-86400 where id=12")
+    review(300)
+    switch_off_a_host(harness)
     assert review(700) == {}
-    assert waiting_states(harness) == [2, 1, 1]
 
 
 @pytest.mark.parametrize("flag", ["", " --purge_stale 1"])
