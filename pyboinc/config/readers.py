@@ -214,11 +214,13 @@ def file_names(value: object) -> tuple[str, ...]:
 def computers(value: object) -> tuple[str, ...]:
     """Read the names of computers, like :func:`file_names`; ssh says which of them it knows.
 
-    Whitespace separates names too, and a byte order mark is dropped, as in ``"$(cat hosts.txt)"``.
+    For ``"$(cat hosts.txt)"``, whitespace separates names too, and a byte order mark and comments
+    are dropped.
     """
+    if isinstance(value, str):
+        value = re.sub(r"(?<!\S)#.*", "", value.replace("\ufeff", ""))
     try:
-        text = "\n".join(file_names(value)).replace("\ufeff", "")
-        return tuple(dict.fromkeys(text.split()))
+        return tuple(dict.fromkeys(" ".join(file_names(value)).replace("\ufeff", "").split()))
     except ValueError:
         raise ValueError("is not a list of computers; give for example ws1,ann@ws2") from None
 

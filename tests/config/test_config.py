@@ -907,7 +907,7 @@ def test_computer_after_a_space_is_pointed_out(words, is_noted):
 
 
 @pytest.mark.parametrize(
-    "text", ["ws1\nws2\n", "\ufeffws1\r,ws2\r", "ws1 ws2", "ws1\r\n\r\nws2,ws1"]
+    "text", ["ws1\nws2\n", "\ufeffws1\r,ws2\r", "# old, slow\nws1 ws2 # new", "ws1\r\n\r\nws2,ws1"]
 )
 def test_computers_may_come_from_a_file(text: str) -> None:
     assert readers.computers(text) == ("ws1", "ws2")
