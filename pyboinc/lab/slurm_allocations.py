@@ -183,9 +183,12 @@ class Allocations:
             return set()
         earlier = self._reports()  # so that Slurm's answer is the newer one
         self._show_news(earlier)
+        was_away = self._failed_queries > 0
         if not (self._is_query_due(earlier) and self._query(earlier)):
             return set()
-        if self._is_in_doubt:
+        if self._is_in_doubt and was_away and not self._entries:
+            self._query_soon()  # the controller may be working off its requests in any order
+        elif self._is_in_doubt:
             self._settle_doubt()
         if not self._entries:
             return set()

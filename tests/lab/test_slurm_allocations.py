@@ -205,10 +205,21 @@ def test_pending_allocation_keeps_its_place_unless_several_nodes_fail(bench, nod
 @pytest.mark.parametrize("failed_queries", [0, 2])
 def test_failed_sbatch_leads_to_one_allocation(bench, takes_effect, failed_queries):
     bench.errors |= {"sbatch": [takes_effect], "squeue": [False] * failed_queries}
-    for _ in range(6):
+    for _ in range(7):
         bench.review()
     assert bench.shown == ["submitted to Slurm as 1", "Slurm: 1 is pending (Priority)"]
     assert list(bench.queue) == ["1"]
+
+
+def test_submission_that_a_returning_controller_lists_late_is_not_repeated(bench):
+    bench.errors |= {"sbatch": [True], "squeue": [False]}
+    bench.review()
+    late = bench.queue.popitem()
+    bench.review()
+    bench.review()
+    bench.queue.update([late])
+    bench.review()
+    assert len(bench.options) == 1 and bench.shown[0] == "submitted to Slurm as 1"
 
 
 def test_options_are_blamed_at_the_third_refusal(bench):
