@@ -123,9 +123,13 @@ def _load(name: str) -> Any:
             _explain_shadowing_errors()
         return getattr(import_module("pyboinc." + module), name)
     except ModuleNotFoundError as error:
-        if not (error.name or "").startswith("pyboinc."):
+        if not (error.name or "").startswith("pyboinc.") or _has_masters_half():
             raise
         return master_only_stub(name)  # this part of the package is not sent to hosts
+
+
+def _has_masters_half() -> bool:
+    return os.path.isdir(os.path.join(os.path.dirname(__file__), "master"))
 
 
 def _is_slave() -> bool:

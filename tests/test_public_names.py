@@ -119,3 +119,11 @@ def test_interrupt_during_import_exits_130_without_traceback(tmp_path: Path, sou
     run = subprocess.run([sys.executable, *arguments], capture_output=True, text=True, check=False)
     line = "pyboinc: stopped before any job was made; run the same command to start\n"
     assert (run.returncode, run.stdout, run.stderr) == (130, "", line)
+
+
+def test_damaged_installation_names_the_missing_module() -> None:
+    source = (
+        "import sys; sys.modules['pyboinc.master.batch'] = None; import pyboinc; pyboinc.Pool()"
+    )
+    run = subprocess.run([sys.executable, "-c", source], capture_output=True, text=True)
+    assert "pyboinc.master.batch" in run.stderr.splitlines()[-1]
