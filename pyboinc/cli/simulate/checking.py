@@ -83,7 +83,7 @@ class _ReportWriter:
     def __init__(self, options: Options, files: ReportFiles, flags: dict[str, Any]) -> None:
         names = selected_checks(options)
         self.report = CheckReport.before_baseline(options)
-        self.progress = CheckProgress(len(names), options.may_debug)
+        self.progress = CheckProgress(names, options.may_debug)
         self._files = files
         self._text = None if flags["as_json"] else TextReport(names, flags["verbose"])
         self._written: list[Finding] = []

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from time import monotonic
 
@@ -15,13 +15,14 @@ from pyboinc.utils.messages.log import say
 
 
 class CheckProgress:
-    """Shows the progress of *total* checks on stderr.  Call :meth:`close` when done.
+    """Shows the progress of the *checks* on stderr.  Call :meth:`close` when done.
 
     If the run *may_debug*, a terminal shows nothing, since that would hide the debugger's prompt.
     """
 
-    def __init__(self, total: int, may_debug: bool) -> None:
-        self._total = total
+    def __init__(self, checks: Sequence[str], may_debug: bool) -> None:
+        self._checks = checks
+        self._total = len(checks)
         self._may_debug = may_debug
         self._is_terminal = sys.stderr is not None and sys.stderr.isatty()
         self._began = monotonic()
@@ -39,7 +40,10 @@ class CheckProgress:
             if self._draw is None:
                 bar = progress_bar(self._total, "checks", not self._may_debug, is_uniform=False)
                 self._draw = self._stack.enter_context(bar)
-            self._draw(0, done, f", {check}: {activity}")
+            remark = f", {check}: {activity}"
+            if left := self._checks[int(done) + 1 :]:
+                remark += f"\nleft: {', '.join(left)}"
+            self._draw(0, done, remark)
         else:
             self._next_at = seconds + max_silence(seconds)
             checks = f"{int(done)} of {self._total} checks after {span_text(seconds)}"

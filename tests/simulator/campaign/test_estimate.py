@@ -7,6 +7,7 @@ import io
 import pytest
 from pyboinc_simulator.campaign.estimate import JobProgress
 from pyboinc_simulator.campaign.watchdog import Watchdog
+from pyboinc_simulator.checks.registry import NAMES
 
 from pyboinc.cli.common import progress_bar
 from pyboinc.cli.simulate import progress
@@ -46,7 +47,7 @@ def test_log_gets_fewer_lines_over_time_but_is_never_silent_for_long(monkeypatch
     monkeypatch.setattr("sys.stderr", io.StringIO())
     monkeypatch.setattr(progress, "monotonic", lambda: now)
     monkeypatch.setattr(progress, "say", lambda line: times.append(now))
-    display = progress.CheckProgress(12, may_debug=False)
+    display = progress.CheckProgress(NAMES, may_debug=False)
     while now < 7200:
         display.show(4, "checkpoint", "running job 3 again")
         now += 1
@@ -59,9 +60,10 @@ def test_finding_goes_to_stdout_while_a_terminal_shows_the_bar(monkeypatch, caps
     monkeypatch.setattr(progress_bar, "SHOWN_AFTER_SECONDS", -1.0)
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setenv("COLUMNS", "120")
-    display = progress.CheckProgress(12, may_debug=False)
+    display = progress.CheckProgress(NAMES, may_debug=False)
     display.show(4, "checkpoint", "running job 3 again")
     display.print(["a finding"])
     printed = capsys.readouterr()
     assert printed.out == "a finding\n"
     assert "4 of 12 checks, checkpoint: running job 3 again" in printed.err
+    assert "left: determinism, failed-job, validation, portability" in printed.err
