@@ -11,6 +11,7 @@ import warnings
 from typing import Any
 
 from pyboinc import slave
+from pyboinc.process_hooks import UNOBSERVED
 from pyboinc.slave.cores import variables_for
 
 _OMP_PAUSE_SOFT = 1
@@ -49,6 +50,7 @@ def _loaded_libraries() -> Any:
 
     for name in os.environ.keys() - variables:
         del os.environ[name]
-    # threadpoolctl may warn about the program's combination of libraries.
-    with warnings.catch_warnings(action="ignore"):
+    # threadpoolctl may warn about the program's combination of libraries.  It also resolves the
+    # path of each one, which no observer needs to see.
+    with warnings.catch_warnings(action="ignore"), UNOBSERVED:
         return threadpoolctl.ThreadpoolController()

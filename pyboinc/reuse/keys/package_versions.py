@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cache
 from hashlib import sha256
@@ -69,12 +69,26 @@ def _version_of(name: str) -> str | None:
         return None
     top_level = main_file.parent if spec.submodule_search_locations else main_file
     record_line = f"\n{main_file.relative_to(top_level.parent).as_posix()},".encode()
-    # Most distributions are named like their package, so their list of files is searched first.
-    records = top_level.parent.glob("*.dist-info/RECORD")
-    for record in sorted(records, key=lambda path: name not in path.parent.name.lower()):
-        if record_line in b"\n" + record.read_bytes():
-            return record.parent.stem.rpartition("-")[2]
+    for directory, content in _records(top_level.parent, lambda each: name in each.name.lower()):
+        if record_line in b"\n" + content:
+            return directory.stem.rpartition("-")[2]
     return sha256(main_file.read_bytes()).hexdigest()[:8]
+
+
+def _records(
+    site_packages: Path, is_likely: Callable[[Path], bool]
+) -> Iterator[tuple[Path, bytes]]:
+    """Yield each distribution's directory and its RECORD, the likely ones first.
+
+    Most distributions are named like their package, so few files have to be read.
+    """
+    directories = list(site_packages.glob("*.dist-info"))
+    for directory in sorted(directories, key=is_likely, reverse=True):
+        try:
+            content = (directory / "RECORD").read_bytes()
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        yield directory, content
 
 
 @cache
@@ -97,10 +111,7 @@ def hash_of_package(package: str, *, portable: bool = False) -> bytes:
     site_packages = Path(path).parent if directories is None else Path(path).parent.parent
     # Matches a line of a RECORD that lists "package.py" or a file in "package/".
     line_pattern = re.compile(rb"^%b(\.py|/[^.,]+.*)," % re.escape(package).encode(), re.MULTILINE)
-    records = list(site_packages.glob("*.dist-info/RECORD"))
-    records.sort(key=lambda record: package not in str(record))  # the likely ones first
-    for record in records:
-        content = record.read_bytes()
+    for _, content in _records(site_packages, lambda each: package in str(each)):
         if line_pattern.search(content):
             if portable:
                 lines = sorted(content.splitlines())

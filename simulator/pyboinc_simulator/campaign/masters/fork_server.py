@@ -31,6 +31,7 @@ from typing import Any
 from pyboinc import file_events, system
 from pyboinc.backends.simulated import SOCKET_VARIABLE
 from pyboinc.errors import PyboincError
+from pyboinc.reuse.keys.package_versions import hash_of_package, is_installed_package
 from pyboinc.slave.cores import THREAD_COUNT_VARIABLES
 from pyboinc.system.process_table import count_threads
 from pyboinc.utils.introspection.user_code import is_shared_folder, is_users_file
@@ -76,6 +77,10 @@ def _preload(modules: Sequence[str]) -> None:
         importlib.import_module("numpy.random")  # each master seeds it
     for name in added:  # restore the user's environment
         del os.environ[name]
+    if "pyboinc.executor.dispatch.pool_snapshots" in modules:
+        # Each pool needs these hashes, which are cached.
+        for name in filter(is_installed_package, list(sys.modules)):
+            hash_of_package(name)
 
 
 def _preload_if_harmless(modules: Sequence[str], requests: Channel) -> None:
