@@ -29,11 +29,11 @@ The salt is random bytes, from which the pool derives seeds for the random gener
 program has not seeded.
 """
 
-passed_trials: Path | None = None
-"""A directory that records the trial runs that have passed, so that later runs can skip them."""
+kept_trials: Path | None = None
+"""A directory in which masters keep the runs of their trials for each other."""
 
-kept_sandboxes: Path | None = None
-"""A directory with what the sandboxes of trials have shown, so that later runs can reuse that."""
+keeps_local_runs = False
+"""Whether that includes the local runs, as this master starts in the same state as the first."""
 
 trial_modules: list[str] = []
 trial_variables: dict[str, str] = {}

@@ -278,6 +278,7 @@ class Campaign:
                     large_files=str(self.slaves.large_files),
                     digests=self._digests,
                     is_sampling=self.slaves.is_sampling,
+                    is_like_baseline=not (kills or entropy or files),
                 )
                 server = self._fork_servers[entropy]
                 master = MasterProcess(

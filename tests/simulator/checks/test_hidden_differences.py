@@ -258,60 +258,47 @@ def test_scenario_that_the_selected_check_does_not_support_is_reported_without_a
     assert (finding["title"], finding["cause"]) == ("the run breaks in this scenario", "")
 
 
-POOL_WITH_A_TEMPORARY_DIRECTORY = """\
-import os, sys, tempfile
+POOL_THAT_COUNTS_ITS_TRIALS = """\
+import sys, tempfile
 from pyboinc import Pool
-def solve(number):
+def use_scratch_file(number):
     with tempfile.TemporaryDirectory() as scratch:
         open(f"{scratch}/input", "w").close()
         return number + len(open(f"{scratch}/input").read())
-if __name__ == "__main__":
-    with Pool() as pool:
-        pool.map(solve, range(2))
-    print(len(os.listdir(sys.modules["pyboinc.executor.simulation_hooks"].passed_trials)), "trials")
-"""
-
-
-@pytest.mark.slow
-def test_passed_trial_of_a_pool_is_not_repeated_in_later_runs(tmp_path: Path) -> None:
-    """A pool makes a trial before it sends a function, unless it has a record of a passed one.
-
-    Here the function's archive differs in each simulated run, because it lists the temporary files
-    that were read.  Even so, all runs must share one record, as a repeated trial could fail by
-    chance.  The program prints the number of records.
-    """
-    master = write_program(tmp_path, {"app_master.py": POOL_WITH_A_TEMPORARY_DIRECTORY})
-    simulate(master, "--scenario=results arrive in reverse order", "--keep", tmp_path / "kept")
-    printed = [path.read_text() for path in tmp_path.glob("kept/*/stdout*")]
-    assert len(printed) > 1
-    assert set(printed) == {"1 trials\n"}
-
-
-POOL_THAT_WRITES_FILES = """\
-import os, sys
-from pyboinc import Pool
 def save(number):
     with open(f"{number}.txt", "w") as file:
         print(number, file=file)
-sandboxes = []
-def count_sandboxes(event, arguments):
-    if event == "subprocess.Popen" and "trial_sandbox" in str(arguments[1]):
-        sandboxes.append(arguments)
+runs = set()
+def note_run(event, arguments):
+    if event == "subprocess.Popen" and "keeper" in str(arguments[1]):
+        runs.add("sandbox" if "trial_sandbox" in str(arguments[1]) else "local")
 if __name__ == "__main__":
-    sys.addaudithook(count_sandboxes)
+    sys.addaudithook(note_run)
     with Pool() as pool:
+        pool.map(use_scratch_file, range(2))
         pool.map(save, range(2))
-    print("sandboxes:", bool(sandboxes), file=sys.stderr)
+    print(sorted(runs), file=sys.stderr)
 """
 
 
 @pytest.mark.slow
-def test_sandboxes_of_calls_that_write_files_run_only_for_the_first_master(tmp_path: Path) -> None:
-    master = write_program(tmp_path, {"app_master.py": POOL_THAT_WRITES_FILES})
+def test_trials_of_a_pool_run_only_for_the_first_master(tmp_path: Path) -> None:
+    """The archive of ``use_scratch_file`` differs in each run, as it lists the files it read."""
+    master = write_program(tmp_path, {"app_master.py": POOL_THAT_COUNTS_ITS_TRIALS})
     scenario = "--scenario=results arrive in reverse order"
     assert simulate(master, scenario, "--keep", tmp_path / "kept")["findings"] == []
     printed = [path.read_text() for path in sorted(tmp_path.glob("kept/*/stderr*"))]
-    assert printed == ["sandboxes: True\n", "sandboxes: False\n"]
+    assert printed == ["['local', 'sandbox']\n", "[]\n"]
+
+
+@pytest.mark.slow
+def test_restarted_master_repeats_the_local_run_of_a_trial(tmp_path: Path) -> None:
+    """It may meet files that the killed master has left."""
+    master = write_program(tmp_path, {"app_master.py": POOL_THAT_COUNTS_ITS_TRIALS})
+    scenario = "--scenario=the master is killed after 1 result"
+    assert simulate(master, scenario, "--keep", tmp_path / "kept")["findings"] == []
+    _, restarted, *_ = sorted(tmp_path.glob("kept/*/stderr*"))
+    assert "local" in restarted.read_text()
 
 
 RETURNS_A_TOTAL_AND_ITS_DURATION = """\

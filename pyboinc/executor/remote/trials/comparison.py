@@ -39,7 +39,6 @@ from pyboinc.executor.remote.trials.launcher import (
     TrialPair,
 )
 from pyboinc.executor.remote.trials.leftovers import conflicting_path, find_leftovers, move_aside
-from pyboinc.executor.remote.trials.simulated_trials import KeptSandboxes, passed_trial_marker
 from pyboinc.executor.remote.trials.trial_files import FileDifferences, MissingFiles
 from pyboinc.jobs.backend_api import Hosts
 from pyboinc.shipping.analysis.job_files import MAX_MEMBERS
@@ -115,7 +114,6 @@ class CallComparer:
         self.writers = builder.writers
         self.unsent_directories: set[str] = set()
         """Those that the calls use by their absolute paths, where hosts may be writing too."""
-        self.kept = KeptSandboxes()
         self._requests = builder.requests
         self._archives = builder.archives
 
@@ -208,11 +206,9 @@ class CallComparer:
         )
 
     def _run_job(self, archive: FunctionArchive, job: PreparedJob) -> Trial:
-        place = self.kept.next_place(archive.requirements, job, self.launcher.readable_paths)
-        if place is not None and place.exists():
-            self.kept.were_used = True
-            return self.launcher.read_kept(place)
-        return self.launcher.run_in_sandbox(self._archive_of(job), job.input, keep_at=place)
+        launcher = self.launcher
+        place = launcher.kept.place_of_sandbox(archive.requirements, job, launcher.readable_paths)
+        return launcher.run_in_sandbox(self._archive_of(job), job.input, place=place)
 
     def _archive_of(self, job: PreparedJob) -> PackedArchive:
         """Return the archive of *job* with its data, once its large files are stored."""
@@ -234,11 +230,6 @@ class CallComparer:
         directories = trial_files.directories_written_to(self.function, local)
         calls = _copies(calls, [directories])
         job = self.jobs.for_trial(archive, calls)
-        marker = passed_trial_marker(archive.requirements, job)
-        if marker is not None and marker.exists():
-            trials = TrialPair(self.function.name, local, local._replace(stderr=""))
-            return CallComparison(trials, None, MissingFiles.none(), _paths_of(calls))
-
         supplied = MissingFiles.none()
         trials, missing = self._run_sandbox(archive, local, calls, job, early)
         for _ in range(_MAX_REPEATS):
@@ -257,11 +248,6 @@ class CallComparer:
             early.was_taken = False
             again = self.compare(archive, local, calls)
             return again._replace(supplied=supplied.joined(again.supplied))
-        uses_files = supplied.names or trials.remote.output.returned_files
-        if marker is not None and not problem and not uses_files:
-            # The marker is a directory, because the simulator would count a new file as one that
-            # the user's program has written.
-            marker.mkdir(parents=True, exist_ok=True)
         return CallComparison(trials, problem, supplied, _paths_of(calls))
 
     def _run_sandbox(

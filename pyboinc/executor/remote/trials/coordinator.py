@@ -104,18 +104,18 @@ class TrialCoordinator:
         if simulation_hooks.on_slow_trial:
             launcher.on_slow_run = partial(simulation_hooks.on_slow_trial, call_count)
         try:
-            return self._run_with_kept_sandboxes(trial)
+            return self._run_with_kept_runs(trial)
         finally:
             launcher.on_slow_run = None
 
-    def _run_with_kept_sandboxes(self, trial: FunctionTrial) -> FunctionArchive:
-        """Confirm a refusal with new sandboxes, since the calls may depend on the time."""
+    def _run_with_kept_runs(self, trial: FunctionTrial) -> FunctionArchive:
+        """Confirm a refusal with new runs, since the calls may depend on the time."""
         try:
             return trial.run()
         except ConfigurationError:
-            if not self.comparer.kept.were_used:
+            if not self.comparer.launcher.kept.were_used:
                 raise
-        self.comparer.kept.stop_using()
+        self.comparer.launcher.kept.stop_using()
         return trial.run()
 
     def _without_trial(self, trial: FunctionTrial) -> FunctionArchive:

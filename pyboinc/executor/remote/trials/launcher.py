@@ -15,7 +15,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence, Set
-from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -28,7 +28,7 @@ from pyboinc.config.limits import Limits, limit_message
 from pyboinc.config.soft_limits import is_soft, local_disk, local_memory
 from pyboinc.errors import ConfigurationError, EncodeError, PyboincError, RejectedResult, SlaveError
 from pyboinc.executor import simulation_hooks
-from pyboinc.executor.job_output import JobOutput, Unpack
+from pyboinc.executor.job_output import JobOutput, Unpack, unseal_output
 from pyboinc.executor.local.dependency_hashes import (
     PACKAGE_SEPARATOR,
     TYPE_OF,
@@ -60,6 +60,12 @@ from pyboinc.executor.remote.trials.path_records import (
     HOSTS_VIEW,
     STARTED_PROGRAMS,
 )
+from pyboinc.executor.remote.trials.simulated_trials import (
+    KeptRuns,
+    is_up_to_date,
+    keep_run,
+    read_ending,
+)
 from pyboinc.jobs.jobdir.paths import ARCHIVES_DIRECTORY
 from pyboinc.reuse.keys.object_keys import key_of
 from pyboinc.shipping.analysis.send_policy import SendRules
@@ -70,7 +76,7 @@ from pyboinc.slave.gpus import NO_DEVICE
 from pyboinc.slave.host_paths import restore
 from pyboinc.slave.large_files import LARGE_FILES_DIRECTORY
 from pyboinc.utils.credentials import hide_environment, redact
-from pyboinc.utils.filesystem import disk, rmtree
+from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import excerpt, excerpt_line, shorten_list
 from pyboinc.worker.local_gpus import device_for
 from pyboinc.worker.run_request import RunRequest
@@ -85,8 +91,6 @@ _MAX_REDACTED_LENGTH = 100_000
 """Only the start of a result is shown, and searching megabytes for secrets takes minutes."""
 
 _ADDRESS_PATTERN = re.compile(r"0x[0-9a-fA-F]+")
-
-_SECONDS_FILE = "trial_seconds"
 
 _POLL_SECONDS = 0.05
 _BRIEF_SECONDS = 0.3
@@ -364,10 +368,13 @@ class RunningTrial:
             self.worker.close()
             self._ended = [EndedInstance("try", signal.SIGKILL, True, "time limit", seconds)]
 
-    def wait(self, meanwhile: Callable[[], object] = lambda: None) -> Trial:
+    def wait(
+        self, meanwhile: Callable[[], object] = lambda: None, keep_at: Path | None = None
+    ) -> Trial:
         """Return the trial; raise ``ConfigurationError`` if its job has failed.
 
-        *meanwhile* is called from time to time, unless the job ends almost at once.
+        *meanwhile* is called from time to time, unless the job ends almost at once.  *keep_at* is
+        the place in which a simulation keeps this run.
         """
         quiet_until = time.monotonic() + _BRIEF_SECONDS
         while not self.has_ended():
@@ -378,7 +385,12 @@ class RunningTrial:
             may_suspend = self.is_sandboxed or self._calls_began_at < math.inf
             if not (may_suspend and suspend()):
                 self.worker.wait(_POLL_SECONDS)
-        return self.launcher.read_trial(self.request.slot, self._ended[0], self.is_sandboxed)
+        launcher = self.launcher
+        slot = self.request.slot
+        trial = launcher.read_trial(slot, self._ended[0], self.is_sandboxed, launcher.unpack)
+        if keep_at is not None:
+            keep_run(keep_at, Path(slot), self._ended[0], launcher.function.state_directory)
+        return trial
 
 
 @dataclass
@@ -406,6 +418,7 @@ class TrialLauncher:
     """The identities of the symptoms that any local run has had."""
     on_slow_run: Callable[[float], None] | None = field(default=None, init=False)
     """Regularly receives for how many seconds a slow local run has lasted."""
+    kept: KeptRuns = field(default_factory=KeptRuns, init=False)
 
     @property
     def _limits(self) -> Limits:
@@ -436,10 +449,12 @@ class TrialLauncher:
         options = TrialOptions(
             overlaid, 0 if seconds == math.inf else int(seconds), awaited_symptom
         )
-        options.save(self.function.state_directory)
-        job_input = encode_job_input(self.function.name, calls, {})
-        with self._start(self.function.local_archive, job_input, is_sandboxed=False) as running:
-            trial = running.wait(meanwhile)
+        place = self.kept.place_of_local_run(calls, options)
+        if (trial := self._read_kept(place, is_sandboxed=False)) is None:
+            options.save(self.function.state_directory)
+            job_input = encode_job_input(self.function.name, calls, {})
+            with self._start(self.function.local_archive, job_input, is_sandboxed=False) as running:
+                trial = running.wait(meanwhile, keep_at=place)
         self.local_symptoms |= trial.symptoms
         if any(isinstance(error, MemoryError) for error in trial.output.exceptions.values()):
             raise OutOfMemory(self.function.name)
@@ -453,20 +468,32 @@ class TrialLauncher:
         archive: PackedArchive,
         job_input: bytes,
         variables: Mapping[str, str] = {},
-        keep_at: Path | None = None,
+        place: Path | None = None,
     ) -> Trial:
-        """Run a job as on a host.  If it returns an output, *keep_at* gets its records."""
+        """Run a job as on a host, unless an earlier master has kept that run in *place*."""
+        if kept := self._read_kept(place, is_sandboxed=True):
+            return kept
         with self._start(archive, job_input, is_sandboxed=True, variables=variables) as running:
-            trial = running.wait()
-            if keep_at is not None and trial.output.results:
-                _keep_records(Path(running.request.slot), trial.seconds, keep_at)
-            return trial
+            return running.wait(keep_at=place)
 
-    def read_kept(self, records: Path) -> Trial:
-        """Return the trial that :meth:`run_in_sandbox` has kept."""
-        seconds = float((records / _SECONDS_FILE).read_text())
-        ended = EndedInstance("try", 0, False, None, seconds)
-        return self.read_trial(str(records), ended, is_sandboxed=True)
+    def _read_kept(self, place: Path | None, is_sandboxed: bool) -> Trial | None:
+        if place is None or (ended := read_ending(place)) is None:
+            return None
+
+        def unpack(raw_output: Any) -> JobOutput:
+            is_sealed = not is_sandboxed and isinstance(raw_output[0], bytes)
+            return (
+                unseal_output(str(place), raw_output[0]) if is_sealed else self.unpack(raw_output)
+            )
+
+        try:
+            trial = self.read_trial(str(place), ended, is_sandboxed, unpack)
+        except RejectedResult:  # large results were stored in the earlier job directory
+            return None
+        if not is_up_to_date(trial.output, self.function.program.job_directory):
+            return None
+        self.kept.were_used = True
+        return trial
 
     def start_beside_local_trial(
         self, archive: PackedArchive, job_input: bytes
@@ -549,7 +576,9 @@ class TrialLauncher:
         is_in_program = self.settings.origin(name) == "argument"
         return limit_message(name, getattr(self.settings, name), ended.used, is_in_program)
 
-    def read_trial(self, slot: str, ended: EndedInstance, is_sandboxed: bool) -> Trial:
+    def read_trial(
+        self, slot: str, ended: EndedInstance, is_sandboxed: bool, unpack: Unpack
+    ) -> Trial:
         trial = Trial(
             output=JobOutput(),
             dependency_hashes=read_dependency_hashes(slot),
@@ -581,7 +610,7 @@ class TrialLauncher:
         if ended.exit_status or not output.exists():
             return trial
         raw_output = codec.decode(output.read_bytes(), codec.Registry({}), _UNLIMITED_BUDGET)
-        unpacked = self.unpack(raw_output)
+        unpacked = unpack(raw_output)
         if self.settings.trust_results:
             unpacked = load_pickles(unpacked, self.function.program.job_directory)
         return trial._replace(output=unpacked)
@@ -590,16 +619,6 @@ class TrialLauncher:
         if ended.reason is None:  # the kernel ends a process in this way when memory runs out
             return ended.signal and ended.exit_status == signal.SIGKILL
         return ended.reason == "memory limit" and is_soft("memory", self._limits.memory)
-
-
-def _keep_records(slot: Path, seconds: float, destination: Path) -> None:
-    """Move *slot* to *destination*, without the directories in which its calls have worked."""
-    with suppress(OSError):  # the next trial is then run again
-        for path in filter(Path.is_dir, list(slot.iterdir())):
-            rmtree.remove(str(path))
-        (slot / _SECONDS_FILE).write_text(str(seconds))
-        destination.parent.mkdir(exist_ok=True)
-        slot.rename(destination)
 
 
 def _ending(ended: EndedInstance) -> str:

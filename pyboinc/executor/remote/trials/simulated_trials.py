@@ -1,68 +1,106 @@
-"""Names what the masters of one simulation keep of their trials for each other.
+"""Keeps the runs of trials for the later masters of one simulation.
 
-A simulation starts the same program many times, and a trial's sandboxes take most of each start.
-A *marker* says that calls without files have passed, so that later masters skip their sandbox.
-Calls with files need what the sandbox has shown, so its slot is kept.  The local run is always
-repeated, because it meets whatever a killed master has left.
+A simulation starts the same program many times, and a trial takes most of each start.  So the slot
+of each run is kept in a *place*, whose name is a hash of what the run was given.  A restarted
+master repeats the local run all the same, because that meets whatever the killed master has left.
 
-Outside a simulation there are no such places, and the functions return None.
+Outside a simulation there are no places, and nothing is kept.
 """
 
 from __future__ import annotations
 
+import json
 from collections import Counter
-from collections.abc import Set
-from dataclasses import replace
+from collections.abc import Sequence, Set
+from contextlib import suppress
+from dataclasses import asdict, replace
 from hashlib import sha256
 from io import BytesIO
 from pathlib import Path
 from zipfile import ZipFile
 
 from pyboinc.executor import simulation_hooks
-from pyboinc.executor.call_reads import MISSING
+from pyboinc.executor.call_reads import MISSING, first_change
+from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.local.trial_options import TrialOptions
+from pyboinc.executor.program_calls import PoolCall
 from pyboinc.executor.remote.packing.function_archive import PreparedJob
 from pyboinc.executor.remote.packing.requirements import Requirements
+from pyboinc.executor.signatures import copy_secret_key
 from pyboinc.slave.calls import FUNCTION_VERSION_FILE, MANIFEST_FILE
+from pyboinc.utils.filesystem import rmtree
+from pyboinc.worker.worker import EndedInstance
+
+_ENDING_FILE = "ending.json"
 
 
-def passed_trial_marker(requirements: Requirements, job: PreparedJob) -> Path | None:
-    return _place_in(simulation_hooks.passed_trials, requirements, job)
-
-
-class KeptSandboxes:
-    """Names the places of one function's sandboxes."""
+class KeptRuns:
+    """Names the places for the trial runs of one function."""
 
     def __init__(self) -> None:
         self.were_used = False
-        self._directory = simulation_hooks.kept_sandboxes
-        self._runs: Counter[Path] = Counter()
+        self._directory = simulation_hooks.kept_trials
+        self._runs: Counter[str] = Counter()
 
-    def next_place(
+    def place_of_sandbox(
         self, requirements: Requirements, job: PreparedJob, readable_paths: Set[str]
     ) -> Path | None:
-        """Each repetition of a *job* gets its own place, since a trial looks for what varies."""
-        place = _place_in(self._directory, requirements, job, *sorted(readable_paths))
-        if place is None:
+        if self._directory is None or not job.packed.data:
             return None
-        self._runs[place] += 1
-        return place.with_suffix(f".{self._runs[place]}")
+        # Leave out the manifest and the version file, which differ in each run: they contain the
+        # names of temporary files and the state of the environment.  The requirements are hashed
+        # instead of the manifest.
+        with ZipFile(BytesIO(job.packed.data)) as members:
+            checksums = {member.filename: member.CRC for member in members.infolist()}
+        del checksums[MANIFEST_FILE], checksums[FUNCTION_VERSION_FILE]
+        reads = {name: "" for name, state in requirements.reads.items() if state != MISSING}
+        requirements = replace(requirements, reads=reads)
+        return self._next_place(checksums, requirements, job.input, sorted(readable_paths))
+
+    def place_of_local_run(self, calls: Sequence[PoolCall], options: TrialOptions) -> Path | None:
+        if not simulation_hooks.keeps_local_runs:
+            return None
+        return self._next_place([call.key for call in calls], options)
+
+    def _next_place(self, *conditions: object) -> Path | None:
+        """Each repetition of a run gets its own place, since a trial looks for what varies."""
+        if self._directory is None:
+            return None
+        name = sha256(repr(conditions).encode()).hexdigest()
+        self._runs[name] += 1
+        return self._directory / f"{name}.{self._runs[name]}"
 
     def stop_using(self) -> None:
         self._directory = None
         self.were_used = False
 
 
-def _place_in(
-    directory: Path | None, requirements: Requirements, job: PreparedJob, *conditions: str
-) -> Path | None:
-    if directory is None or not job.packed.data:
+def keep_run(place: Path, slot: Path, ended: EndedInstance, state_directory: str) -> None:
+    """Move *slot* to *place*, without the directories in which its calls have worked.
+
+    The job directory's key goes with it, because that has signed the output of a local run.
+    """
+    with suppress(OSError):  # the next master then repeats the run
+        for path in filter(Path.is_dir, list(slot.iterdir())):
+            rmtree.remove(str(path))
+        (slot / _ENDING_FILE).write_text(json.dumps(asdict(ended)))
+        copy_secret_key(Path(state_directory), slot)
+        place.parent.mkdir(exist_ok=True)
+        slot.rename(place)
+
+
+def read_ending(place: Path) -> EndedInstance | None:
+    """Return how the run in *place* has ended; None if no run is kept there."""
+    try:
+        return EndedInstance(**json.loads((place / _ENDING_FILE).read_text()))
+    except FileNotFoundError:
         return None
-    # Leave out the manifest and the version file, which differ in each run: they contain the names
-    # of temporary files and the state of the environment.  The requirements are hashed instead
-    # of the manifest.
-    with ZipFile(BytesIO(job.packed.data)) as members:
-        checksums = {member.filename: member.CRC for member in members.infolist()}
-    del checksums[MANIFEST_FILE], checksums[FUNCTION_VERSION_FILE]
-    reads = {name: "" for name, state in requirements.reads.items() if state != MISSING}
-    contents = checksums, replace(requirements, reads=reads), job.input, conditions
-    return directory / sha256(repr(contents).encode()).hexdigest()
+
+
+def is_up_to_date(output: JobOutput, job_directory: str) -> bool:
+    """Whether a kept *output* can stand for a new run, by the rule of the pool's cache."""
+    for change in output.file_changes:
+        has_content_elsewhere = change.kind == "file" and isinstance(change.content, str)
+        if has_content_elsewhere or change.kind == "shared":
+            return False
+    return not any(first_change(record.reads, job_directory, {}) for record in output.records)

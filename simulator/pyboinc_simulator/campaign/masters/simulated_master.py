@@ -102,6 +102,8 @@ class MasterStart(NamedTuple):
     """The digests that earlier runs have computed (see ``shared_large_files.py``)."""
     is_sampling: bool = False
     """Whether the master only makes its calls, and ends when it waits for a result."""
+    is_like_baseline: bool = False
+    """Whether the master begins with the baseline's files and random numbers."""
 
 
 class StartRequest(NamedTuple):
@@ -170,8 +172,8 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
         _count_calls_as_steps()
         timeouts.install()
         share_import_probes(scratch / "import-probes")
-        simulation_hooks.passed_trials = scratch / "passed-trials"
-        simulation_hooks.kept_sandboxes = scratch / "kept-sandboxes"
+        simulation_hooks.kept_trials = scratch / "kept-trials"
+        simulation_hooks.keeps_local_runs = start.is_like_baseline
     simulation_hooks.on_trial_run = lambda: channel.send([TRIAL_RUN_MESSAGE])
     simulation_hooks.on_slow_trial = lambda *values: channel.send([SLOW_TRIAL_MESSAGE, *values])
     if start.is_sampling:
