@@ -168,7 +168,7 @@ class SimulatedProject:
             for name, change in self.jobs[number].changed_files.items()
         }
 
-    def serve(self, master: Channel, locate: Callable[[], str] = str) -> MasterReport:
+    def serve(self, master: Channel, locate: Callable[[bool], str] = lambda _: "") -> MasterReport:
         """Answer one master's requests until it has ended, and return its report.
 
         *locate* returns the line that the master is running, for messages about a stuck program.
@@ -209,7 +209,7 @@ class SimulatedProject:
             master.send({"answer": answer, **counts, "errors": errors})
         return report
 
-    def _next_message(self, master: Channel, locate: Callable[[], str]) -> Any:
+    def _next_message(self, master: Channel, locate: Callable[[bool], str]) -> Any:
         """Wait for the master's next message, and let the watchdog know how long that takes."""
         silent_since = active_at = time.monotonic()
         spool_size = None

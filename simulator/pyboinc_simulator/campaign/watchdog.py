@@ -85,18 +85,18 @@ class Watchdog:
         self._run_began = time.monotonic()
 
     def master_is_silent(
-        self, seconds: float, locate: Callable[[], str], is_calling: bool = False
+        self, seconds: float, locate: Callable[[bool], str], is_calling: bool = False
     ) -> None:
         """Handle a master that has not submitted or awaited anything for *seconds*.
 
-        *locate* returns the line that the master is running.  *is_calling* is true if the master
-        has recently made calls that it has not submitted yet.  It is then not stuck, so there is no
-        notice before the timeout.
+        *locate* returns the line that the master is running, and is told whether the run ends now.
+        *is_calling* is true if the master has recently made calls that it has not submitted yet.
+        It is then not stuck, so there is no notice before the timeout.
         """
         self.on_poll()
         is_late = self.timeout is not None and seconds >= self.timeout
         if self._is_due(seconds) and (is_late or not is_calling):
-            where = f", and is at {location}" if (location := locate()) else ""
+            where = f", and is at {location}" if (location := locate(is_late)) else ""
             cause = (
                 f"the program has not submitted or awaited a job for {span_text(seconds)}{where}"
             )

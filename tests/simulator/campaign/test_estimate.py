@@ -30,9 +30,9 @@ def test_long_batch_gets_one_estimate_even_after_another_notice(case):
     notices = []
     watchdog = Watchdog()
     watchdog.notify = notices.append
-    watchdog.master_is_silent(6.0, str, is_calling=True)
+    watchdog.master_is_silent(6.0, lambda _: "", is_calling=True)
     assert notices == []
-    watchdog.master_is_silent(6.0, str)
+    watchdog.master_is_silent(6.0, lambda _: "")
     watchdog.jobs_are_left(state)
     watchdog.jobs_are_left(state)
     assert len(notices) == (2 if estimate else 1)

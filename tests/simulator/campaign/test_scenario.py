@@ -211,15 +211,24 @@ class RecordingWatchdog(Watchdog):
 def test_silent_master_gets_one_notice_and_then_times_out() -> None:
     watchdog = RecordingWatchdog()
     for seconds, notices in (NOTICE_SECONDS / 2, 0), (NOTICE_SECONDS, 1), (59, 1):
-        watchdog.master_is_silent(seconds, lambda: "app_master.py:7")
+        watchdog.master_is_silent(seconds, lambda _: "app_master.py:7")
         assert len(watchdog.notices) == notices
     with pytest.raises(NoEnd, match=r"app_master\.py:7.*--timeout"):
-        watchdog.master_is_silent(60, lambda: "app_master.py:7")
+        watchdog.master_is_silent(60, lambda _: "app_master.py:7")
+
+
+def test_only_a_master_that_is_given_up_is_located_in_the_way_that_may_crash_it() -> None:
+    watchdog = RecordingWatchdog()
+    will_be_killed = []
+    watchdog.master_is_silent(NOTICE_SECONDS, will_be_killed.append)
+    with pytest.raises(NoEnd):
+        watchdog.master_is_silent(60, will_be_killed.append)
+    assert will_be_killed == [False, True]
 
 
 def test_default_timeout_ends_only_a_job_without_progress() -> None:
     watchdog = RecordingWatchdog(DEFAULT_TIMEOUT)
-    watchdog.master_is_silent(1800, str)
+    watchdog.master_is_silent(1800, lambda _: "")
     watchdog.job_is_running("app_slave.py", 1800, 0.0)
     # An early, tiny fraction done must not end the job.
     watchdog.job_is_running("app_slave.py", NOTICE_SECONDS, 1e-6)
@@ -239,7 +248,7 @@ def test_job_whose_progress_predicts_ten_times_the_timeout_is_given_up_at_once()
 
 def test_nothing_times_out_in_a_debugger() -> None:
     watchdog = RecordingWatchdog(None, elapsed=1e6)
-    watchdog.master_is_silent(1e6, str)
+    watchdog.master_is_silent(1e6, lambda _: "")
     watchdog.job_is_running("app_slave.py", 1e6, 0.001)
     watchdog.jobs_were_submitted(10**6, is_late=True)
     assert watchdog.notices == []

@@ -439,7 +439,7 @@ def test_timeout_limits_a_run_that_may_be_debugged_unless_it_has_a_terminal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_terminal: bool, exit_code: int
 ) -> None:
     def report_a_long_silence(watchdog: Watchdog) -> None:
-        watchdog.master_is_silent(601.0, str)
+        watchdog.master_is_silent(601.0, lambda _: "")
 
     monkeypatch.setattr(Watchdog, "begin_run", report_a_long_silence)
     monkeypatch.setattr("os.isatty", lambda _: is_terminal)

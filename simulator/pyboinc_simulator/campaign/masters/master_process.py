@@ -26,11 +26,8 @@ from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, open_channel
 from pyboinc_simulator.campaign.master_program import MasterProgram
 from pyboinc_simulator.campaign.masters.master_report import MasterReport
-from pyboinc_simulator.campaign.masters.simulated_master import (
-    STACK_SIGNAL,
-    MasterStart,
-    StartRequest,
-)
+from pyboinc_simulator.campaign.masters.simulated_master import MasterStart, StartRequest
+from pyboinc_simulator.campaign.masters.stack_traces import LAST_SIGNAL, SAFE_SIGNAL
 from pyboinc_simulator.campaign.run_files import RunFiles
 from pyboinc_simulator.campaign.simulated_run import MasterExit
 
@@ -154,15 +151,14 @@ class MasterProcess:
             self._process_id = server.start_master(request, [*descriptors, *(debugger or ())])
         self._has_ended = False
 
-    def locate(self) -> str:
+    def locate(self, will_be_killed: bool) -> str:
         """Return the ``file:line`` that the program is running now; "" if that is unknown."""
+        self._stack_file.truncate(0)  # an earlier answer may have come too late
         with suppress(ProcessLookupError):
-            os.kill(self._process_id, STACK_SIGNAL)
+            os.kill(self._process_id, LAST_SIGNAL if will_be_killed else SAFE_SIGNAL)
         time.sleep(_STACK_TRACE_SECONDS)
         self._stack_file.seek(0)
         stack = self._stack_file.read().decode("utf-8", "replace")
-        self._stack_file.seek(0)
-        self._stack_file.truncate()
         mirror = re.escape(self._workspace.view.mirror)
         match = re.search(rf'File "({mirror}/.*)", line (\d+)', stack)
         return f"{self._name_of(match[1])}:{match[2]}" if match else ""

@@ -12,7 +12,6 @@ as plain tuples.
 
 from __future__ import annotations
 
-import faulthandler
 import os
 import re
 import signal
@@ -47,6 +46,7 @@ from pyboinc_simulator.campaign.masters.local_workers import (
 from pyboinc_simulator.campaign.masters.master_report import MasterObserver
 from pyboinc_simulator.campaign.masters.master_writes import MasterWrites
 from pyboinc_simulator.campaign.masters.result_timeouts import ResultTimeouts
+from pyboinc_simulator.campaign.masters.stack_traces import write_stack_on_signals
 from pyboinc_simulator.campaign.scenario import Kind
 from pyboinc_simulator.probes import temporary_names
 from pyboinc_simulator.repository import guard
@@ -70,9 +70,6 @@ SLOW_TRIAL_MESSAGE = "slow trial"
 
 TRIAL_RUN_MESSAGE = "trial run"
 """The kind of message that only shows the master to be active.  It gets no reply either."""
-
-STACK_SIGNAL = signal.SIGUSR2
-"""The signal that makes a master write its stack trace to a file that the simulator reads."""
 
 
 class MasterStart(NamedTuple):
@@ -124,7 +121,7 @@ class StartRequest(NamedTuple):
 def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -> None:
     """Run the requested program.  This installs process-wide hooks, so call it only once.
 
-    On ``STACK_SIGNAL``, the stack trace is written to the file descriptor *stack_descriptor*.
+    On request, the stack trace is written to the file descriptor *stack_descriptor*.
     """
     # The fork server has watched the repository while the simulator copied it.
     LISTENER.discard_kernel_events()
@@ -181,7 +178,7 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
         exit_at_first_wait(steps.end)
     simulation_hooks.trial_modules = ["pyboinc_simulator.probes.preload"]
     simulation_hooks.trial_variables = {guard.VIEW_VARIABLE: view.directory}
-    faulthandler.register(STACK_SIGNAL, stack_descriptor)
+    write_stack_on_signals(stack_descriptor)
     fix_entropy(start.entropy)
     temporary_names.use_digits()
     observer.install()
