@@ -306,6 +306,15 @@ def _uncompared_answer(experiments: Experiments, masked: tuple[str, ...]) -> Fin
                 ),
                 fix="Pass a seed in each job's input, and see that it reaches the generator",
             )
+        if random_seeds.has_unseeded_master(experiments):
+            return replace(
+                finding,
+                cause=(
+                    "the master draws from a random generator that gets no seed, or relies on the "
+                    "order of a set; with fixed seeds, its answer is the same in every run"
+                ),
+                fix="Seed the master's random generators, and sort its sets",
+            )
     return replace(
         finding,
         evidence=(

@@ -62,6 +62,12 @@ def test_forgotten_seed_is_told_from_harmless_randomness(tmp_path):
     assert not report["complete"]
 
 
+def test_unseeded_master_is_named_as_the_cause_of_a_varying_answer(tmp_path):
+    files = make_program(before="from random import Random", end="print(Random().random())")
+    (finding,) = simulate(write_program(tmp_path, files), "--select=master-restart")["findings"]
+    assert finding["cause"].startswith("the master draws from a random generator")
+
+
 @pytest.mark.parametrize(
     ("ending", "reason"),
     [
