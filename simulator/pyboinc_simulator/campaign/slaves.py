@@ -15,8 +15,8 @@ import sys
 import tempfile
 import time
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from itertools import chain, count, islice
 from pathlib import Path
@@ -49,7 +49,7 @@ from pyboinc_simulator.probes.launcher import (
     ProbeResult,
     may_fork,
 )
-from pyboinc_simulator.probes.probe import Interruption, OtherJob, Probe, Sharing, SlaveStep
+from pyboinc_simulator.probes.probe import Interruption, OtherJob, Probe, Sharing, SlaveStep, Trait
 from pyboinc_simulator.repository.guard import VIEW_VARIABLE
 from pyboinc_simulator.repository.view import View
 
@@ -73,6 +73,12 @@ _MODULES_ON_EVERY_HOST = {"pyboinc", *sys.stdlib_module_names}
 _PROBE_SLOWDOWN = 20
 _PROBE_START_SECONDS = 20.0
 """A probe times out after this many seconds plus _PROBE_SLOWDOWN times the job's normal time."""
+
+_TIMELESS = Probe((Trait.FAST_CLOCK,))
+"""A probe in which a duration or a timestamp is the same in each run."""
+
+_SHORT_JOB_SECONDS = 2.0
+"""For a longer job, a test of forks would cost more than the imports that forks save."""
 
 
 class DistinctJob(NamedTuple):
@@ -149,6 +155,7 @@ class Slaves:
         self._users_directory = ""
         self._environment = {"PYTHONHASHSEED": str(HASH_SEED), "PYTHONBREAKPOINT": "0"}
         self._probes: dict[tuple[DistinctJob, Probe], ProbeResult] = {}
+        self._timeless_outputs: dict[DistinctJob, bytes | None] = {}  # of forks
         self._last_report_at: dict[Worker, float] = {}
         self._progress: dict[str, tuple[float, float]] = {}
         """The highest fraction done of each running job, and after how many seconds it was seen."""
@@ -246,15 +253,12 @@ class Slaves:
     def probe(self, job: DistinctJob, probe: Probe) -> ProbeResult:
         """Run *job* in a process of its own, as *probe* says.  The result is cached."""
         if (job, probe) not in self._probes:
-            directory = Path(tempfile.mkdtemp(prefix="probe", dir=self._directory))
-            try:
+            with self._probe_directory() as directory:
                 result = self._run_probe(job, probe, directory)
                 if state := early_stop.last_state(directory / "slot"):
                     result = replace(result, output=state, was_stopped_early=True)
                 self._probes[job, probe] = result
                 self.on_probe(directory)
-            finally:
-                rmtree.remove(str(directory))
             self.watchdog.on_poll()
         return self._probes[job, probe]
 
@@ -289,7 +293,31 @@ class Slaves:
         if self.debugger or self.is_sampling or slave_exit.output_file is None:
             return False
         earlier = [result for (each, _), result in self._probes.items() if each == job]
-        return may_fork(probe, earlier, self.read_output(slave_exit))
+        if not may_fork(probe, earlier):
+            return False
+        # A new interpreter must have returned what a fork does.  Otherwise the job may depend on
+        # something that all forks share, such as a package's random generator.
+        if self.read_output(slave_exit) in (result.output for result in earlier):
+            return True
+        is_worth_testing = len(earlier) > 1 and slave_exit.work_seconds < _SHORT_JOB_SECONDS
+        return is_worth_testing and probe != _TIMELESS and self._varies_only_by_clock(job)
+
+    def _varies_only_by_clock(self, job: DistinctJob) -> bool:
+        """Whether a fork and a new interpreter return the same, if both have a fake clock."""
+        if job not in self._timeless_outputs:
+            forked = replace(self._probed_job(job), run_on_worker=self._run_on_worker)
+            with self._probe_directory() as directory:
+                self._timeless_outputs[job] = forked.run(_TIMELESS, directory, directory).output
+        output = self._timeless_outputs[job]
+        return output is not None and output == self.probe(job, _TIMELESS).output
+
+    @contextmanager
+    def _probe_directory(self) -> Iterator[Path]:
+        directory = Path(tempfile.mkdtemp(prefix="probe", dir=self._directory))
+        try:
+            yield directory
+        finally:
+            rmtree.remove(str(directory))
 
     def _run_on_worker(self, request: RunRequest) -> EndedInstance | None:
         """Run a probe's process as a fork; return None if no worker is idle and can fork."""

@@ -101,16 +101,12 @@ class ProbeResult:
         ]
 
 
-def may_fork(probe: Probe, earlier: Sequence[ProbeResult], usual_output: bytes) -> bool:
-    """Whether *probe* can skip the import of packages, given the *earlier* probes of its job.
-
-    A new interpreter must have returned the *usual_output*, which is that of a fork.  Otherwise the
-    job may depend on something that all forks share, such as a package's random generator.
-    """
+def may_fork(probe: Probe, earlier: Sequence[ProbeResult]) -> bool:
+    """Whether *probe* can skip the import of packages, given the *earlier* probes of its job."""
     # Only the user's code sees a fake clock, but a package can meet any other trait on import.
     if not CLOCK_TRAITS.issuperset(probe.traits) or probe.other_job is not None:
         return False
-    return any(result.output == usual_output for result in earlier) and not any(
+    return bool(earlier) and not any(
         result.observed(step) for result in earlier for step in _STEPS_THAT_NEED_OWN_IMPORT
     )
 

@@ -27,8 +27,8 @@ from pyboinc.shipping.archive import packing
 KILLED = Probe(interruptions=(Interruption(SlaveStep.CHECKPOINT, 1, is_after=True),))
 
 
-def result_with(*steps, output=b"output"):
-    return ProbeResult(output, 0, "", (tuple(ProbeObservation(s, "", "", {}) for s in steps),))
+def result_with(*steps):
+    return ProbeResult(b"", 0, "", (tuple(ProbeObservation(s, "", "", {}) for s in steps),))
 
 
 @pytest.mark.parametrize(
@@ -37,8 +37,6 @@ def result_with(*steps, output=b"output"):
         (KILLED, [result_with(SlaveStep.CHECKPOINT, SlaveStep.WRITE)], True),
         (Probe((Trait.FAST_CLOCK,)), [result_with()], True),
         (KILLED, [], False),
-        (KILLED, [result_with(output=None)], False),
-        (KILLED, [result_with(output=b"from a package's own generator")], False),
         (KILLED, [result_with(), result_with(SlaveStep.WRITE_ON_IMPORT)], False),
         (KILLED, [result_with(SlaveStep.SHARED_WRITE)], False),
         (KILLED, [result_with(SlaveStep.UNSEEN_SHARED_WRITE)], False),
@@ -48,7 +46,7 @@ def result_with(*steps, output=b"output"):
     ],
 )
 def test_probe_is_forked_only_if_imports_cannot_matter(probe, earlier, is_forked):
-    assert may_fork(probe, earlier, b"output") is is_forked
+    assert may_fork(probe, earlier) is is_forked
 
 
 def job_of(slaves, tmp_path, source):
@@ -89,6 +87,30 @@ def test_forked_job_resumes_with_its_files_and_another_hash_seed(tmp_path):
     assert forked.stderr.split() == ["True", first, second, "True"]
     assert (forked.exit_code, len(forked.observed(SlaveStep.KILLED))) == (0, 1)
     assert fresh.observed(SlaveStep.CLOCK) == forked.observed(SlaveStep.CLOCK) != []
+
+
+RETURNS_A_VARYING_VALUE = """\
+import sys, time
+from pyboinc import pyboinc_get_input, pyboinc_return_output
+is_forked = "colorsys" in sys.modules
+print(is_forked)
+value = pyboinc_get_input()
+now = time.time()
+pyboinc_return_output(now if value == "time" else 1 / is_forked if value == "fails" else is_forked)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_job_is_forked_only_if_a_new_interpreter_returns_the_same_apart_from_times(tmp_path):
+    is_forked = {"time": True, "state of the worker": False, "fails": False}
+    with closing(Slaves(tmp_path / "slaves", 1, "fork", 1_000)) as slaves:
+        slaves.prepare_workers(["colorsys"])
+        first = job_of(slaves, tmp_path, RETURNS_A_VARYING_VALUE)
+        for output, expected in is_forked.items():
+            job = first._replace(input=codec.encode(output))
+            *_, last = [slaves.probe(job, Probe(repetition=number)) for number in range(3)]
+            assert last.stderr.split()[0] == str(expected), output
 
 
 @pytest.mark.slow
