@@ -12,7 +12,6 @@ such as a number.  So "job 1 done" and "job 2 done" have the same shape.
 from __future__ import annotations
 
 import os
-import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -30,11 +29,11 @@ from pyboinc_simulator.answers.as_lines import (
     rows_of_arrays,
 )
 from pyboinc_simulator.answers.files_written import REMOVED, ChangedFile, WrittenFile
+from pyboinc_simulator.answers.generated_names import GeneratedNames
 from pyboinc_simulator.answers.hdf5 import is_hdf5
 from pyboinc_simulator.answers.ignored_files import is_compared, why_it_may_differ
 from pyboinc_simulator.answers.index_columns import without_index
 from pyboinc_simulator.answers.lines import (
-    MASK,
     ChangeKind,
     LineDifference,
     Tolerance,
@@ -51,9 +50,6 @@ _PROVENANCE = "they usually say when and where a file was made"
 _MAX_LINES_SHOWN = 4  # of the missing lines, and of the added ones
 _MAX_MASKED_LISTED = 5
 _CONTEXT_CHARACTERS = 40
-
-_GENERATED_PATTERN = re.compile(r"(?:[^\W_]*\d[^\W_]*[-_:]?)+")
-"""Matches the parts of a file name that contain digits, and so may be a time or a random ID."""
 
 _CONTAINER_FORMATS = (b"\x89HDF", b"CDF", b"PAR1", b"ARROW1", b"\x80")
 """The first bytes of HDF5, NetCDF, Parquet, Arrow and pickle files.
@@ -226,35 +222,11 @@ def _compare_files(
 
 
 def _with_stable_names(expected: Answer, actual: Answer, repeats: Sequence[Answer]) -> list[Answer]:
-    """Return all the answers, with the generated parts of file names masked so that files match.
-
-    This applies to names that differ in a repeat, such as ``runs/1700000000/a.csv``.
-    """
-    varying_patterns = {
-        _pattern_of(name) for repeat in repeats for name in expected.files.keys() ^ repeat.files
-    }
-    counts = Counter(map(_pattern_of, expected.files))
-
-    def rename_files(answer: Answer) -> Answer:
-        files = {}
-        seen = Counter[str]()
-        # Timestamps grow, so in this order the newest files come first.  After a restart, those of
-        # the last master are thus compared, and surplus ones of killed masters are dropped.
-        for name in sorted(answer.files, reverse=True):
-            pattern = _pattern_of(name)
-            seen[pattern] += 1
-            if pattern not in varying_patterns or not counts[pattern]:
-                files[name] = answer.files[name]
-            elif seen[pattern] <= counts[pattern]:
-                number = f" ({seen[pattern]})" if counts[pattern] > 1 else ""
-                files[pattern + number] = answer.files[name]
-        return replace(answer, files=files)
-
-    return list(map(rename_files, (expected, actual, *repeats)))
-
-
-def _pattern_of(name: str) -> str:
-    return _GENERATED_PATTERN.sub(MASK, name)
+    names = GeneratedNames(expected.files.keys(), [repeat.files.keys() for repeat in repeats])
+    return [
+        replace(answer, files=names.renamed(answer.files))
+        for answer in (expected, actual, *repeats)
+    ]
 
 
 def final_lines(answer: Answer) -> list[str]:
