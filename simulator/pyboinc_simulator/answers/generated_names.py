@@ -26,9 +26,9 @@ class GeneratedNames:
     """Learns which names are generated, from those of the *expected* run and of its *repeats*."""
 
     def __init__(self, expected: Set[str], repeats: Sequence[Set[str]]) -> None:
-        varying = {_pattern_of(name) for repeat in repeats for name in expected ^ repeat}
-        generated = [name for name in expected if _pattern_of(name) in varying]
-        self._counts = Counter(map(_pattern_of, generated))
+        varying = {pattern_of(name) for repeat in repeats for name in expected ^ repeat}
+        generated = [name for name in expected if pattern_of(name) in varying]
+        self._counts = Counter(map(pattern_of, generated))
         others = [_numbers_by_place(repeat) for repeat in repeats if generated]
         self._places_of_labels = {
             place
@@ -42,7 +42,7 @@ class GeneratedNames:
         renamed = {}
         seen = Counter[str]()
         for name in self._newest(files):
-            pattern = _pattern_of(name)
+            pattern = pattern_of(name)
             seen[pattern] += 1
             if pattern not in self._counts:
                 renamed[name] = files[name]
@@ -62,16 +62,16 @@ class GeneratedNames:
 
     def _with_labels(self, name: str) -> tuple[str, ...]:
         labels = (number for place, number in _numbers_in(name) if place in self._places_of_labels)
-        return _pattern_of(name), *labels
+        return pattern_of(name), *labels
 
 
-def _pattern_of(name: str) -> str:
+def pattern_of(name: str) -> str:
     return _GENERATED_PATTERN.sub(MASK, name)
 
 
 def _numbers_in(name: str) -> Iterator[tuple[tuple[str, int], str]]:
     """Yield each number with its *place*: the name's pattern, and the number's position."""
-    pattern = _pattern_of(name)
+    pattern = pattern_of(name)
     for position, number in enumerate(_NUMBER_PATTERN.findall(name)):
         yield (pattern, position), number
 

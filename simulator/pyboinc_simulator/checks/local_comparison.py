@@ -15,6 +15,7 @@ from dataclasses import replace
 from pyboinc.utils.messages.formatting import excerpt_line, shorten_list
 from pyboinc_simulator.answers.compare import Comparison
 from pyboinc_simulator.answers.files_written import contents_of
+from pyboinc_simulator.answers.generated_names import pattern_of
 from pyboinc_simulator.answers.ignored_files import is_compared
 from pyboinc_simulator.answers.lines import ChangeKind, shape_of, words_of
 from pyboinc_simulator.campaign.masters.local_workers import LocalWorkers
@@ -251,9 +252,15 @@ def _run_locally(
 def _without_call_side_effects(experiments: Experiments, local: SimulatedRun) -> SimulatedRun:
     """Return the *local* run without what its calls print and write, which would stay on hosts.
 
-    Files that the baseline lacks are removed.  Setting ``printed_earlier`` makes comparisons treat
-    the run like a restarted one, whose extra kinds of printed lines are ignored.
+    Files that the baseline lacks are removed, unless it may have them under another timestamp.
+    Setting ``printed_earlier`` makes comparisons treat the run like a restarted one, whose extra
+    kinds of printed lines are ignored.
     """
-    on_volunteers = experiments.baseline.answer
-    files = {name: file for name, file in local.answer.files.items() if name in on_volunteers.files}
+    on_volunteers = experiments.baseline.answer.files.keys()
+    renamed = set(map(pattern_of, on_volunteers - local.answer.files.keys()))
+    files = {
+        name: file
+        for name, file in local.answer.files.items()
+        if name in on_volunteers or pattern_of(name) in renamed
+    }
     return replace(local, answer=replace(local.answer, files=files, printed_earlier=()))

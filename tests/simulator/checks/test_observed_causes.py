@@ -62,6 +62,13 @@ def test_forgotten_seed_is_told_from_harmless_randomness(tmp_path):
     assert not report["complete"]
 
 
+def test_files_with_a_time_in_their_names_are_compared_with_those_of_the_local_run(tmp_path):
+    main = "for result in pool.map(work, [1, 2]):"
+    write = "    open(f'fit_{result}_{time.time_ns()}.txt', 'w').write(str(result))"
+    report = simulate_pool(tmp_path, "baseline", "return number", "import time", main, write)
+    assert (report["findings"], report["complete"]) == ([], True)
+
+
 def test_unseeded_master_is_named_as_the_cause_of_a_varying_answer(tmp_path):
     files = make_program(before="from random import Random", end="print(Random().random())")
     (finding,) = simulate(write_program(tmp_path, files), "--select=master-restart")["findings"]
