@@ -38,11 +38,12 @@ The status reveals a descriptor that was closed and whose number was reused for 
 """
 
 
-def take_lock(path: Path) -> int:
+def take_lock(path: Path, has_heartbeat: bool = True) -> int:
     """Lock the file *path* and return its descriptor, or raise ``DirectoryBusy``.
 
     *path* must be directly in ``.pyboinc``, because the error message takes the directory two
-    levels above it to be the job directory.
+    levels above it to be the job directory.  A heartbeat takes a thread.  Without one, other
+    computers learn only which computer has taken the lock.
     """
     # If stderr is closed (``2>&-``), the lock file would get descriptor 2, and child processes
     # would write their errors into it.  So first open /dev/null on any closed standard descriptor.
@@ -51,7 +52,7 @@ def take_lock(path: Path) -> int:
             os.fstat(standard_descriptor)
         except OSError:
             os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)
-    descriptor = try_lock_exclusive(path)
+    descriptor = try_lock_exclusive(path, has_heartbeat)
     if descriptor is None:
         pid, hostname, _ = _read_holder(path) or Holder()
         on_host = f" on {hostname}" if hostname not in ("", os.uname().nodename) else ""
@@ -102,7 +103,7 @@ def try_lock_shared(path: Path) -> int | None:
     return _try_open_locked(path, shared=True)
 
 
-def try_lock_exclusive(path: Path) -> int | None:
+def try_lock_exclusive(path: Path, has_heartbeat: bool = True) -> int | None:
     """Take an exclusive lock on *path*; return its descriptor, or None if already locked."""
     with wrap_os_errors("lock", path):
         descriptor = _try_open_locked(path, shared=False)
@@ -110,7 +111,9 @@ def try_lock_exclusive(path: Path) -> int | None:
             return None
         with ExitStack() as on_failure:
             on_failure.callback(close, descriptor)  # or this process would keep itself out
-            if not heartbeats.claim(path, descriptor):
+            if not has_heartbeat:
+                Holder(os.getpid(), os.uname().nodename).write(descriptor)
+            elif not heartbeats.claim(path, descriptor):
                 return None
             on_failure.pop_all()
     return descriptor

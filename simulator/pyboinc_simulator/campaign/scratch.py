@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyboinc.errors import JobDirectoryError
+from pyboinc.jobs.jobdir.heartbeats import Holder
 from pyboinc.jobs.jobdir.locks import release, take_lock
 from pyboinc.system.storage import preferred_scratch_directory
 from pyboinc.utils.filesystem import rmtree
@@ -39,7 +40,8 @@ class ScratchDirectory:
         remove_abandoned(parent)
         # Lock it before giving it its final name, or another command could remove it as abandoned.
         new_directory = Path(tempfile.mkdtemp(prefix=_UNLOCKED_NAME_PREFIX, dir=parent)).resolve()
-        self._lock = take_lock(new_directory / _LOCK_NAME)
+        # With a heartbeat's thread, this process could not enter a user namespace (unshare(2)).
+        self._lock = take_lock(new_directory / _LOCK_NAME, has_heartbeat=False)
         random_part = new_directory.name.removeprefix(_UNLOCKED_NAME_PREFIX)
         self.path = new_directory.with_name(_NAME_PREFIX + random_part)
         new_directory.rename(self.path)
@@ -70,8 +72,9 @@ def remove_abandoned(parent: Path) -> None:
             status = path.lstat()
             if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid():
                 continue
-            if (path / _LOCK_NAME).is_file():
-                lock = take_lock(path / _LOCK_NAME)
+            # On a shared disk, another computer's lock may look free.
+            if Holder.at(path / _LOCK_NAME).host == os.uname().nodename:
+                lock = take_lock(path / _LOCK_NAME, has_heartbeat=False)
                 try:
                     rmtree.remove(str(path))
                 finally:

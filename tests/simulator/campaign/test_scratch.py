@@ -11,6 +11,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -78,6 +79,21 @@ def test_foreign_and_in_use_directories_are_kept(workdir: Path) -> None:
     directory.close()
     other.close()
     assert not other.path.exists()
+
+
+def test_directory_of_another_computer_is_kept(workdir: Path) -> None:
+    lock = workdir / "pyboinc-simulate-elsewhere/lock"
+    lock.parent.mkdir()
+    lock.write_text("1234\nanother-node\n")
+    ScratchDirectory(0).close()
+    assert lock.exists()
+
+
+@pytest.mark.linux
+def test_lock_starts_no_thread_which_would_rule_out_a_user_namespace() -> None:
+    threads = set(os.listdir("/proc/self/task"))
+    with closing(ScratchDirectory(0)):
+        assert set(os.listdir("/proc/self/task")) <= threads
 
 
 @pytest.mark.linux  # /dev/shm
