@@ -26,7 +26,8 @@ pytestmark = pytest.mark.linux
 def temporary(tmp_path, monkeypatch):
     monkeypatch.setattr(temporary_paths, "_made", {})
     monkeypatch.setattr(temporary_paths, "_usual_directories", lambda: {str(tmp_path)})
-    monkeypatch.setitem(process_hooks._SUBSCRIBERS, "os.mkdir", [temporary_paths._note])
+    for event in "tempfile.mkdtemp", "tempfile.mkstemp", "os.mkdir":
+        monkeypatch.setitem(process_hooks._SUBSCRIBERS, event, [temporary_paths._note])
 
 
 @pytest.fixture
