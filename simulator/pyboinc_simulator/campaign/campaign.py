@@ -14,7 +14,7 @@ import math
 import os
 import signal
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -59,6 +59,9 @@ MAX_KILLS = 1_000
 
 MAX_FETCHES = 20
 """How often the baseline is repeated for further uncopied files that its error names."""
+
+_CLOCK_TICK_SECONDS = 0.02
+"""``time.strftime`` reads a coarse clock, which may be this far behind."""
 
 
 class Campaign:
@@ -253,6 +256,7 @@ class Campaign:
                 if kills:
                     project.pass_downtime(downtime(faults.seed, kills - 1))
                     leftovers |= self.files.find_leftovers(undone)
+                    _outwait_timestamps(leftovers)
                 if kills > len(kill_points) + MAX_KILLS:
                     raise ConfigurationError(
                         f"the master was killed {kills} times and has still not finished; give "
@@ -435,6 +439,14 @@ def _size_of(program: MasterProgram, working_directory: Path) -> float:
 
 def _progress_of(run: SimulatedRun) -> tuple[bool, int, bool]:
     return bool(run.calls) and run.has_worked, len(run.calls), not run.has_lacked_file
+
+
+def _outwait_timestamps(leftovers: Iterable[str]) -> None:
+    """Wait for the next second if a name may hold this one, as no real restart is so quick."""
+    now = time.time() - _CLOCK_TICK_SECONDS
+    stamps = time.strftime("%S", time.localtime(now)), str(int(now))
+    if any(stamp in name for name in leftovers for stamp in stamps):
+        time.sleep(1 - now % 1)
 
 
 def _run_master(master: MasterProcess, project: SimulatedProject) -> MasterExit:
