@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterator
 from math import inf
 from operator import attrgetter
 from typing import NamedTuple
@@ -131,9 +130,8 @@ class _FactFinder:
         software = [self._explain_held_back(held_back)] if held_back else []
         tried = {app_id: self._read_tried_jobs(app_id) for app_id in +sendable}
         if tried and not any(tried.values()) and not self._has_app_version():
-            text = (
-                f"the project has no app version; its owner must run: {self._project.setup_command}"
-            )
+            setup = self._project.setup_command
+            text = f"the project has no app version; its owner must run: {setup}"
             software.append(explain(WaitCause.SOFTWARE, sendable.total(), text))
         elif tried:
             facts.hosts = list(self._host_facts.values())
@@ -266,8 +264,8 @@ class _FactFinder:
             }.values()
         )
 
-    def _list_queues(self, app_id: int, total: int, tried: list[WaitingResult]) -> Iterator[Queue]:
-        """Yield the jobs that no present host may get, and then the others that no host holds."""
+    def _list_queues(self, app_id: int, total: int, tried: list[WaitingResult]) -> list[Queue]:
+        """Return the jobs that no present host may get, and then the others that no host holds."""
         # As for the rule that gives jobs up, only hosts that have had a job of the app count.
         finder = AppHostFinder(self._database, app_id)
         app_hosts = finder.find_more() if tried else set()
@@ -280,20 +278,26 @@ class _FactFinder:
         for host in self._host_facts.values():  # an absent holder is named with the stuck jobs
             host.jobs = set(host.jobs) - placed
         live_seconds = live_host_seconds(self._project, self._hosts.values(), self._now)
-        for first, *others in stuck.values():
+        queues = []
+        for first, *others in stuck.values() if self._present else ():
             queue = self._describe_queue(app_id, 1 + len(others), first.workunit_id, first)
             queue.candidates = [each for each in queue.candidates if each.is_excluded]
             queue.give_up = give_up_rule(first, live_seconds)
-            if queue.candidates:
-                yield queue
-        retries = [job for job in tried if job.workunit_id not in placed and not job.is_sent]
+            queues += [queue] if queue.candidates else []
+        retry = next((j for j in tried if j.workunit_id not in placed and not j.is_sent), None)
         placed |= {task.job_id for task in self._tasks if task.app_id == app_id}
-        if total > len(placed) and self._present:
-            if job_id := self._find_new_job(app_id):
-                yield self._describe_queue(app_id, total - len(placed), job_id)
-            elif retries:
-                first = retries[0]
-                yield self._describe_queue(app_id, total - len(placed), first.workunit_id, first)
+        count = total - len(placed)
+        if count <= 0 or not self._present:
+            return queues
+        for queue in queues:
+            if queue.quorum > len(self._present) and not queue.has_only_failed:
+                queue.jobs += count  # they will wait for the same hosts
+                return queues
+        if job_id := self._find_new_job(app_id):
+            queues.append(self._describe_queue(app_id, count, job_id))
+        elif retry:
+            queues.append(self._describe_queue(app_id, count, retry.workunit_id, retry))
+        return queues
 
     def _excluded_hosts(self, job: WaitingResult | None) -> set[int]:
         """Return the IDs of the hosts to which BOINC would not send *job* again."""

@@ -106,9 +106,19 @@ def quorum_with_one_host(harness: BoincHarness, fate: str = "") -> None:
         run_on(harness, [1], fate)
 
 
+def quorum_with_one_job_sent(harness: BoincHarness) -> None:
+    quorum_with_one_host(harness)
+    harness.project.execute("update result set server_state=4, hostid=1 limit 1")
+
+
 def no_app_version(harness: BoincHarness) -> None:
     submit(harness)
     harness.project.execute("update app_version set deprecated=1")
+
+
+def package_is_missing(harness: BoincHarness) -> None:
+    submit(harness)
+    harness.project.execute("update workunit set target_nresults=-1")
 
 
 def too_little_disk(harness: BoincHarness) -> None:
@@ -164,9 +174,10 @@ NOT_ANNOUNCED = ("busy", "software", "programs")  # the last two are reported wh
         (holder_is_off, "host_off", r"^2 jobs wait at an absent host: cyd\S+ was last seen 5 h"),
         (failed_while_one_is_off, "failed_everywhere", f"; cyd.* {GIVEN_UP} 10 minutes$"),
         (quorum_with_one_host, "quorum", r"^2 jobs wait: .* besides ada\S+; bob\S+, cyd\S+ were"),
-        (lambda harness: quorum_with_one_host(harness, "vanish"), "quorum", f"{GIVEN_UP} 7 days$"),
+        (quorum_with_one_job_sent, "quorum", f"^2 jobs wait: .*{GIVEN_UP} 7 days$"),
         (lambda harness: quorum_with_one_host(harness, "run"), "quorum", f"{GIVEN_UP} 7 days$"),
         (no_app_version, "software", "the project has no app version"),
+        (package_is_missing, "software", "^2 jobs wait: held back for packages"),
         (too_little_disk, "disk", "the largest of 3 hosts has 3 GB; free some space"),
         (too_few_cores, "cores", r"8 cores; the largest of 2 hosts has 4; .*--cores 4; cyd\S+ was"),
         (program_is_missing, "programs", r"^2 jobs wait: the program xtb is missing on ada"),
