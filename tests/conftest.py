@@ -259,6 +259,14 @@ def same_program() -> Iterator[None]:
         yield
 
 
+@pytest.fixture(scope="module", autouse=True)
+def no_heartbeats_left() -> Iterator[None]:
+    """End the thread for locks that tests have kept, or later tests would observe its writes."""
+    yield
+    if heartbeats := sys.modules.get("pyboinc.jobs.jobdir.heartbeats"):
+        heartbeats._own.remove_all()
+
+
 @pytest.fixture(autouse=True)
 def same_draws(request: pytest.FixtureRequest) -> None:
     """Seed the global generators, which libraries use too, so that a run's seed repeats a test."""
