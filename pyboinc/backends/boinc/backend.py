@@ -526,10 +526,16 @@ class BoincBackend(Backend):
         if self._is_master or self._has_leftover_files:
             # If this fails, the next master writes the final state.
             with suppress(BackendError, JobDirectoryError, OSError):
-                self._save_final_state()
+                if self._is_master or self._owns_batch():
+                    self._save_final_state()
         self._is_master = self._has_leftover_files = False
         self._cached_session = None
         self._database.close()
+
+    def _owns_batch(self) -> bool:
+        """A project that was created anew may have given the batch's ID to another batch."""
+        name = batch_table.NAME_PREFIX + self._directory.run_record.token
+        return batch_table.find_batch_id(self._database, name, [self._batch_id]) == self._batch_id
 
     def _save_final_state(self) -> None:
         """End the batch if it is fully handled or abandoned; otherwise save its progress."""

@@ -1581,3 +1581,17 @@ def test_limits_are_updated_part_by_part(create_harness: CreateHarness) -> None:
     assert harness.project.select(query) == [(7,), (0,)]
     harness.backend.submit(1, 2)
     assert harness.project.select(query) == [(7,), (7,)]
+
+
+@pytest.mark.parametrize("is_own", [True, False])
+def test_tidying_up_spares_another_batch_with_the_same_number(submit_batch, is_own: bool) -> None:
+    """A project that was created anew numbers its batches from 1 again."""
+    harness = submit_batch(1)
+    harness.backend.close()
+    harness.directory.abandon()
+    if not is_own:
+        harness.project.execute("update batch set name='pyboinc-other'")
+    backend = harness.create_backend()
+    backend.all_is_handled()
+    backend.close()
+    assert (harness.project.batch()["state"] == BatchState.RETIRED) == is_own
