@@ -41,6 +41,13 @@ _MAX_REFUSALS_OF_PROVEN_OPTIONS = 10
 
 _NO_REASON = "None"  # Slurm has not looked at the allocation yet
 
+_TIME_LIMIT_REASONS = (
+    "PartitionTimeLimit",
+    "QOSMaxWallDurationPerJobLimit",
+    "AssocMaxWallDurationPerJobLimit",
+)
+"""Slurm queues these in case a limit is raised.  See JOB REASON CODES in squeue(1)."""
+
 _NODE_FAILURES = "FAILED", "BOOT_FAIL", "NODE_FAIL"
 _INTERRUPTIONS = "BOOT_FAIL", "NODE_FAIL", "OUT_OF_MEMORY", "PREEMPTED"
 
@@ -270,7 +277,9 @@ class Allocations:
         submissions = {each.submission for each in self._entries.values()}
 
         def is_own(entry: SlurmEntry) -> bool:
-            return entry.script == str(self._script) or entry.submission in submissions
+            if entry.submission in submissions:
+                return True
+            return entry.script == str(self._script) and not entry.is_refusal
 
         here = (each for each in live if Path(each.script).parent == self._directory)
         with suppress(BackendError):  # the next query tries again
@@ -311,7 +320,13 @@ class Allocations:
         for entry in self._entries.values():
             if entry.state == "PENDING" and entry.reason != _NO_REASON:
                 text = f"Slurm: {entry.name} is pending ({entry.reason})"
-                self._show_once(text, topic=f"pending {entry.reason}")
+                is_stuck = entry.reason in _TIME_LIMIT_REASONS
+                if is_stuck:
+                    text += (
+                        ": it asks for more time than is allowed, and cannot start; stop the run, "
+                        "and ask for less time with -t, or for another partition with -p"
+                    )
+                self._show_once(text, is_trouble=is_stuck, topic=f"pending {entry.reason}")
         for report in reports.values():
             if report.stage == Stage.WORKING and not self._has_worked:
                 self._has_worked = True

@@ -114,6 +114,16 @@ def test_pending_allocation_is_shown_once_with_its_reason(bench):
     assert bench.shown == ["submitted to Slurm as 1", "Slurm: 1 is pending (Priority)"]
 
 
+@pytest.mark.parametrize("reason", ["PartitionTimeLimit", "QOSMaxWallDurationPerJobLimit"])
+def test_allocation_that_asks_for_too_much_time_gets_a_next_step(bench, reason):
+    bench.review()
+    bench.queue["1"] = bench.queue["1"]._replace(reason=reason)
+    for _ in range(3):
+        bench.review()
+    _, warning = bench.shown
+    assert f"1 is pending ({reason})" in warning and "less time with -t" in warning
+
+
 @pytest.mark.parametrize(
     ("state", "report", "finished"),
     [
@@ -228,6 +238,17 @@ def test_options_are_blamed_at_the_third_refusal(bench):
         bench.review()
     with pytest.raises(ConfigurationError, match="check the options"):
         bench.review()
+
+
+def test_refused_submission_that_slurm_lists_as_failed_is_no_allocation(bench):
+    bench.errors["sbatch"] = [True] * 3
+    for _ in range(5):
+        bench.review()
+        for number, entry in bench.queue.items():
+            bench.queue[number] = entry._replace(state="FAILED", reason="BadConstraints")
+    with pytest.raises(ConfigurationError, match=r"sbatch says: .* check the options"):
+        bench.review()
+    assert not bench.shown
 
 
 def test_allocation_of_a_failed_sbatch_is_cancelled_despite_further_failures(bench):

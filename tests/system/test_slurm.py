@@ -73,6 +73,7 @@ def test_calls_survive_a_cancelled_allocation_and_a_time_limit(
     ("place", "options", "line", "count"),
     [
         ("study", "-p nowhere", "invalid partition specified: nowhere", 0),
+        ("study", "--mem 1T", "Memory specification can not be satisfied", 0),
         (
             "local/study",
             "-c 1",
@@ -86,7 +87,9 @@ def test_bad_input_gets_one_line(shared_with_trials, cluster, environ, place, op
     run = workdir.run("--slurm", options, environ=environ, command=STUDY)
     assert run.code in (2, 3) and line in run.stderr and "Traceback" not in run.stderr, run
     workdir.wait_for_processes()
-    assert len(cluster.queue("all")) == count
+    # A refused submission is listed too, but without a node.
+    assert cluster.run("squeue", "-h", "-t", "all", "-o", "%N").split() == ["localhost"] * count
+    assert not cluster.queue()
 
 
 def test_allocations_work_for_a_lab_with_one_download(shared_with_trials, cluster, environ):

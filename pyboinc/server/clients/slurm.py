@@ -63,6 +63,11 @@ class SlurmEntry(NamedTuple):
     def has_ended(self) -> bool:
         return self.state in _ENDED_STATES
 
+    @property
+    def is_refusal(self) -> bool:
+        """Slurm lists a submission that no node can satisfy as failed, without a node."""
+        return self.state == "FAILED" and not self.node
+
 
 def _run(*command: str) -> str:
     # Within another allocation, its variables would pass for options.
