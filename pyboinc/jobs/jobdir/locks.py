@@ -100,7 +100,11 @@ def try_lock_shared(path: Path) -> int | None:
     with wrap_os_errors("lock", path):
         if heartbeats.is_beating_elsewhere(path):
             return None
-    return _try_open_locked(path, shared=True)
+        descriptor = _try_open_locked(path, shared=True)
+        if descriptor is not None and Holder.read(descriptor).is_elsewhere:
+            with suppress(OSError):  # or each later process would watch the expired heartbeat
+                os.ftruncate(descriptor, 0)
+    return descriptor
 
 
 def try_lock_exclusive(path: Path, has_heartbeat: bool = True) -> int | None:

@@ -101,3 +101,10 @@ def test_database_of_another_computers_server_is_read_from_a_copy(tmp_path, mast
         with open_to_read(database, JobPaths(tmp_path).lock) as reader:
             assert reader.path != database
             assert reader.execute("select value from served") == [("in the write-ahead log",)]
+
+
+def test_killed_servers_heartbeat_delays_only_the_first_master(tmp_path):
+    path = tmp_path / "lock"
+    path.write_text("17\nlogin1\n1\n")
+    os.close(locks.try_lock_shared(path))
+    assert not Holder.at(path).is_elsewhere
