@@ -262,7 +262,7 @@ if __name__ == "__main__":
         for is_needed in False, True:
             with tempfile.TemporaryDirectory(dir="/tmp") as scratch:
                 pool.apply(touch, [f"{scratch}/left"])
-                print(os.listdir(scratch) if is_needed else scratch)
+                print(open(f"{scratch}/left").read() if is_needed else scratch)
 """
 
 

@@ -1,15 +1,21 @@
 """In the program: stops a script that needs a file which a call has left in a host's stand-in.
 
 Most such files are scratch files, which the script only removes with their directory.  So they are
-an error only once the script's Python code looks for one.  ``stand_ins.py`` is the host's part.
+an error only once the script's Python code uses one.  ``stand_ins.py`` is the host's part.
+
+A script may also look for such a file only to remove it.  So it finds a *placeholder*, an empty
+file without permissions.  One that it does not remove by name may have gone to C code or a program,
+and fails the run at its end.
 """
 
 from __future__ import annotations
 
 import atexit
 import os
+import stat
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import PurePath
 
@@ -24,6 +30,9 @@ from pyboinc.utils.messages.log import say
 _FILE_USES = file_events.OPEN, file_events.DATABASE, file_events.STAT, file_events.RENAME
 _SEARCHES = file_events.LIST, file_events.MATCH
 _REMOVALS = file_events.REMOVE_TREE, file_events.REMOVE_DIRECTORY
+
+_EXISTENCE_TESTS = frozenset({"exists", "isfile", "isdir", "is_file", "is_dir"})
+"""The functions of ``os.path`` and ``pathlib`` that show no more of a file than its type."""
 
 
 class LeftFileNeeded(PyboincError):
@@ -41,8 +50,9 @@ class LeftFiles:
     def __init__(self) -> None:
         self._reported_at: dict[tuple[str, str], int] = {}  # by host and path
         self._hosts: dict[str, frozenset[str]] = {}  # by path
+        self._placeholders: dict[str, str] = {}  # the host, by path
         self._is_watching = False
-        self._has_stopped = False
+        self._error = ""
 
     def update(self, host: str, time: int, changes: Mapping[str, bool]) -> None:
         """Note whether each path existed at that *time*.  Reports may arrive in any order."""
@@ -55,9 +65,11 @@ class LeftFiles:
                 self._hosts[path] = hosts
             else:
                 self._hosts.pop(path, None)
+                self._remove_placeholder(path)
         if self._hosts and not self._is_watching:
             self._is_watching = True
-            operations = *_FILE_USES, *_SEARCHES, *_REMOVALS
+            atexit.register(self.check_at_exit)
+            operations = *_FILE_USES, *_SEARCHES, *_REMOVALS, file_events.REMOVE
             file_events.add_hook(self._on_event, *operations, is_ignored=lambda _: not self._hosts)
 
     def forget(self, directory: str) -> None:
@@ -65,14 +77,44 @@ class LeftFiles:
             if is_within(path, directory):
                 self._hosts.pop(path, None)
 
+    def check_at_exit(self) -> None:
+        """Fail if the script has caught the error, or has kept a placeholder."""
+        for path, host in list(self._placeholders.items()):
+            self._error = self._error or _explain(path, host)
+            self._remove_placeholder(path)
+        if self._error and not has_shown_error():
+            say(f"pyboinc: {self._error}")
+            replace_exit_code(LeftFileNeeded.exit_code)
+
     def _on_event(self, event: FileEvent) -> None:
-        if event.operation in _REMOVALS:
+        if event.operation == file_events.REMOVE:
+            if event.path in self._hosts and self._placeholders.pop(event.path, None):
+                self.forget(event.path)
+            return
+        if event.operation in _REMOVALS and event.path not in self._placeholders:
             self.forget(event.path)
             return
         for path in self._paths_needed_by(event):
             hosts = self._hosts.get(path)
-            if hosts and not os.path.lexists(path) and _is_by_script(event):
+            if not hosts or (os.path.lexists(path) and path not in self._placeholders):
+                continue
+            if not _is_by_script(event):
+                continue
+            if not (_only_looks(event) and self._put_placeholder(path, min(hosts))):
                 self._stop(path, min(hosts))
+
+    def _put_placeholder(self, path: str, host: str) -> bool:
+        """Return whether *path* has one now."""
+        with suppress(OSError), process_hooks.UNOBSERVED:
+            os.close(os.open(path, os.O_CREAT | os.O_EXCL, 0))
+            self._placeholders[path] = host
+        return path in self._placeholders
+
+    def _remove_placeholder(self, path: str) -> None:
+        with suppress(OSError), process_hooks.UNOBSERVED:
+            # The script may have put a file of its own there.
+            if self._placeholders.pop(path, None) and os.lstat(path).st_mode == stat.S_IFREG:
+                os.remove(path)
 
     def _paths_needed_by(self, event: FileEvent) -> Iterator[str]:
         """Yield candidates, which need not be left files.  Another thread may add some."""
@@ -88,17 +130,23 @@ class LeftFiles:
         yield from map(str, PurePath(event.path).parents)
 
     def _stop(self, path: str, host: str) -> None:
-        message = f"the script needs {path}, which a call has left on {host}; {SHARING_ADVICE}"
-        if not self._has_stopped:
-            self._has_stopped = True
-            atexit.register(_fail_if_caught, message)
+        message = _explain(path, host)
+        self._error = self._error or message
         raise LeftFileNeeded(message)
 
 
-def _fail_if_caught(message: str) -> None:
-    if not has_shown_error():
-        say(f"pyboinc: {message}")
-        replace_exit_code(LeftFileNeeded.exit_code)
+def _explain(path: str, host: str) -> str:
+    return f"the script needs {path}, which a call has left on {host}; {SHARING_ADVICE}"
+
+
+def _only_looks(event: FileEvent) -> bool:
+    if event.operation != file_events.STAT:
+        return event.operation in _SEARCHES
+    return any(
+        frame.f_code.co_name in _EXISTENCE_TESTS
+        and frame.f_globals.get("__name__", "").partition(".")[0] in ("genericpath", "pathlib")
+        for frame in process_hooks.walk_stack(sys._getframe())
+    )
 
 
 def _may_match(path: str, pattern: str) -> bool:

@@ -30,18 +30,24 @@ def left(folder, monkeypatch):
     files.forget(str(folder))
 
 
+@pytest.fixture
+def exit_codes(monkeypatch):
+    codes = []
+    monkeypatch.setattr(left_files, "replace_exit_code", codes.append)
+    monkeypatch.setattr(left_files, "has_shown_error", lambda: False)
+    return codes
+
+
 @pytest.mark.parametrize(
     "use",
     [
         lambda folder: (folder / "a.png").read_bytes(),
         lambda folder: (folder / "a.png").open("a"),
         lambda folder: (folder / "frames/1.png").read_bytes(),
-        lambda folder: os.path.exists(folder / "a.png"),
-        lambda folder: os.listdir(folder),
-        lambda folder: list(folder.iterdir()),
-        lambda folder: list(os.walk(folder.parent)),
-        lambda folder: glob.glob(f"{folder}/*.png"),
-        lambda folder: list(folder.parent.rglob("*.png")),
+        lambda folder: os.path.getsize(folder / "a.png"),
+        lambda folder: [path.read_bytes() for path in folder.glob("*.png")],
+        lambda folder: [path.stat() for path in folder.iterdir()],
+        lambda folder: (folder / "frames").is_dir() or shutil.rmtree(folder / "frames"),
         lambda folder: shutil.move(folder, folder.parent / "results"),
     ],
 )
@@ -66,6 +72,34 @@ def test_script_that_needs_no_left_file_goes_on(folder, left, use):
     assert use(folder)
 
 
+@pytest.mark.parametrize("removes", [False, True])
+@pytest.mark.parametrize(
+    "find",
+    [
+        lambda folder: [path for path in [folder / "a.png"] if os.path.exists(path)],
+        lambda folder: [folder / name for name in os.listdir(folder)],
+        lambda folder: [path for path in folder.iterdir() if path.is_file()],
+        lambda folder: [f"{top}/{n}" for top, _, names in os.walk(folder.parent) for n in names],
+        lambda folder: glob.glob(f"{folder}/*.png"),
+        lambda folder: list(folder.rglob("*")),
+    ],
+)
+def test_script_may_find_a_left_file_only_to_remove_it(folder, left, exit_codes, find, removes):
+    found = list(map(str, find(folder)))
+    assert f"{folder}/a.png" in found
+    for path in found if removes else ():
+        os.remove(path)
+    shutil.rmtree(folder)
+    left.check_at_exit()
+    assert exit_codes == ([] if removes else [2])
+
+
+def test_no_placeholder_outlives_the_script(folder, left, exit_codes):
+    assert (folder / "a.png").exists()
+    left.check_at_exit()
+    assert not os.path.lexists(folder / "a.png")
+
+
 def test_latest_report_of_each_host_counts(folder, left):
     left.update("node", 3, {f"{folder}/a.png": False, f"{folder}/frames": False})
     left.update("node", 1, {f"{folder}/a.png": True})
@@ -73,7 +107,15 @@ def test_latest_report_of_each_host_counts(folder, left):
     left.update("other", 1, {f"{folder}/a.png": True})
     left.update("node", 4, {f"{folder}/a.png": False})
     with pytest.raises(LeftFileNeeded, match="on other"):
-        os.listdir(folder)
+        (folder / "a.png").read_bytes()
+
+
+def test_file_that_its_call_has_removed_is_no_longer_listed(folder, left, exit_codes):
+    assert "a.png" in os.listdir(folder)
+    left.update("node", 3, {f"{folder}/a.png": False, f"{folder}/frames": False})
+    assert os.listdir(folder) == ["input.txt"]
+    left.check_at_exit()
+    assert exit_codes == []
 
 
 SCRIPT = """
@@ -88,7 +130,8 @@ except Exception:
 """
 
 
-def test_script_that_catches_the_error_still_fails(tmp_path):
-    command = sys.executable, "-c", SCRIPT
+@pytest.mark.parametrize("use", ["open", "os.path.exists"])
+def test_script_that_goes_on_without_a_left_file_still_fails(tmp_path, use):
+    command = sys.executable, "-c", SCRIPT.replace("open", use)
     ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert ran.returncode == 2 and "a.png" in ran.stderr, ran
