@@ -13,23 +13,10 @@ from enum import StrEnum
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.config.limits import REQUIREMENTS
-from pyboinc.jobs.backend_api.waiting import WaitCause, WaitReason
+from pyboinc.jobs.backend_api.waiting import WaitReason
 from pyboinc.utils.messages.formatting import format_size
 
 _MIN_FREE_BYTES = 100_000_000
-
-_FAULTY_WAITS = {
-    WaitCause.PROJECT,
-    WaitCause.NO_HOSTS,
-    WaitCause.OFF,
-    WaitCause.NOT_ASKING,
-    WaitCause.SOFTWARE,
-    WaitCause.UPLOAD_REFUSED,
-    WaitCause.SERVER_DISK,
-    *REQUIREMENTS,
-}
-"""The causes of a wait that may not end unless somebody acts."""
 
 
 class DoctorStatus(StrEnum):
@@ -67,9 +54,8 @@ class DoctorFinding(NamedTuple):
         return cls(DoctorStatus.FAULT, text, remedy)
 
     @classmethod
-    def of_wait(cls, batch: object, reason: WaitReason) -> DoctorFinding:
+    def of_wait(cls, batch: object, reason: WaitReason, is_fault: bool = False) -> DoctorFinding:
         """Return the finding for a *reason*, whose text includes any remedy."""
-        is_fault = reason.cause in _FAULTY_WAITS
         status = DoctorStatus.FAULT if is_fault else DoctorStatus.NOTE
         return cls(status, f"batch {batch}: {reason.text}")
 

@@ -27,6 +27,7 @@ from pyboinc.backends.boinc.configuration.daemon_states import STOP_FILES, find_
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.project import CONFIG_XML, RECORD_FILE, Project
 from pyboinc.backends.boinc.setup import registration
+from pyboinc.backends.boinc.setup.cancelled_batches import RetireBatches
 from pyboinc.backends.boinc.setup.daemon_processes import runs_outdated_code
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.registration import AppRegistration
@@ -217,8 +218,14 @@ def check_setup(project: InspectedProject) -> Iterator[DoctorFinding]:
     except PyboincError as error:
         yield DoctorFinding.fault("pyboinc setup cannot prepare this project", str(error))
         return
+    needed = []
+    for step in plan.steps:
+        if isinstance(step, RetireBatches):  # the project works without that
+            yield DoctorFinding.note(f"setup would {step.describe()}", project.setup_command)
+        else:
+            needed.append(step)
     # A step that changes a file is listed by the file's name, any other by its description.
-    labels = dict.fromkeys(getattr(step, "name", step.describe()) for step in plan.steps)
+    labels = dict.fromkeys(getattr(step, "name", step.describe()) for step in needed)
     # Ignore the file in which setup notes its own changes; the project works without it.
     missing = [label for label in labels if not label.endswith(RECORD_FILE)]
     if missing:

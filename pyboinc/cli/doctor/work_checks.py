@@ -23,13 +23,27 @@ from pyboinc.backends.boinc.queries.hosts import read_host_sample
 from pyboinc.backends.boinc.setup.registration import AppRegistration, files_match
 from pyboinc.cli.doctor.findings import DoctorFinding
 from pyboinc.cli.doctor.project_checks import InspectedProject
+from pyboinc.config.limits import REQUIREMENTS
 from pyboinc.errors import PyboincError, RejectedArchive
+from pyboinc.jobs.backend_api.waiting import WaitCause
 from pyboinc.jobs.project.policy import ACTIVE_HOST_SECONDS
-from pyboinc.jobs.project.states import AssimilateState
+from pyboinc.jobs.project.states import AssimilateState, ServerState
 from pyboinc.shipping.app_versions import versions_in
 from pyboinc.shipping.archive import signing
 from pyboinc.slave.archive import key_id
 from pyboinc.utils.messages.formatting import format_size, pluralize
+
+_LONG_WAIT_SECONDS = 600
+"""Every host should ask for work within this time, so only a longer wait can be a fault."""
+
+_LONG_SILENCE_SECONDS = 3600
+"""A host may pause for this long after a crash, or after an outage of the project."""
+
+_STALLED_BATCHES = f"""
+    select batch from result force index (res_app_state) where appid in %s and server_state in (
+        {ServerState.INACTIVE:d}, {ServerState.UNSENT:d}, {ServerState.IN_PROGRESS:d})
+    group by batch
+    having min(create_time)<%s and not max(server_state={ServerState.IN_PROGRESS:d})"""
 
 _BATCHES_WITH_UNDELIVERED_JOBS = f"""
     select distinct batch from workunit force index (wu_assim) where appid in %s and batch<>0
@@ -44,11 +58,32 @@ def check_waiting_batches(project: InspectedProject) -> Iterator[DoctorFinding]:
         with closing(Database.for_diagnosis(project.login)) as database:
             app_id = find_app_id(database, project.app)
             gpu_app_id = find_gpu_app_id(database, project)
-            for (batch,) in database.execute(_BATCHES_WITH_UNDELIVERED_JOBS, [app_id, gpu_app_id]):
+            app_ids = [app_id, gpu_app_id]
+            long_ago = int(time.time()) - _LONG_WAIT_SECONDS
+            stalled = {batch for (batch,) in database.execute(_STALLED_BATCHES, app_ids, long_ago)}
+            faults = _faulty_causes(database, app_id) if stalled else set()
+            for (batch,) in database.execute(_BATCHES_WITH_UNDELIVERED_JOBS, app_ids):
                 for reason in find_wait_reasons(database, project, batch, app_id, gpu_app_id):
-                    yield DoctorFinding.of_wait(batch, reason)
+                    is_fault = batch in stalled and reason.cause in faults
+                    yield DoctorFinding.of_wait(batch, reason, is_fault)
     except PyboincError as error:
         yield DoctorFinding.unchecked("cannot tell whether jobs are waiting", str(error))
+
+
+def _faulty_causes(database: Database, app_id: int) -> set[str]:
+    """Return the causes for which a stalled batch will not go on unless somebody acts."""
+    causes: set[str] = {
+        WaitCause.PROJECT,
+        WaitCause.NO_HOSTS,
+        WaitCause.NOT_ASKING,
+        WaitCause.SOFTWARE,
+    }
+    hosts, are_all_hosts = read_host_sample(database, app_id)
+    if are_all_hosts:
+        causes |= REQUIREMENTS.keys() - {"programs"}  # other hosts may still try such a job
+        if all(host.request_time < time.time() - _LONG_SILENCE_SECONDS for host in hosts):
+            causes.add(WaitCause.OFF)
+    return causes
 
 
 def check_gpus(project: InspectedProject) -> Iterator[DoctorFinding]:

@@ -38,18 +38,26 @@ class WaitCause(StrEnum):
 class WaitReason(NamedTuple):
     """Why this many *jobs* are not running.  *text* is a sentence for the user.
 
-    *cause* is a word for programs, such as "memory"; ``docs/scheduling.md`` lists them.
+    *cause* is a word for programs, such as "memory"; ``docs/scheduling.md`` lists them.  If it is
+    "project", the *detail* may be a more specific one of those words.
     """
 
     cause: str
     jobs: int
     text: str
+    detail: str = ""
 
 
 def to_data(reasons: Iterable[WaitReason]) -> list[dict[str, Any]]:
-    return [reason._asdict() for reason in reasons]
+    return [
+        {name: value for name, value in reason._asdict().items() if value or name != "detail"}
+        for reason in reasons
+    ]
 
 
 def from_data(data: Iterable[Mapping[str, Any]]) -> list[WaitReason]:
     """Read what :func:`to_data` has returned in any release, ignoring unknown fields."""
-    return [WaitReason(*(item[name] for name in WaitReason._fields)) for item in data]
+    return [
+        WaitReason(item["cause"], item["jobs"], item["text"], item.get("detail", ""))
+        for item in data
+    ]

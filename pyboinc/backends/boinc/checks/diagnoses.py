@@ -35,6 +35,13 @@ _MAX_BUSY_SHARE = 0.05
 _STOP_TIMEOUT_SECONDS = 1.0
 
 
+def _as_published(reason: WaitReason) -> WaitReason:
+    """Scripts recognize a project's standstill by the cause "project", whatever has led to it."""
+    if reason.cause in (WaitCause.BUSY, WaitCause.HOST_OFF, WaitCause.LONG_JOB, "programs"):
+        return reason
+    return reason._replace(cause=WaitCause.PROJECT, detail=reason.cause)
+
+
 @dataclass
 class _Findings:
     hopeless_workunit_ids: list[int] = field(default_factory=list)
@@ -120,7 +127,7 @@ class BackgroundDiagnoses:
     def find_reasons_now(self) -> list[WaitReason]:
         """Diagnose the batch with a connection of its own, for ``pyboinc status``."""
         with closing(Database.for_diagnosis(self._project.login)) as database:
-            return self._find_reasons(database)
+            return list(map(_as_published, self._find_reasons(database)))
 
     def close(self) -> None:
         """Stop a running diagnosis, including its statement on the database server."""

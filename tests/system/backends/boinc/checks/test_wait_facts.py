@@ -19,6 +19,7 @@ from project_directory import boinc_host_name
 from wait_views import agreed_reasons, announced
 
 from pyboinc.backends.boinc import watch
+from pyboinc.backends.boinc.batch_rows import BatchState
 from pyboinc.backends.boinc.checks import diagnoses
 from pyboinc.jobs.waits import announcer
 
@@ -161,6 +162,7 @@ def one_job_is_long(harness: BoincHarness) -> None:
 
 GIVEN_UP = "gives such a job up after 10 minutes, once every other host has been silent for"
 NOT_ANNOUNCED = ("busy", "software", "programs")  # the last two are reported when they arise
+NOT_CALLED_PROJECT = ("busy", "host_off", "long_job", "programs")
 
 
 @pytest.mark.parametrize(
@@ -192,8 +194,9 @@ def test_all_views_give_the_same_reason(
 ) -> None:
     arrange(harness)
     reason, *others = agreed_reasons(harness.path, "--project", harness.project.root)
-    assert reason["cause"] == cause
-    assert [each["cause"] for each in others] == ["failed_everywhere"] * (cause == "programs")
+    assert reason["cause"] == (cause if cause in NOT_CALLED_PROJECT else "project")
+    assert reason.get("detail", reason["cause"]) == cause
+    assert [each["detail"] for each in others] == ["failed_everywhere"] * (cause == "programs")
     assert re.search(pattern, reason["text"]), reason
     backend = harness.backend
     while not backend._session.diagnoses._announcer._since:
@@ -202,7 +205,7 @@ def test_all_views_give_the_same_reason(
 
 
 def causes(harness: BoincHarness) -> list[str]:
-    return [reason.cause for reason in harness.backend.wait_reasons()]
+    return [reason.detail or reason.cause for reason in harness.backend.wait_reasons()]
 
 
 def test_new_jobs_have_no_reason_to_wait(harness: BoincHarness) -> None:
@@ -227,10 +230,37 @@ def test_daemons_without_pid_files_are_suspected_if_no_host_is_in_contact(
     assert causes(harness) == ["project", "off"]
 
 
-@pytest.mark.parametrize(("arrange", "status"), [(no_hosts, "FAIL"), (holder_is_off, "note")])
-def test_doctor_fails_only_if_somebody_must_act(harness: BoincHarness, arrange, status) -> None:
+def all_hosts_are_briefly_off(harness: BoincHarness) -> None:
+    all_hosts_are_off(harness)
+    harness.project.execute("update host set rpc_time=unix_timestamp()-1800")
+
+
+@pytest.mark.parametrize(
+    ("arrange", "seconds", "status"),
+    [
+        (no_hosts, 0, "note"),
+        (no_hosts, HOUR, "FAIL"),
+        (all_hosts_are_off, HOUR, "FAIL"),
+        (all_hosts_are_briefly_off, HOUR, "note"),
+        (holder_is_off, HOUR, "note"),
+    ],
+)
+def test_doctor_fails_only_for_a_long_standstill_of_a_project(
+    harness: BoincHarness, arrange, seconds: int, status: str
+) -> None:
     arrange(harness)
-    assert f"{status}  batch 1: 2 jobs wait" in run_cli("doctor", harness.path, "--no-trial").output
+    harness.project.execute(f"update result set create_time=create_time-{seconds}")
+    of_project = run_cli("doctor", harness.path, "--project", harness.project.root)
+    assert f"{status}  batch 1: 2 jobs wait" in of_project.output
+    assert "note  batch 1: 2 jobs wait" in run_cli("doctor", harness.path, "--no-trial").output
+
+
+def test_doctor_does_not_fail_for_a_batch_that_was_aborted(harness: BoincHarness) -> None:
+    submit(harness)
+    harness.project.execute(f"update batch set state={BatchState.ABORTED:d}")
+    output = run_cli("doctor", harness.path, "--project", harness.project.root).output
+    (line,) = (line for line in output.splitlines() if "retire the cancelled" in line)
+    assert line.split()[0] == "note"
 
 
 def test_status_reports_an_outage_of_the_database_once(harness: BoincHarness) -> None:
