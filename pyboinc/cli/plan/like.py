@@ -86,6 +86,7 @@ def plan_like(path: Path, plan: Plan, takes_hosts: bool) -> PlanFromRun:
         shared_bytes, own_bytes = _sizes_of_large_files(batch, sample)
         # "project" is the simulator's model of a full BOINC server with PyBOINC's daemon.
         scheduler = {"boinc": "project", "lab": "lab", "ssh": "lab"}.get(batch.record.backend)
+        is_private_lab = batch.record.backend == "ssh"
         cpu_time = batch.backend.measurements().totals.get("cpu_seconds") if is_remote else None
         is_pool = EXECUTOR_ORIGIN in batch.record.origins
     plan = replace(
@@ -100,6 +101,7 @@ def plan_like(path: Path, plan: Plan, takes_hosts: bool) -> PlanFromRun:
         large_file_bytes=shared_bytes,
         input_bytes=own_bytes,
         scheduler=scheduler,
+        is_private_lab=is_private_lab,
     )
     if is_remote:  # a client's run times include the start of each job
         share = _computing_share(fmean(run.job_seconds), fmean(job_cores), cpu_time)

@@ -120,7 +120,11 @@ def _bound_text(summary: Summary) -> str:
 def _local_time_text(*plans: Plan) -> str:
     """Describe how long the jobs would take on this computer alone."""
     text = describe_time_alone(*[plan.work_gflop for plan in plans])
-    return f"{text}, one GPU job at a time" if any(plan.gpus for plan in plans) else text
+    if any(plan.gpus for plan in plans):
+        text += ", one GPU job at a time"
+    if any(plan.computing_share < 1 for plan in plans):  # a job's pauses look like overhead
+        text += ", or longer if jobs sleep or wait"
+    return text
 
 
 def _waste_text(summary: Summary) -> str:

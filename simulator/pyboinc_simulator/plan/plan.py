@@ -94,6 +94,7 @@ class Plan:
     * ``start``: the day of the week and the time at which the batch starts, as in "Fri 17:30";
     * ``job_sizes``: the sizes of the jobs as multiples of ``job_gflop``; a run draws from them;
     * ``computing_share``: the part of those sizes that is not a client's overhead (``--like``);
+    * ``is_private_lab``: whether the real batch ran with ``--ssh`` or ``--slurm`` (``--like``);
     * ``host_groups``: the hosts of a real batch (``--like``), which are used if ``hosts`` is empty.
 
     >>> Plan(hosts=("200",), jobs=5000).with_value("quorum", "2").quorum
@@ -121,6 +122,7 @@ class Plan:
     gpu_memory: float = 0.0
     checkpoint_minutes: float = 0.0
     computing_share: float = 1.0
+    is_private_lab: bool = False
 
     def __post_init__(self) -> None:
         if self.scheduler not in (None, *SCHEDULERS):
@@ -367,7 +369,9 @@ def describe_plan(plan: Plan, host_counts: Sequence[int], swept_names: Iterable[
     if "delay_bound_days" not in swept_names:
         description += f", delay bound {days_text(plan.delay_bound_days)}"
     if "scheduler" not in swept_names:
-        description += f", {SCHEDULERS[plan.scheduler_name].description}"
+        is_own = plan.is_private_lab and plan.scheduler_name == "lab"
+        server = "your own computers" if is_own else SCHEDULERS[plan.scheduler_name].description
+        description += f", {server}"
     return description
 
 

@@ -19,7 +19,7 @@ import pytest
 from click.testing import CliRunner, Result
 from pyboinc_simulator.plan.charts import TimeUnit
 from pyboinc_simulator.plan.metrics import Summary
-from pyboinc_simulator.plan.plan import Plan
+from pyboinc_simulator.plan.plan import Plan, describe_plan
 from pyboinc_simulator.plan.recorded_run import RecordedRun
 from pyboinc_simulator.plan.report import render_report
 from pyboinc_simulator.plan.simulation import simulate
@@ -166,7 +166,16 @@ def test_time_on_this_computer_leaves_out_a_clients_overhead(
     monkeypatch.setattr("pyboinc_simulator.plan.this_computer.count_cores", lambda: 1)
     measurements = json.dumps({"cpu_seconds": cpu_seconds})
     edit_database(served_run, f"update result set elapsed={elapsed}, measurements='{measurements}'")
-    assert f"; {alone} on this computer" in run_simulate("--like", served_run).stdout
+    expected = f"; {alone} on this computer's 1 core, or longer if jobs sleep or wait"
+    assert expected in run_simulate("--like", served_run).stdout
+
+
+@pytest.mark.parametrize(
+    ("scheduler", "words"), [("lab", ", your own computers"), ("served", ", a served project")]
+)
+def test_plan_of_a_run_over_ssh_names_no_lab(scheduler: str, words: str) -> None:
+    plan = Plan(hosts=("2",), scheduler=scheduler, is_private_lab=True)
+    assert describe_plan(plan, [2]).endswith(words)
 
 
 def test_partial_run_plans_all_jobs(served_run: Path) -> None:
