@@ -223,6 +223,11 @@ def path_of(file: object, directory: int | None = None) -> str | None:
         return None
 
 
+def is_within(path: str, directory: str) -> bool:
+    """Whether *path* is *directory* or lies below it.  Both must be normalized."""
+    return path == directory or path.startswith(f"{directory.rstrip('/')}/")
+
+
 def _name_in(directory: object, file: Any) -> str:
     """Return *file* as a string, joined to the path of the descriptor *directory* if it is one."""
     name = os.fsdecode(file)

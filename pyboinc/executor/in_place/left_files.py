@@ -21,8 +21,8 @@ from pathlib import PurePath
 
 from pyboinc import file_events, process_hooks
 from pyboinc.errors import ConfigurationError, PyboincError
-from pyboinc.executor.in_place.temporary_paths import SHARING_ADVICE, is_within
-from pyboinc.file_events import FileEvent
+from pyboinc.executor.in_place.temporary_paths import SHARING_ADVICE
+from pyboinc.file_events import FileEvent, is_within
 from pyboinc.master.exits import has_shown_error
 from pyboinc.system.exit_code import replace_exit_code
 from pyboinc.utils.messages.log import say

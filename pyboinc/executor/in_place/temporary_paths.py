@@ -17,6 +17,7 @@ from pathlib import PurePath
 from typing import Any, NamedTuple
 
 from pyboinc import process_hooks
+from pyboinc.file_events import is_within
 
 MAX_ENTRIES = 2_000
 _MAX_REMEMBERED = 10_000
@@ -114,10 +115,6 @@ def _is_private(entry: os.DirEntry[str]) -> bool:
         status = entry.stat(follow_symlinks=False)
         return status.st_uid == os.getuid() and not status.st_mode & 0o077
     return False
-
-
-def is_within(path: str, directory: str) -> bool:
-    return f"{path}/".startswith(os.path.join(directory, ""))
 
 
 def _walk(path: str) -> Iterator[tuple[str, int]]:

@@ -15,13 +15,13 @@ from contextlib import suppress
 from enum import Enum, auto
 from pathlib import Path
 
+from pyboinc.file_events import is_within
 from pyboinc.jobs.jobdir.ownership import OUTCOME_DIRECTORIES
 from pyboinc.jobs.state_names import STATE_DIRECTORY
 from pyboinc.slave.stamps import Stamp
 from pyboinc_simulator.answers import files_written
 from pyboinc_simulator.answers.files_written import REMOVED, WrittenFile
 from pyboinc_simulator.repository import trees
-from pyboinc_simulator.repository.view import is_within
 from pyboinc_simulator.repository.workspace import Workspace
 
 TEMPORARY_PREFIX = "$TMPDIR"

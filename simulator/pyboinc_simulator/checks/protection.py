@@ -6,12 +6,13 @@ import os
 from collections.abc import Iterable
 from contextlib import suppress
 
+from pyboinc.file_events import is_within
 from pyboinc.utils.messages.formatting import shorten_list
 from pyboinc_simulator.answers.ignored_files import is_compared
 from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.repository.guard import refusal_of
 from pyboinc_simulator.repository.survey import MAX_BYTES, MAX_FILES
-from pyboinc_simulator.repository.view import RecordKind, is_within
+from pyboinc_simulator.repository.view import RecordKind
 
 _MAX_NAMES_SHOWN = 5
 _LIMIT = f"the limit of {MAX_FILES:,} files and {MAX_BYTES / 1e9:g} GB"

@@ -21,10 +21,10 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from pyboinc import file_events, process_hooks
+from pyboinc.file_events import is_within
 from pyboinc.process_hooks import UNOBSERVED
 from pyboinc.system.descriptors import path_of_descriptor
 from pyboinc_simulator.repository.redirection import FileAccess, Redirector
-from pyboinc_simulator.repository.view import is_within
 
 IS_HOOK_MODULE = True
 """Tells ``process_hooks.walk_stack`` that this module's frames only pass calls on."""

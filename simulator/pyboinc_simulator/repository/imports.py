@@ -13,9 +13,9 @@ from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder
 from importlib.util import spec_from_file_location
 from types import ModuleType
 
+from pyboinc.file_events import is_within
 from pyboinc.process_hooks import UNOBSERVED
 from pyboinc_simulator.repository.redirection import FileAccess, Redirector
-from pyboinc_simulator.repository.view import is_within
 
 IS_HOOK_MODULE = True
 """Tells ``process_hooks.walk_stack`` that this module's frames only pass calls on."""

@@ -26,11 +26,12 @@ from functools import lru_cache
 from itertools import filterfalse, islice
 from pathlib import Path
 
+from pyboinc.file_events import is_within
 from pyboinc.jobs.state_names import CHECKPOINT_FILE, STATE_DIRECTORY
 from pyboinc.slave.stamps import stamp_as_numbers
 from pyboinc.utils.filesystem.spellings import respell_below
 from pyboinc.utils.introspection.user_code import is_users_file
-from pyboinc_simulator.repository.view import RecordKind, View, is_special, is_within, with_parents
+from pyboinc_simulator.repository.view import RecordKind, View, is_special, with_parents
 
 MAX_FETCHED_BYTES = 10**8
 """A larger uncopied file is read in place.  Outside the repository it is updated in place too."""

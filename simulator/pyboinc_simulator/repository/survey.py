@@ -18,9 +18,10 @@ from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
 
+from pyboinc.file_events import is_within
 from pyboinc.jobs.jobdir import ownership
 from pyboinc.utils.introspection.user_code import is_shared_folder, is_users_file
-from pyboinc_simulator.repository.view import is_within, with_parents
+from pyboinc_simulator.repository.view import with_parents
 
 MAX_FILES = 10_000
 MAX_BYTES = 10**9

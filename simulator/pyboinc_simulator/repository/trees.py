@@ -15,10 +15,11 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyboinc.errors import ConfigurationError
+from pyboinc.file_events import is_within
 from pyboinc.system import overlays
 from pyboinc.utils.filesystem import rmtree
 from pyboinc_simulator.repository.survey import Survey
-from pyboinc_simulator.repository.view import View, is_special, is_within, with_parents
+from pyboinc_simulator.repository.view import View, is_special, with_parents
 
 
 def walk(top: str, skipped: frozenset[str] = frozenset()) -> Iterator[tuple[str, os.stat_result]]:

@@ -15,6 +15,7 @@ from functools import cached_property
 from hashlib import sha256
 from pathlib import Path
 
+from pyboinc.file_events import is_within
 from pyboinc.jobs.state_names import STATE_DIRECTORY
 
 VIEW_FILE = "view.json"
@@ -29,11 +30,6 @@ except (ImportError, SyntaxError):
 else:
     guard.start_up(globals(), is_job={is_job})
 """
-
-
-def is_within(path: str, directory: str) -> bool:
-    """Whether *path* is *directory* or lies below it.  Both must be normalized."""
-    return path == directory or path.startswith(f"{directory.rstrip('/')}/")
 
 
 def is_special(status: os.stat_result) -> bool:

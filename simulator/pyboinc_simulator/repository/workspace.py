@@ -11,6 +11,7 @@ from itertools import chain
 from pathlib import Path
 
 from pyboinc.errors import ConfigurationError
+from pyboinc.file_events import is_within
 from pyboinc.slave.stamps import Stamp, stamp_as_numbers
 from pyboinc.system import overlays
 from pyboinc.utils.filesystem import rmtree
@@ -18,7 +19,7 @@ from pyboinc.utils.introspection.user_code import is_users_file
 from pyboinc_simulator.repository import mounts, trees
 from pyboinc_simulator.repository.survey import Survey, byproducts_in, size_of, survey
 from pyboinc_simulator.repository.trees import CopiedTrees, OverlaidTree
-from pyboinc_simulator.repository.view import RecordKind, View, is_special, is_within, with_parents
+from pyboinc_simulator.repository.view import RecordKind, View, is_special, with_parents
 
 QUICK_FILES = 2_000
 QUICK_BYTES = 10**8

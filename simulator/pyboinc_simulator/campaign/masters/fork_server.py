@@ -31,6 +31,7 @@ from typing import Any
 from pyboinc import file_events, system
 from pyboinc.backends.simulated import SOCKET_VARIABLE
 from pyboinc.errors import PyboincError
+from pyboinc.file_events import is_within
 from pyboinc.reuse.keys.package_versions import hash_of_package, is_installed_package
 from pyboinc.slave.cores import THREAD_COUNT_VARIABLES
 from pyboinc.system.process_table import count_threads
@@ -44,7 +45,6 @@ from pyboinc_simulator.campaign.masters.simulated_master import (
 )
 from pyboinc_simulator.probes.debugger import note_breakpoints, stop_at_breakpoints
 from pyboinc_simulator.repository import guard
-from pyboinc_simulator.repository.view import is_within
 
 _MAX_DESCRIPTORS = 6
 _MASTER_FLAG = "--master"

@@ -25,6 +25,7 @@ from typing import Any, NamedTuple
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor import simulation_hooks
+from pyboinc.file_events import is_within
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.master.program_lookup import Program
 from pyboinc.master.program_runner import run_program
@@ -50,7 +51,7 @@ from pyboinc_simulator.campaign.masters.stack_traces import write_stack_on_signa
 from pyboinc_simulator.campaign.scenario import Kind
 from pyboinc_simulator.probes import temporary_names
 from pyboinc_simulator.repository import guard
-from pyboinc_simulator.repository.view import View, is_within
+from pyboinc_simulator.repository.view import View
 
 _JOB_SPECIFIC_PATTERN = re.compile(
     r"[0-9]+_[0-9]+(?=\.(out|error)|$)"  # a job's name
