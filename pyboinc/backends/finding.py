@@ -111,6 +111,12 @@ def _open_third_party(opener: Opener, directory: JobDirectory, settings: Setting
     stub = Backend.use_archives
     if hasattr(backend, "use_program") and getattr(type(backend), "use_archives", stub) is stub:
         additions["use_archives"] = partial(_call_use_program, backend.use_program, directory)
+    if "longest_running" not in additions:
+        with unshadowed_imports():
+            from pyboinc.backends.long_jobs import LongJobWatch  # no built-in backend needs it
+
+        watched = cast(Backend, _Adapter(backend, additions))
+        additions["wait"] = LongJobWatch(directory, watched).wait
     return cast(Backend, _Adapter(backend, additions)) if additions else backend
 
 

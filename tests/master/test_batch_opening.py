@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import re
 import sys
+import time
 from contextlib import closing
-from dataclasses import make_dataclass
+from dataclasses import make_dataclass, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -22,7 +23,7 @@ import scripted_program
 from scripted import Project, run, sorted_names
 
 from pyboinc import __version__, config, pyboinc_call
-from pyboinc.backends import Backend, finding
+from pyboinc.backends import Backend, finding, long_jobs
 from pyboinc.backends.finding import _open_third_party, backend_name, find_backend
 from pyboinc.cli.common.stored_master import StoredMaster
 from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError
@@ -603,3 +604,39 @@ def test_third_party_backend_named_lab_coexists_with_the_lab(
 def test_unknown_backend_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match=r"no backend 'xyz' \(there is: boinc, lab, local"):
         find_backend("xyz")
+
+
+@pytest.mark.parametrize(
+    ("age", "is_at_client", "partial", "expected"),
+    [
+        (20, False, 0.0, 0),
+        (300, False, 0.0, 1),
+        (300, False, 0.5, 0),
+        (300, True, 0.0, 0),
+        (900, True, 0.0, 1),
+    ],
+)
+def test_third_party_backends_long_job_is_reported_once(
+    project: Project,
+    directory: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    age: float,
+    is_at_client: bool,
+    partial: float,
+    expected: int,
+) -> None:
+    counts = scripted.Backend.counts
+    methods = {
+        "longest_running": lambda _self: (3, time.time() - age),
+        "is_at_client": lambda _self, _sequence: is_at_client,
+        "counts": lambda self: replace(counts(self), partial=partial),
+    }
+    for name, method in methods.items():
+        monkeypatch.setattr(scripted.Backend, name, method, raising=False)
+    monkeypatch.setattr(long_jobs, "_CHECK_SECONDS", 0.0)
+    project.at_once = 1
+    run(directory, lambda: [pyboinc_call("app_slave.py", n) for n in range(4)], ignore)
+    warning = r"job 1_3 has been on a host for \d+ minutes, and the longest of 1 finished job"
+    stderr = capsys.readouterr().err
+    assert len(re.findall(warning, stderr)) == stderr.count("has been on") == expected
