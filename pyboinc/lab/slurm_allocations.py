@@ -218,10 +218,8 @@ class Allocations:
 
     def _submit(self, workload: Workload) -> None:
         self._finished_before = workload.finished
-        nodes = ",".join(sorted(self._bad_nodes))
-        exclusion = shlex.quote(f"--exclude={nodes}") + " " if nodes else ""
         try:
-            number = slurm.submit(self._script, exclusion + self._options)
+            number = slurm.submit(self._script, slurm.excluding(self._bad_nodes, self._options))
         except BackendError as error:
             log.info("%s", error)
             self._refusals.append(str(error))

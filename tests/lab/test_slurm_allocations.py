@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import sys
 from contextlib import nullcontext
 from itertools import count
@@ -199,6 +200,22 @@ def test_bad_node_is_avoided_unless_slurm_refuses_that(bench):
     for _ in range(4):
         bench.review()
     assert [options.strip() for options in bench.options] == ["", "--exclude=node1", ""]
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ("-c 2", "--exclude=node1 -c 2"),
+        ("--exclusive", "--exclude=node1 --exclusive"),
+        ("-c 2 --exclude=gpu1", "--exclude=node1 -c 2 --exclude=node1,gpu1"),
+        ("--exclude gpu1", "--exclude=node1 --exclude node1,gpu1"),
+        ("-x 'gpu[1-2]' -c 2", "--exclude=node1 -x node1,gpu[1-2] -c 2"),
+        ("-xgpu1", "--exclude=node1 -xnode1,gpu1"),
+        ("-x ./nodes.txt", "--exclude=node1 -x ./nodes.txt"),
+    ],
+)
+def test_bad_node_joins_those_that_the_user_excludes(options, expected):
+    assert shlex.split(slurm.excluding({"node1"}, options)) == expected.split()
 
 
 @pytest.mark.parametrize(("nodes", "gives_up"), [("aaaa", False), ("ab", False), ("abc", True)])

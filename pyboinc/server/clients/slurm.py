@@ -12,7 +12,7 @@ import shlex
 import socket
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -24,6 +24,9 @@ from pyboinc.worker import host_variables
 _TIMEOUT_SECONDS = 120.0
 _RETRY_SECONDS = 3.0
 _MAX_NODES_TRIED = 20
+
+_EXCLUSION_PATTERN = re.compile(r"(?<!\S)(--exclude[=\s]|-x)\s*(?=[^\s/]+(\s|$))")
+"""Matches that option of sbatch before a list of nodes.  A value with a slash names a file."""
 
 FORGOTTEN = "FORGOTTEN"
 """Stands for the state of an allocation that Slurm no longer lists (``MinJobAge``)."""
@@ -106,6 +109,16 @@ def _run_with_retry(*command: str) -> str:
         return _run(*command)
     time.sleep(_RETRY_SECONDS)
     return _run(*command)
+
+
+def excluding(nodes: Collection[str], options: str) -> str:
+    """Return the user's *options* for sbatch, so that they also exclude these *nodes*."""
+    if not nodes:
+        return options
+    names = shlex.quote(",".join(sorted(nodes)))
+    # Only the last such option counts, so the user's own list gets the names too.
+    options = _EXCLUSION_PATTERN.sub(lambda match: f"{match[0]}{names},", options)
+    return f"--exclude={names} {options}"
 
 
 def submit(script: Path, options: str) -> str:
