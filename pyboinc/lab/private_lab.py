@@ -106,7 +106,7 @@ def _address_for(order: LabOrder) -> str | None:
     except OSError as error:
         raise ConfigurationError(
             f"the address {name} is unknown ({error.strerror}); give the one under which nodes "
-            "reach this computer as PYBOINC_SLURM_ADDRESS"
+            "reach this computer as --slurm-address"
         ) from None
 
 

@@ -88,7 +88,7 @@ class LeftFiles:
 
     def _on_event(self, event: FileEvent) -> None:
         if event.operation == file_events.REMOVE:
-            if event.path in self._hosts and self._placeholders.pop(event.path, None):
+            if event.path in self._hosts and self._placeholders.pop(event.path, ""):
                 self.forget(event.path)
             return
         if event.operation in _REMOVALS and event.path not in self._placeholders:

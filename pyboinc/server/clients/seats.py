@@ -79,6 +79,7 @@ class Seat:
 
     @classmethod
     def claim(cls, project: str, allocation: str) -> Seat:
+        """Take a seat for *allocation*, preferably one with checkpoints."""
 
         def rank(seat: Seat) -> tuple[bool, bool]:
             return seat._holder() != allocation, not seat.checkpoints()  # Slurm may requeue it

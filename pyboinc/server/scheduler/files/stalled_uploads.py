@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
+from pyboinc.jobs.backend_api.waiting import WaitCause
+
 _STALL_SECONDS = 25.0
 """A client begins an upload within seconds, but after a failure it waits for minutes or hours."""
 
@@ -12,9 +14,9 @@ _STALL_SECONDS = 25.0
 class UploadObstacle(StrEnum):
     """The values are the causes of wait reasons."""
 
-    REFUSED = "upload_refused"
-    INTERRUPTED = "upload_interrupted"
-    NOT_BEGUN = "upload_not_begun"
+    REFUSED = WaitCause.UPLOAD_REFUSED.value
+    INTERRUPTED = WaitCause.UPLOAD_INTERRUPTED.value
+    NOT_BEGUN = WaitCause.UPLOAD_NOT_BEGUN.value
 
 
 @dataclass(slots=True)
