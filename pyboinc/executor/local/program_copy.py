@@ -306,6 +306,7 @@ def _is_fork_unsafe(cores: int) -> bool:
 
 def _fork_holding(locks: Sequence[Any]) -> int:
     """Fork while holding as many of the *locks* as possible; in the child, all are released."""
+    had_pool_threads = bool(_pool_threads())  # newer Pythons forget them in the child
     with _holding(locks), warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)  # our own threads are harmless
         flush_streams()  # otherwise every job would print the buffered text again
@@ -313,6 +314,8 @@ def _fork_holding(locks: Sequence[Any]) -> int:
     if pid == 0:
         for lock in locks:
             lock._at_fork_reinit()
+        if had_pool_threads:
+            _reset_thread_pools()
     return pid
 
 
@@ -343,18 +346,23 @@ def _detach_from_program() -> None:
     # Forget the fork server of `multiprocessing`, because only its parent process can use it.
     if module := sys.modules.get("multiprocessing.forkserver"):
         module._forkserver._forkserver_pid = None
-    _reset_thread_pools()
+    if _pool_threads():  # a spawned copy has started them by importing the script
+        _reset_thread_pools()
     # Otherwise the first garbage collection in each job would touch, and so copy, all of the
     # program's memory.
     gc.freeze()
 
 
+def _pool_threads() -> Any:
+    """Return the standard library's registry of the threads of every ``ThreadPoolExecutor``."""
+    return sys.modules[ThreadPoolExecutor.__module__]._threads_queues
+
+
 def _reset_thread_pools() -> None:
     """Make each ``ThreadPoolExecutor`` start new threads, instead of waiting for the program's."""
-    threads = sys.modules[ThreadPoolExecutor.__module__]._threads_queues
-    for pool in gc.get_objects() if threads else ():
+    for pool in gc.get_objects():
         if issubclass(type(pool), ThreadPoolExecutor):
             pool._threads = set()
             pool._work_queue = queue.SimpleQueue()
             pool._idle_semaphore = threading.Semaphore(0)
-    threads.clear()
+    _pool_threads().clear()
