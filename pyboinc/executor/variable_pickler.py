@@ -360,5 +360,9 @@ def _reduce_class(cls: type) -> tuple[Any, ...]:
         for name, item in vars(cls).items()
         if name not in left_out and not isinstance(item, MemberDescriptorType)
     }
+    # Python 3.14 compiles the annotations to a function, which holds the whole class dictionary.
+    if attributes.pop("__annotate_func__", None):
+        attributes.pop("__annotations_cache__", None)
+        attributes["__annotations__"] = annotations_of(cls)
     arguments = type(cls), cls.__name__, cls.__bases__, initial_namespace
     return by_value.make_class, arguments, attributes, None, None, by_value.fill_class

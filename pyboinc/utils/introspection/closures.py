@@ -54,9 +54,9 @@ def _assigned_free_variables(code: CodeType) -> frozenset[str]:
     return frozenset(names.intersection(code.co_freevars))
 
 
-def annotations_of(function: FunctionType) -> dict[str, Any]:
-    """Return the annotations of *function*, or an empty dictionary if they cannot be evaluated."""
+def annotations_of(definition: FunctionType | type) -> dict[str, Any]:
+    """Return the annotations of *definition*; an empty dictionary if they cannot be evaluated."""
     try:
-        return function.__annotations__
+        return definition.__annotations__
     except Exception:  # noqa: BLE001  # Python 3.14 evaluates the user's expressions only now
         return {}
