@@ -17,6 +17,7 @@ from itertools import count
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 from pyboinc.errors import BackendError, DirectoryDamaged
 from pyboinc.jobs.backend_api import WaitReason, waiting
@@ -406,7 +407,8 @@ def _connect(path: Path, read_only: bool) -> sqlite3.Connection:
         # The directory is read-only, so SQLite can't create its shared-memory file.  There is no
         # write-ahead log, so nobody is writing, and the file can be opened as immutable.
         mode = "ro&immutable=1"
-    uri = f"{path.absolute().as_uri()}?mode={mode}"
+    # From Python 3.14 on, Path.as_uri() would load an HTTP client and ssl.
+    uri = f"file://{quote(os.fsencode(path.absolute()))}?mode={mode}"
     return sqlite3.connect(uri, uri=True, isolation_level=None, timeout=30)
 
 
