@@ -19,7 +19,7 @@ import socket
 import sys
 import tempfile
 from collections.abc import Generator, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -114,7 +114,12 @@ SWEEP_ONLY = tiers.load_sweep_only()
 # Garbage collection would take half of pytest's collection time, so pause it until that ends.
 gc.disable()
 
-coverage_data = measuring.begin()
+
+def pytest_configure(config: pytest.Config) -> None:
+    until_exit = ExitStack()
+    until_exit.enter_context(measuring.subprocesses())
+    until_exit.callback(starter.close)
+    config.add_cleanup(until_exit.close)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -130,13 +135,6 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatu
         # pytest files the reports of a passing test's setup and teardown under "".
         reports = [*terminalreporter.getreports("passed"), *terminalreporter.getreports("")]
         tiers.save_costly(tiers.find_costly((each.nodeid, each.duration) for each in reports))
-
-
-def pytest_unconfigure() -> None:
-    """Stop the fork servers, and merge the subprocesses' coverage data if there is any."""
-    starter.close()
-    if coverage_data is not None:
-        measuring.end(coverage_data)
 
 
 def pytest_report_header() -> list[str]:
@@ -189,15 +187,6 @@ def pytest_collection_finish() -> None:
     """Resume garbage collection, but only for objects created from now on."""
     gc.freeze()
     gc.enable()
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Turn coverage off for tests marked ``unmeasured``, and for their subprocesses."""
-    if not measuring.is_on() or item.get_closest_marker("unmeasured") is None:
-        return (yield)
-    with measuring.paused():
-        return (yield)
 
 
 @pytest.hookimpl(wrapper=True)

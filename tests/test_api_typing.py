@@ -63,7 +63,6 @@ def test_type_checkers_see_every_public_name() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_mypy_reports_exactly_the_mistakes(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(PROGRAM)
     run = subprocess.run(

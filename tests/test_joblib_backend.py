@@ -80,7 +80,6 @@ with Parallel(2, PyboincBackend()) as parallel:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_reused_parallel_submits_all_calls_with_current_variables(tmp_path: Path) -> None:
     """scikit-learn's ``GridSearchCV`` reuses one ``Parallel`` in this way."""
     workdir = Workdir(tmp_path, {"app.py": REUSED_PARALLEL})

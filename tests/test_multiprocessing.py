@@ -162,7 +162,6 @@ def test_script_runs_locally_without_warnings(tmp_path: Path, script: str) -> No
 
 @pytest.mark.slow
 @pytest.mark.parametrize("script", ["context", "unguarded", "unguarded context"])
-@pytest.mark.unmeasured
 def test_script_runs_on_hosts(tmp_path: Path, script: str) -> None:
     ran = served_pools.run(Workdir(tmp_path, {"app.py": SCRIPTS[script]}), "app.py")
     assert ran.stdout == "True 14\n"
@@ -172,7 +171,6 @@ def test_script_runs_on_hosts(tmp_path: Path, script: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("script", ["context", "unguarded"])
-@pytest.mark.unmeasured
 def test_script_passes_a_simulation(tmp_path: Path, script: str) -> None:
     workdir = Workdir(tmp_path, {"app.py": SCRIPTS[script]})
     command = [sys.executable, "-m", "pyboinc", "simulate", "app.py", "--strict"]

@@ -19,7 +19,6 @@ from typing import Any
 import pytest
 from cli_apps import run_cli
 from doc_sessions import section
-from measuring import unmeasured
 from pyboinc_simulator.checks import for_pytest
 from pyboinc_simulator.testing.slave_runs import SlaveFailed
 from source import ROOT
@@ -130,7 +129,6 @@ def test_pytest_discovers_plugin() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_examples_in_the_manual_pass(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "pytest.md").read_text("utf-8")
     text = section(page, "## Test one job") + section(page, "## The fixtures in detail")
@@ -146,7 +144,6 @@ def test_examples_in_the_manual_pass(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_tests_that_init_writes_pass_and_cover_master_and_slave(tmp_path: Path) -> None:
     assert run_cli("init", tmp_path).exit_code == 0
     run = run_pytest(tmp_path, "-W", "error", "-p", "pytest_cov", "--cov=.", "--cov-branch")
@@ -375,7 +372,6 @@ def test_keywords_are_the_flags_of_the_command(pyboinc_simulate: Any, tmp_path: 
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_warnings_of_passing_tests_are_listed(tmp_path: Path) -> None:
     write_app(tmp_path)
     call = 'pyboinc_simulate("master.py", failure_rate=1e-12, select="faults")'
@@ -392,7 +388,6 @@ def test_job_can_be_made_for_a_handler() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_coverage_run_measures_killed_masters_slaves_and_pools(tmp_path: Path) -> None:
     app = write_app(tmp_path / "app").parent
     (app / "pool.py").write_text(POOL)
@@ -411,9 +406,7 @@ def test_it(pyboinc_simulate, pyboinc_project):
     assert run.returncode == 0, run.stdout + run.stderr
     for command in ("combine", "report"):
         words = [sys.executable, "-m", "coverage", command]
-        run = subprocess.run(
-            words, cwd=app, env=unmeasured(), capture_output=True, text=True, check=False
-        )
+        run = subprocess.run(words, cwd=app, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stdout + run.stderr
     measured = {
         name: share for name, share in coverage_by_file(run.stdout).items() if "/" not in name

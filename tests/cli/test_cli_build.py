@@ -309,7 +309,6 @@ def test_existing_version_is_not_overwritten(
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_builds_are_reproducible(workdir: Path, local_mirror: Path) -> None:
     """The two builds differ in their directory, umask, hash seed and time zone."""
     code = "import os, sys; os.umask(int(sys.argv.pop(1), 8)); from pyboinc.cli import main; main()"
@@ -461,7 +460,6 @@ def test_wheel_with_a_member_outside_itself_is_refused(tmp_path: Path, local_mir
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_package_without_wheel_for_platform_is_reported(
     workdir: Path, local_mirror: Path, package_index: Path
 ) -> None:

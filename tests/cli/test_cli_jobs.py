@@ -90,7 +90,6 @@ def test_purged_batch_keeps_its_failures_and_counts_the_rest(
 
 
 @pytest.mark.linux
-@pytest.mark.unmeasured
 def test_each_job_of_a_worker_has_its_own_peak_and_exception(tmp_path: Path) -> None:
     (tmp_path / "main.py").write_text(POOL)
     assert python("main.py", cwd=tmp_path).returncode == 0

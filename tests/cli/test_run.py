@@ -281,7 +281,6 @@ def test_program_receives_flags_that_it_defines(tmp_path: Path) -> None:
     assert "  seed=7  " in run.stderr and "--seed is" not in run.stderr
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("neighbour", "line", "remaining_arguments"),
     [
@@ -359,7 +358,6 @@ def test_program_can_import_its_modules_in_safe_path_mode(tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_interrupt_stops_master_and_shows_resume_command(tmp_path: Path) -> None:
     """The jobs have been computed when the master stops, but ``--latency`` delays their results.
 
@@ -380,7 +378,6 @@ def test_interrupt_stops_master_and_shows_resume_command(tmp_path: Path) -> None
     assert (run.returncode, run.stdout) == (0, init.EXPECTED_ANSWER + "\n"), run.stderr
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("settings", "words", "flags"),
     [

@@ -200,7 +200,6 @@ def test_file_moved_during_listing_has_time_0(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_running_master_allows_only_read_only_commands(tmp_path: Path) -> None:
     app = make_app(tmp_path / "app")
     with running_master(app) as master:

@@ -36,7 +36,6 @@ def agree(a: Any, b: Any, relative: float = 1e-9, absolute: float = 0.0) -> bool
     return compare(a, b)
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("name", VALUES)
 def test_value_agrees_with_its_round_trip(name: str) -> None:
     registry = Registry.from_modules([codec_types])

@@ -66,7 +66,6 @@ Each entry has the version that wrote it, the name of its value, and the pickle 
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("name", VALUES)
 def test_every_value_type_round_trips(name: str) -> None:
     value = VALUES[name]

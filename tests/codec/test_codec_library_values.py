@@ -143,7 +143,6 @@ def all_classes() -> list[type]:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_result_classes_run_no_code_when_rebuilt() -> None:
     import_module("pyboinc.codec.sparse_matrices")  # the loader would import it on first use
     classes = ModuleRegistry([])

@@ -34,7 +34,6 @@ CLASSES = Registry.from_modules([codec_types])
 QUICK = settings(max_examples=80, deadline=None)
 
 
-@pytest.mark.unmeasured
 @QUICK
 @given(values, st.sampled_from([2, 3, 4, 5]))
 def test_any_value_round_trips(value: Any, protocol: int) -> None:
@@ -48,7 +47,6 @@ def test_any_value_round_trips(value: Any, protocol: int) -> None:
         assert same_value(data, encode(from_other_protocol, "output", CLASSES), CLASSES)
 
 
-@pytest.mark.unmeasured
 @QUICK
 @given(values, st.sampled_from([4, 5]))
 def test_valid_pickles_load_as_with_stdlib_pickle(value: Any, protocol: int) -> None:
@@ -83,7 +81,6 @@ def _with_native_byte_order(value: Any, seen: frozenset[int] = frozenset()) -> A
     return value
 
 
-@pytest.mark.unmeasured
 @QUICK
 @given(values)
 def test_what_pickletools_optimizes_is_read_too(value: Any) -> None:
@@ -92,7 +89,6 @@ def test_what_pickletools_optimizes_is_read_too(value: Any) -> None:
     assert same_value(data, encode(decode(pickletools.optimize(data), CLASSES)), CLASSES)
 
 
-@pytest.mark.unmeasured
 @QUICK
 @given(values, values)
 def test_same_value_is_symmetric_and_ignores_protocol(first: Any, second: Any) -> None:
@@ -115,7 +111,6 @@ def is_accepted(data: bytes) -> bool:
     return True
 
 
-@pytest.mark.unmeasured
 @QUICK
 @given(st.binary(max_size=300))
 @example(b"\x80\x04\x95" + b"\xff" * 8)
@@ -145,7 +140,6 @@ FRAGMENTS = [
 """Single opcodes, and short sequences that push a value, from which tests assemble pickles."""
 
 
-@pytest.mark.unmeasured
 @settings(QUICK, max_examples=200)
 @given(st.lists(st.sampled_from(FRAGMENTS), max_size=40))
 def test_arbitrary_opcodes_decode_or_are_rejected(parts: list[bytes]) -> None:
@@ -167,7 +161,6 @@ CORPUS += [data for data in codec_hostile.PAYLOADS.values() if 2 < len(data) < 3
 SPLIT_CORPUS = [pieces for data in CORPUS if (pieces := opcodes(data))]
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("part", range(4))
 def test_mutated_bytes_decode_or_are_rejected(part: int, seed: int) -> None:
     """The mutations overwrite, delete, repeat or splice bytes.
@@ -193,7 +186,6 @@ def test_mutated_bytes_decode_or_are_rejected(part: int, seed: int) -> None:
     assert codec_traps.ran == []
 
 
-@pytest.mark.unmeasured
 def test_mutated_opcodes_decode_or_are_rejected(seed: int) -> None:
     """The mutations replace, delete, repeat, splice or insert whole opcodes."""
     codec_traps.ran.clear()

@@ -61,7 +61,6 @@ def test_sorted_encoding_preserves_value() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_all_different_values_differ() -> None:
     """Each sample value is compared with the next one."""
     values = list(VALUES.items())

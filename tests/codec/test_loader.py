@@ -39,9 +39,6 @@ from codec_watch import AUDIT_EVENTS, is_inert, record_audit_events, value_or_re
 from pyboinc.codec import Budget, Registry, RejectedResult, decode, encode, loader
 from pyboinc.codec.load_context import LoadContext
 
-# Coverage is not measured, because these tests run the same lines thousands of times.
-pytestmark = pytest.mark.unmeasured
-
 CLASSES = Registry.from_modules([codec_types])
 VALUES: dict[str, Any] = {
     **codec_types.plain_values(),

@@ -98,7 +98,6 @@ def test_there_are_enough_payloads() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("group", GROUPS)
 def test_payloads_have_no_side_effects(group: str) -> None:
     clear_flag_combinations()

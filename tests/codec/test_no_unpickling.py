@@ -224,7 +224,6 @@ def _imports_by_name(nodes: list[ast.AST], name: ast.Constant) -> bool:
     )
 
 
-@pytest.mark.unmeasured
 def test_only_codec_and_allowlist_deserialize() -> None:
     used = {
         (str(path.relative_to(ROOT)), use)

@@ -84,7 +84,6 @@ def code_and_stdout(run: CompletedProcess[str]) -> tuple[int, str]:
     return run.returncode, run.stdout
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("name", INTERRUPTED_BATCHES)
 def test_killed_batch_resumes(commit: str, name: str, tmp_path: Path) -> None:
     jobs, answer = INTERRUPTED_BATCHES[name]
@@ -98,7 +97,6 @@ def test_killed_batch_resumes(commit: str, name: str, tmp_path: Path) -> None:
     assert released.new_runs() == again
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("commit", BEFORE_FILES)
 def test_batch_resumes_without_previously_included_env_file(commit: str, tmp_path: Path) -> None:
     """The run record is edited to say that the release sent ``.env``, a file with a secret.
@@ -124,7 +122,6 @@ def test_random_inputs_are_kept(commit: str, tmp_path: Path) -> None:
     assert code_and_stdout(run) == (0, f"The answer is {sum(map(int, numbers))}\n")
 
 
-@pytest.mark.unmeasured
 @for_first_release
 def test_variables_of_other_inputs_are_not_kept(commit: str, tmp_path: Path) -> None:
     """``make_calls`` runs again and draws other inputs, which give way to the recorded ones.
@@ -156,7 +153,6 @@ def test_random_inputs_are_kept_when_some_recur(commit: str, tmp_path: Path) -> 
     assert released.new_runs() == []
 
 
-@pytest.mark.unmeasured
 @for_first_release
 def test_results_skipped_by_program_are_handled_again(commit: str, tmp_path: Path) -> None:
     """The program makes no calls once a file exists, but its handler still gets all results."""
@@ -184,7 +180,6 @@ def test_random_inputs_of_later_phase_are_kept(commit: str, tmp_path: Path) -> N
     assert len(released.new_runs()) <= missing
 
 
-@pytest.mark.unmeasured
 @for_later_releases
 @pytest.mark.parametrize("name", ["drawn", "skipping"])
 def test_irreproducible_calls_are_kept(commit: str, name: str, tmp_path: Path) -> None:
@@ -198,7 +193,6 @@ def test_irreproducible_calls_are_kept(commit: str, name: str, tmp_path: Path) -
     assert released.new_runs() == []
 
 
-@pytest.mark.unmeasured
 @for_each_pool
 @pytest.mark.parametrize("suffix", ["", "_with_files"])
 @pytest.mark.usefixtures("trusted_cache")
@@ -210,7 +204,6 @@ def test_finished_pool_is_not_recomputed(
     assert code_and_stdout(released.run_pool()) == (0, released.printed())
 
 
-@pytest.mark.unmeasured
 @for_each_pool
 def test_results_of_a_finished_pool_are_verified(commit: str, pool: str, tmp_path: Path) -> None:
     """The results contain random text, which the spot check finds to be noise."""
@@ -222,7 +215,6 @@ def test_results_of_a_finished_pool_are_verified(commit: str, pool: str, tmp_pat
 
 @pytest.mark.parametrize("commit", WITH_THREE_POOLS)
 @pytest.mark.usefixtures("trusted_cache")
-@pytest.mark.unmeasured
 def test_finished_joblib_calls_are_not_recomputed(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "joblib", tmp_path)
     assert code_and_stdout(released.run_pool()) == (0, released.printed())
@@ -231,7 +223,6 @@ def test_finished_joblib_calls_are_not_recomputed(commit: str, tmp_path: Path) -
 @pytest.mark.parametrize("commit", WITH_CHECKPOINTS)
 @pytest.mark.parametrize("name", ["pool_checkpoints", "pool_checkpoints_on_hosts"])
 @pytest.mark.usefixtures("trusted_cache")
-@pytest.mark.unmeasured
 def test_pool_that_saves_checkpoints_is_not_recomputed(
     commit: str, name: str, tmp_path: Path
 ) -> None:
@@ -247,7 +238,6 @@ def test_pool_restores_deleted_files(commit: str, tmp_path: Path) -> None:
     assert code_and_stdout(released.run_pool()) == (0, released.printed())
 
 
-@pytest.mark.unmeasured
 @for_each_pool
 def test_pool_recomputes_after_its_input_file_changed(
     commit: str, pool: str, tmp_path: Path
@@ -258,7 +248,6 @@ def test_pool_recomputes_after_its_input_file_changed(
     assert (code, printed.split()[::2]) == (0, ["0", "5", "10", "15"])
 
 
-@pytest.mark.unmeasured
 @for_each_pool
 def test_killed_pool_resumes(commit: str, pool: str, tmp_path: Path) -> None:
     released = Released(commit, f"{pool}_killed", tmp_path)
@@ -292,7 +281,6 @@ def test_pool_recomputes_old_results_with_one_notice(commit: str, tmp_path: Path
     assert released.outcomes() > before
 
 
-@pytest.mark.unmeasured
 def test_edited_program_is_distinguished_from_random_inputs(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "finished", tmp_path)
     master = released.path / "app_master.py"
@@ -303,7 +291,6 @@ def test_edited_program_is_distinguished_from_random_inputs(commit: str, tmp_pat
     assert code_and_stdout(released.run("--accept-changes")) == (0, SQUARES)
 
 
-@pytest.mark.unmeasured
 def test_batch_with_quorum_and_faults_resumes(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "quorum_and_faults", tmp_path)
     flags = ("--quorum=2", "--failure-rate=0.3", "--seed=7")
@@ -311,7 +298,6 @@ def test_batch_with_quorum_and_faults_resumes(commit: str, tmp_path: Path) -> No
     assert min(Counter(released._runs()).values()) >= 2
 
 
-@pytest.mark.unmeasured
 def test_finished_batch_is_not_recomputed(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "finished", tmp_path)
     status = released.cli("status", "--json")
@@ -331,7 +317,6 @@ def test_finished_batch_is_not_recomputed(commit: str, tmp_path: Path) -> None:
     }
 
 
-@pytest.mark.unmeasured
 def test_released_program_prints_same_output(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "every_name", tmp_path)
     printed = released.printed()
@@ -343,7 +328,6 @@ def test_released_program_prints_same_output(commit: str, tmp_path: Path) -> Non
         assert code_and_stdout(released.run()) == (0, printed)
 
 
-@pytest.mark.unmeasured
 def test_failed_job_can_be_replayed_and_rerun(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "failed", tmp_path)
     assert released.cli("status").returncode == 1
@@ -363,7 +347,6 @@ def test_failed_job_can_be_replayed_and_rerun(commit: str, tmp_path: Path) -> No
     assert released.new_runs() == ["7"]
 
 
-@pytest.mark.unmeasured
 def test_serve_resumes_killed_batch(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "killed_while_jobs_run", tmp_path)
     server, _ = serve(Workdir(released.path, released.sources()), "--workers=1")
@@ -373,7 +356,6 @@ def test_serve_resumes_killed_batch(commit: str, tmp_path: Path) -> None:
     assert stop(server).code == 0
 
 
-@pytest.mark.unmeasured
 def test_cancelled_jobs_can_be_rerun(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "cancelled", tmp_path)
     assert released.run().returncode == 1
@@ -383,7 +365,6 @@ def test_cancelled_jobs_can_be_rerun(commit: str, tmp_path: Path) -> None:
     assert len(released.inputs()) == 12
 
 
-@pytest.mark.unmeasured
 def test_moved_directory_resumes_with_accept_copy(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "finished", tmp_path)
     record = released.path / ".pyboinc/run.json"

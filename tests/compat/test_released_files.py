@@ -29,7 +29,6 @@ from pyboinc.codec.output_files import split
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.unmeasured,
     pytest.mark.parametrize("commit", WITH_FILES),
 ]
 

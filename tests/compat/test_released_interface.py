@@ -40,8 +40,6 @@ from pyboinc import config, errors, load_results
 from pyboinc.backends import Attempt, Counts, Failure, Job
 from pyboinc.jobs.jobdir import JobDirectory
 
-pytestmark = pytest.mark.unmeasured
-
 THIRD_PARTY_BACKEND = SUPPORT / "released/programs/backend"
 
 SETTINGS = {

@@ -16,7 +16,6 @@ from released_directory import Released
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.unmeasured,
     pytest.mark.parametrize("commit", WITH_GPUS),
 ]
 

@@ -123,7 +123,6 @@ def lab(commit: str, tmp_path: Path) -> Iterator[ReleasedLab]:
         yield ReleasedLab(site)
 
 
-@pytest.mark.unmeasured
 def test_unfinished_batch_finishes(lab: ReleasedLab) -> None:
     held = {task.sequence for task in lab.client.tasks.values()}
     for name, task in lab.client.tasks.items():
@@ -143,7 +142,6 @@ def test_unfinished_batch_finishes(lab: ReleasedLab) -> None:
     assert computer.done.total() == len(queued) > 0
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("commit", ["0b6a8a18"])
 def test_computer_leaves_the_batchs_project_after_reporting(lab: ReleasedLab) -> None:
     """In this release, a lab attached computers to a separate project for each batch."""
@@ -158,7 +156,6 @@ def test_computer_leaves_the_batchs_project_after_reporting(lab: ReleasedLab) ->
     assert len(list(lab.path.glob("lab/people/ada/*/new/*.out"))) >= 1 + held
 
 
-@pytest.mark.unmeasured
 def test_keys_keep_their_rights(lab: ReleasedLab) -> None:
     assert [lab.join(name) for name in ("ada", "bob", "withdrawn")] == [0, 0, 2]
     job = f"{lab.batch_url}api/jobs/0"
@@ -179,7 +176,6 @@ def output_with_table(task: Task) -> bytes:
     )
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("commit", WITH_FILES)
 def test_unfinished_batch_with_files_finishes(commit: str, tmp_path: Path) -> None:
     """Each job has a large file and two cores, and returns a file.
@@ -268,7 +264,6 @@ def served_with_one_result(
         workdir.wait_for_processes()
 
 
-@pytest.mark.unmeasured
 def test_served_project_routes_answer(tmp_path: Path) -> None:
     workdir = make_workdir(tmp_path / "job", 12)
     with served_with_one_result(workdir, 2, lambda task: square(task.sequence)) as (client, url):
@@ -278,7 +273,6 @@ def test_served_project_routes_answer(tmp_path: Path) -> None:
             assert changed_answers(recorded(commit, "routes.json")["served"], values) == [], commit
 
 
-@pytest.mark.unmeasured
 def test_served_project_routes_answer_about_files(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path / "job")
     shutil.copytree(SUPPORT / "released/programs/lab_files", workdir.path, dirs_exist_ok=True)
@@ -358,7 +352,6 @@ class RecordedMaster:
         return reply
 
 
-@pytest.mark.unmeasured
 def test_lab_speaks_protocol_1(tmp_path: Path) -> None:
     """The masters of all releases share one lab, as members who upgrade at different times do."""
     with lab_in(tmp_path) as site:

@@ -28,7 +28,7 @@ from released_data import WITH_FILES, WITH_LABS, install
 from served_masters import wait_briefly
 from starter import Process
 
-pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
+pytestmark = pytest.mark.slow
 
 SLAVE = """
 from pyboinc import pyboinc_get_input, pyboinc_return_output

@@ -840,7 +840,7 @@ def test_settings_build_fault_plan() -> None:
 def test_reading_settings_loads_nothing_slow(tmp_path: Path) -> None:
     """Every master reads its settings at startup, so slow imports would delay every run."""
     program = (
-        "import sys; before = set(sys.modules)  # of coverage, if it measures this\n"
+        "import sys; before = set(sys.modules)\n"
         "from pathlib import Path; from pyboinc.config import load\n"
         "load(Path('.'), argv=['--seed', '7', 'mine'], environ={'PYBOINC_QUIET': '1'})\n"
         "print(*set(sys.modules) - before)"

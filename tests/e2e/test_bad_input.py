@@ -86,7 +86,6 @@ def assert_finishes(workdir: Workdir, *flags: str, answer: int = 14) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_slave_syntax_error_is_reported_before_jobs_are_created(workdir: Workdir) -> None:
     slave = workdir / "app_slave.py"
     original = slave.read_text()
@@ -142,7 +141,6 @@ else:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "case",
     sweep_only_except(
@@ -177,7 +175,6 @@ def test_misbehaving_slave_fails_job_with_reason(tmp_path: Path, case: str) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_failed_job_reruns_after_slave_is_fixed(tmp_path: Path) -> None:
     bad = MISBEHAVING.replace("WHAT", "raise ValueError(number)")
     files = {"app_slave.py": bad, "app_master.py": logging_master(", max_errors=1")}
@@ -275,7 +272,6 @@ def test_missing_slave_leaves_no_state_behind(workdir: Workdir) -> None:
 # ---------------------------------------------------------------- the job directory
 
 
-@pytest.mark.unmeasured
 def test_second_master_in_directory_exits_immediately(tmp_path: Path) -> None:
     program = MASTER.format(calls=4).replace(
         "    global total\n", "    global total\n    open('first').read()\n", 1
@@ -311,7 +307,6 @@ DISK_ERRORS = [
 ]
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(("step", "subject", "error"), DISK_ERRORS)
 def test_disk_error_is_reported_and_run_resumes(
     workdir: Workdir, step: str, subject: str, error: str
@@ -328,7 +323,6 @@ def test_unwritable_directory_leaves_no_state_behind(workdir: Workdir) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("step", ["sync uploads", "write rows", "deliver"])
 def test_full_project_disk_is_reported_without_failing_jobs(workdir: Workdir, step: str) -> None:
     run = workdir.run(environ=crash(step, who="server", what="ENOSPC"))
@@ -360,7 +354,6 @@ def test_read_only_file_system_is_reported(workdir: Workdir) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_full_disk_stops_master_until_space_is_freed(tmp_path: Path) -> None:
     types = "from typing import Any, NamedTuple\n" + "".join(
         f"class {name}(NamedTuple):\n    {field}: Any\n"
@@ -395,7 +388,6 @@ program
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_file_in_place_of_directory_is_reported(workdir: Workdir) -> None:
     (workdir / "new").write_text("")
     assert_stops(workdir.run(), 2, f"{workdir / 'new'} is a file", "give it another name")
@@ -425,7 +417,6 @@ OUTCOME_DAMAGES: dict[str, Callable[[Path], object]] = {
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("case", sweep_only_except(OUTCOME_DAMAGES, "torn", "pipe"))
 def test_invalid_outcome_is_quarantined_and_job_reruns(workdir: Workdir, case: str) -> None:
     assert workdir.run(environ=crash("load", "*_1.out")).killed
@@ -485,7 +476,6 @@ def test_existing_file_with_outcome_name_is_harmless(workdir: Workdir) -> None:
     assert_finishes(workdir)
 
 
-@pytest.mark.unmeasured
 def test_deleted_outcome_is_recovered(workdir: Workdir) -> None:
     assert workdir.run(environ=crash("load", "*_1.out")).killed
     workdir.wait_for_processes()
@@ -560,7 +550,6 @@ DAMAGES: dict[str, tuple[Callable[[Workdir], object], str]] = {
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "case",
     sweep_only_except(
@@ -591,7 +580,6 @@ def contents(workdir: Workdir) -> dict[str, bytes]:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_corrupt_input_is_never_sent_to_slave(workdir: Workdir) -> None:
     assert workdir.run(environ=crash("make jobs")).killed
     workdir.wait_for_processes()
@@ -610,7 +598,6 @@ def test_corrupt_database_is_reported(half_done: Workdir) -> None:
     assert b"not a database" in database.read_bytes()
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("name", ["pyboinc_checkpoint", ".pyboinc/run.json"])
 def test_checkpoint_of_newer_version_is_rejected(half_done: Workdir, name: str) -> None:
     path = half_done / name
@@ -630,7 +617,6 @@ def test_checkpoint_of_newer_version_is_rejected(half_done: Workdir, name: str) 
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_changed_slave_on_resume_lists_files_and_options(half_done: Workdir) -> None:
     for name in ("app_slave.py", "app_types.py"):
         (half_done / name).write_text((half_done / name).read_text() + "\nMENDED = True\n")
@@ -643,7 +629,6 @@ def test_changed_slave_on_resume_lists_files_and_options(half_done: Workdir) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_other_master_in_directory_reuses_matching_results(half_done: Workdir) -> None:
     squares = (half_done / "app_master.py").read_text()
     (half_done / "other_master.py").write_text(squares.replace("range(4)", "range(5)"))
@@ -656,7 +641,6 @@ def test_other_master_in_directory_reuses_matching_results(half_done: Workdir) -
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_rejected_program_does_not_change_resume_command(workdir: Workdir) -> None:
     assert workdir.run(environ=crash("handle")).killed
     squares = (workdir / "app_master.py").read_text()
@@ -670,7 +654,6 @@ def test_rejected_program_does_not_change_resume_command(workdir: Workdir) -> No
     assert "to resume:    python app_master.py\n" in status
 
 
-@pytest.mark.unmeasured
 def test_accepted_changes_survive_kill(half_done: Workdir) -> None:
     slave = half_done / "app_slave.py"
     slave.write_text(slave.read_text().replace("number ** 2", "number ** 2 + 0"))
@@ -733,7 +716,6 @@ print("The answer is", total)
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_nondeterministic_replay_stops_master(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path / "job", {"app_master.py": REPLAYED})
     assert_finishes(workdir, answer=20)
@@ -757,7 +739,6 @@ CALLS = {
 }
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("case", CALLS)
 def test_invalid_call_argument_is_rejected(workdir: Workdir, case: str) -> None:
     value, code, expected_text = CALLS[case]
@@ -804,7 +785,6 @@ SETTINGS = {
 }
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("case", SETTINGS)
 def test_invalid_setting_exits_with_code_2(workdir: Workdir, case: str) -> None:
     flags, environ, expected_text = SETTINGS[case]
@@ -825,7 +805,6 @@ def test_invalid_project_directory_is_rejected(workdir: Workdir) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_fresh_with_invalid_project_keeps_results(half_done: Workdir) -> None:
     for flag, why in (
         ("--backend=boinc", "project"),
@@ -846,7 +825,6 @@ def test_simulated_backend_requires_simulate_command(workdir: Workdir) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_different_backend_on_resume_is_rejected(half_done: Workdir) -> None:
     run_json = half_done / ".pyboinc/run.json"
     text = run_json.read_text()
@@ -890,7 +868,6 @@ def measure_peak_memory(path: Path, calls: int) -> list[int]:
     counting = MASTER.format(calls=calls)
     measuring = counting.replace("    global total\n", "    measure(); global total\n")
     workdir = Workdir(path, {"app_master.py": MEMORY + measuring})
-    workdir.measured = False
     for number in (1, 20):
         assert workdir.run(environ=crash("handled", number=number)).killed
         workdir.wait_for_processes()
@@ -918,7 +895,6 @@ def test_first_interrupt_stops_gracefully(workdir: Workdir) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_second_interrupt_stops_immediately(workdir: Workdir) -> None:
     run = workdir.run(environ=crash("handle", what="interrupt twice"))
     assert run.code == 130, run
@@ -929,7 +905,6 @@ def test_second_interrupt_stops_immediately(workdir: Workdir) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_terminal_interrupt_does_not_affect_slaves(tmp_path: Path) -> None:
     """A terminal sends SIGINT to the whole process group."""
     slave = """

@@ -35,8 +35,6 @@ from pyboinc.master.resuming.uncalled import counts_of_called_jobs
 from pyboinc.shipping.analysis.path_expressions import paths_looked_for
 from pyboinc.shipping.analysis.path_patterns import may_refer_to
 
-pytestmark = pytest.mark.unmeasured
-
 LOGGING_SLAVE = (
     SLAVE
     + """
@@ -611,7 +609,7 @@ def test_fixing_slave_without_results_needs_no_confirmation(tmp_path: Path) -> N
     assert (answer, computed) == ("squares 0 1 4", [0, 1, 2])
     assert "app_slave.py changed: no job has succeeded yet, so all are tried again" in stderr
     slave.write_text(study.slave.replace("** 2", "** 3"))
-    assert "--use-old-calls" in study.run_and_collect()[2]
+    assert "--trust-old-results" in study.run_and_collect()[2]
 
 
 @pytest.mark.slow

@@ -7,21 +7,19 @@ sample of such pairs of kills, and ``make sweep`` tries all of them for a small 
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 
 import pytest
-from measuring import unmeasured
 from source import SUPPORT
-
-pytestmark = pytest.mark.unmeasured
 
 
 @pytest.mark.sweep
 def test_kill_during_recovery_loses_nothing(seed: int) -> None:
     run = subprocess.run(
         [sys.executable, "-m", "sweep.pairs", str(seed)],
-        env={**unmeasured(), "PYTHONPATH": str(SUPPORT)},
+        env={**os.environ, "PYTHONPATH": str(SUPPORT)},
         capture_output=True,
         text=True,
         check=False,

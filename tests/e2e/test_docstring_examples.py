@@ -15,7 +15,7 @@ import pytest
 from masters import Workdir
 from source import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
+pytestmark = pytest.mark.slow
 
 DEFINITIONS = """\
 import math, random, subprocess

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import signal
 import subprocess
@@ -9,10 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from measuring import unmeasured
 from source import ROOT
-
-pytestmark = pytest.mark.unmeasured
 
 EXAMPLES = ROOT / "examples"
 
@@ -67,8 +65,7 @@ def expected_output(example: Path) -> str:
 
 
 def run_python(example: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    # Coverage is off, because tracing the import of scikit-learn is very slow.
-    environment = {**unmeasured(), "PYTHONDONTWRITEBYTECODE": "1"}
+    environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1"}
     return subprocess.run(
         [sys.executable, *arguments],
         cwd=example,

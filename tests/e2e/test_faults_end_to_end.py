@@ -17,8 +17,6 @@ from masters import MASTER, Run, Workdir
 from pyboinc.config.faults import FaultKind, FaultPlan, format_faults, parse_faults
 from pyboinc.jobs.project import ClientState, Outcome, ValidateState
 
-pytestmark = pytest.mark.unmeasured
-
 JOBS = 8
 ANSWER = f"The answer is {sum(number**2 for number in range(JOBS))}\n"
 

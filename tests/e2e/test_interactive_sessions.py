@@ -16,7 +16,7 @@ from masters import HOOKS, Workdir
 from source import ROOT
 from variants import sweep_only
 
-pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
+pytestmark = pytest.mark.slow
 
 CELLS = """
 from pyboinc import pyboinc_call, pyboinc_master

@@ -14,8 +14,6 @@ import distributions
 import pytest
 from source import PACKAGE, ROOT, SIMULATOR, modules
 
-pytestmark = pytest.mark.unmeasured
-
 OPTIONAL = {"rattler", "h5py", "joblib", "pandas", "pytest"}
 """Packages that PyBOINC imports only for users who have installed them already."""
 

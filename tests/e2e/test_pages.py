@@ -46,8 +46,6 @@ from pyboinc.cli import init
 from pyboinc.cli.common.simulator_options import PROGRAM_FLAGS
 from pyboinc.config.table import BY_NAME
 
-pytestmark = pytest.mark.unmeasured
-
 _MARKER = re.compile(r"<!-- tested: (\d+) sessions? in (\w+) -->")
 
 

@@ -11,8 +11,6 @@ import pytest
 from masters import Run, Workdir, crash
 from source import ROOT
 
-pytestmark = pytest.mark.unmeasured
-
 POOLS = ROOT / "examples" / "pools"
 PROGRAMS = sorted(path.name for path in POOLS.glob("*.py"))
 EXPECTED = dict(
@@ -32,10 +30,7 @@ DIFF_BY_PROGRAM = dict(
 def workdir(tmp_path: Path) -> Workdir:
     """A copy of the examples."""
     shutil.copytree(POOLS, tmp_path, dirs_exist_ok=True)
-    copy = Workdir(tmp_path)
-    # Tracing the libraries' imports for coverage is very slow.
-    copy.measured = False
-    return copy
+    return Workdir(tmp_path)
 
 
 def _run(workdir: Workdir, *command: str, **environ: str) -> Run:

@@ -289,7 +289,6 @@ def test_all_kinds_of_functions_can_be_submitted(tmp_path: Path) -> None:
     run(make_workdir(tmp_path, FUNCTIONS + ANONYMOUS_CALLS))
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "script",
     [SETTINGS, pytest.param(FUNCTIONS, marks=pytest.mark.sweep)],
@@ -418,7 +417,6 @@ with Executor(1) as pool:
 """
 
 
-@pytest.mark.unmeasured
 def test_all_kinds_of_values_can_be_sent(tmp_path: Path) -> None:
     run(make_workdir(tmp_path, VALUES + WITH_A_TABLE))
 
@@ -494,7 +492,6 @@ expr "$1" '*' 10
 """
 
 
-@pytest.mark.unmeasured
 def test_calls_read_and_write_files_at_script_paths(tmp_path: Path) -> None:
     workdir = make_workdir(tmp_path, FILES)
     for folder in ("runs", "lib"):
@@ -578,7 +575,6 @@ assert len(open("results/began.txt").readlines()) == 1
 """
 
 
-@pytest.mark.unmeasured
 def test_calls_can_use_process_state_of_program(tmp_path: Path) -> None:
     ran = run(make_workdir(tmp_path, PROCESS))
     assert sorted(ran.stdout.splitlines()) == ["found 0", "found 1", "found 2"]
@@ -643,7 +639,6 @@ def rate():
 """
 
 
-@pytest.mark.unmeasured
 @pytest.mark.usefixtures("trusted_cache")
 def test_calls_see_and_depend_on_argv_and_environment(tmp_path: Path) -> None:
     workdir = make_workdir(tmp_path, ARGUMENTS, options=OPTIONS)
@@ -687,7 +682,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.unmeasured
 @pytest.mark.usefixtures("trusted_cache")
 def test_changes_between_runs_invalidate_cache(tmp_path: Path) -> None:
     workdir = make_workdir(tmp_path / "job", COUNTS)
@@ -736,7 +730,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.unmeasured
 def test_module_edited_during_run_is_recomputed_next_run(tmp_path: Path) -> None:
     workdir = make_workdir(tmp_path, EDITED, model="def energy(x): return x")
     assert run(workdir, "edit").stdout == "0 1 2\n0 1 2 3 4\n"
@@ -884,7 +877,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.unmeasured
 def test_shared_dataset_is_stored_once(tmp_path: Path) -> None:
     workdir = make_workdir(tmp_path, SHARED)
     run(workdir)
@@ -927,7 +919,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.unmeasured
 def test_killed_run_finishes_after_comment_is_added(tmp_path: Path) -> None:
     """The unfinished jobs belong to the killed run's program copy, which is gone."""
     workdir = make_workdir(tmp_path, UNFINISHED)
@@ -1034,7 +1025,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.unmeasured
 def test_calls_that_write_shared_memory_are_recomputed(tmp_path: Path) -> None:
     """Writes to shared memory are not part of a result, so they cannot be cached."""
     workdir = make_workdir(tmp_path / "job", WRITES_SHARED_MEMORY)
@@ -1131,7 +1121,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.unmeasured
 def test_settings_made_by_other_arguments_invalidate_cache(tmp_path: Path) -> None:
     """The script derives process-wide settings from its arguments, which differ between runs."""
     workdir = make_workdir(tmp_path, SETTINGS_FROM_ARGUMENTS)
@@ -1220,7 +1209,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.unmeasured
 def test_edit_of_dynamically_named_function_is_detected(tmp_path: Path) -> None:
     workdir = make_workdir(tmp_path, BY_NAME)
     (tmp_path / "models").mkdir()
@@ -1249,7 +1237,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.unmeasured
 def test_open_log_gets_lines_of_all_calls_in_each_run(tmp_path: Path) -> None:
     workdir = make_workdir(tmp_path, LOGGED)
     for _ in range(2):
@@ -1289,7 +1276,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.unmeasured
 @pytest.mark.usefixtures("trusted_cache")
 def test_files_opened_by_subprocesses_and_c_code_are_tracked(tmp_path: Path) -> None:
     workdir = make_workdir(
@@ -1345,7 +1331,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.unmeasured
 @pytest.mark.usefixtures("trusted_cache")
 def test_files_read_or_opened_by_program_are_tracked(tmp_path: Path) -> None:
     workdir = make_workdir(tmp_path, READS_BEFORE_CALLS)

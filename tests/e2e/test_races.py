@@ -34,8 +34,6 @@ from pyboinc.errors import DirectoryBusy, DirectoryDamaged, JobDirectoryError
 from pyboinc.jobs.jobdir import JobDirectory, locks
 from pyboinc.utils.filesystem import disk
 
-pytestmark = pytest.mark.unmeasured
-
 BUSY = re.compile(r"pyboinc: process (\d+|unknown) is running in .*\n")
 """The complete stderr of a master that finds the directory locked."""
 

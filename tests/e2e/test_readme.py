@@ -41,8 +41,6 @@ from variants import sweep_only_except
 
 from pyboinc.cli import init
 
-pytestmark = pytest.mark.unmeasured  # other tests cover the same lines; measure no coverage
-
 README = ROOT / "README.md"
 
 

@@ -28,8 +28,6 @@ from source import ROOT
 from starter import WITHOUT_FORKING
 from variants import sweep_only, sweep_only_except
 
-pytestmark = pytest.mark.unmeasured
-
 EVERY_STEP = os.environ.get("PYBOINC_TEST_EVERY_STEP", "") not in ("", "0")
 
 PROGRAM = """

@@ -7,24 +7,15 @@ master; BEHIND are those that hit one of the processes behind it, such as the se
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
-from measuring import unmeasured
 from sweep import Part
 from sweep.soak import BEHIND, ENDS, last_life, lives, soak
 
-pytestmark = pytest.mark.unmeasured
-
 
 @pytest.mark.slow
-def test_repeated_kills_leak_nothing(
-    tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # Remove the variables that turn on coverage measurement, which would slow the processes down.
-    for name in set(os.environ) - set(unmeasured()):
-        monkeypatch.delenv(name)
+def test_repeated_kills_leak_nothing(tmp_path: Path, seed: int) -> None:
     part = Part()
     result = soak(tmp_path, jobs=300, kills=8, seed=seed, part=part)
     assert part.counts["jobs"] == 300

@@ -11,8 +11,6 @@ import sys
 import pytest
 from master_programs import PROGRAMS
 
-pytestmark = pytest.mark.unmeasured
-
 
 @pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS)

@@ -227,7 +227,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("pool", ["ProcessPoolExecutor", "Pool", "Executor"])
 def test_callables_give_the_serial_result_in_a_pool(tmp_path: Path, pool: str) -> None:
     program = PROGRAM.format(pool=pool, returns_functions=True)
@@ -535,7 +534,6 @@ main()
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_later_function_has_the_current_objects_of_its_modules(tmp_path: Path) -> None:
     """A function must see ``units.SCALE`` as it is when the function is first submitted.
 

@@ -10,7 +10,7 @@ import pytest
 from masters import Workdir, finish
 from served_masters import serve, stop, wait_briefly
 
-pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
+pytestmark = pytest.mark.slow
 
 SCRIPT = """
 import os, signal, sys, time

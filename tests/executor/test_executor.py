@@ -284,14 +284,11 @@ class Script(Workdir):
 
     def run_script(self, *arguments: str, **environ: str) -> Run:
         """Run the script on the emulator, with these arguments and environment variables."""
-        # With "here", the script uses Python's pool, so there is no coverage to measure.
-        self.measured = "here" not in arguments
         command = [sys.executable, self.name, *arguments]
         return self.run(command=command, environ={**LOCAL_ENVIRONMENT, **environ})
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("runs", [1, pytest.param(2, marks=pytest.mark.sweep)])
 def test_output_matches_process_pool_executor(tmp_path: Path, runs: int) -> None:
     lines = [
@@ -334,7 +331,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("is_changed", [pytest.param(False, marks=pytest.mark.sweep), True])
 def test_killed_script_resumes_in_second_step(tmp_path: Path, is_changed: bool) -> None:
     """The *steps* are the script's two ``map`` calls.
@@ -398,7 +394,6 @@ class CountingScript(Script):
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.usefixtures("trusted_cache")
 def test_only_missing_results_are_computed(tmp_path: Path) -> None:
     script = CountingScript(tmp_path)
@@ -486,7 +481,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.usefixtures("trusted_cache")
 def test_class_edit_recomputes_only_dependent_calls(tmp_path: Path) -> None:
     """After each edit, one other call is also recomputed, as the spot check."""
@@ -559,7 +553,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_value_that_differs_in_each_run_is_reported(tmp_path: Path) -> None:
     script = Script(tmp_path, VALUES_THAT_DIFFER_IN_EACH_RUN)
     # No result can ever be reused, and without a message the user could not guess why.
@@ -678,7 +671,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_each_call_draws_its_own_numbers(tmp_path: Path) -> None:
     """Without a seed, the numbers differ between job directories, but not between runs."""
     script_a, script_b = (Script(tmp_path / name, DRAWS_WITH_NUMPY) for name in ("one", "other"))
@@ -694,7 +686,6 @@ def test_each_call_draws_its_own_numbers(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_equal_calls_are_computed_separately(tmp_path: Path) -> None:
     """Eight equal calls draw eight different numbers, and a second run gets the same eight."""
     script = Script(tmp_path, DRAWS)
@@ -883,7 +874,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_progress_counts_only_calls_of_current_pool(tmp_path: Path) -> None:
     """The progress line counts calls, not jobs, and omits those of earlier pools and runs."""
     script = Script(tmp_path / "job", SLOW_CALLS)
@@ -926,7 +916,6 @@ def test_calls_without_a_result_are_not_counted_as_done(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_a_crash_between_two_steps_loses_nothing(tmp_path: Path) -> None:
     """Kill the script at four named points inside PyBOINC in turn.  The last run must finish."""
     script = CountingScript(tmp_path)
@@ -1026,7 +1015,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_cancel_and_shutdown_match_process_pool_executor(tmp_path: Path) -> None:
     """``test_executor_stdlib.py`` runs Python's own tests of pools, but must skip some of them.
 
@@ -1048,7 +1036,6 @@ def test_cancel_and_shutdown_match_process_pool_executor(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_quick_calls_are_grouped_into_few_jobs(tmp_path: Path) -> None:
     text = "from pyboinc import Executor\nprint(sum(Executor(2).map(abs, range(3_000))))"
     script = Script(tmp_path, text)
@@ -1118,7 +1105,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.usefixtures("trusted_cache")
 def test_calls_overflowing_output_move_to_more_jobs(tmp_path: Path) -> None:
     """A job ends early when its output is full.  Later runs must not repeat any of the calls."""
@@ -1180,7 +1166,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_calls_see_variables_and_arguments_as_submitted(tmp_path: Path) -> None:
     """A new pool sees the current globals, and a call's changes to an argument affect no other
     call."""
@@ -1204,7 +1189,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.usefixtures("trusted_cache")
 def test_file_named_by_argument_is_tracked(tmp_path: Path) -> None:
     script = Script(tmp_path, READS_A_NAMED_FILE)
@@ -1259,7 +1243,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_directory_named_by_argument_is_tracked(tmp_path: Path) -> None:
     """Changed, new and removed input files are detected, and deleted outputs are restored."""
     script = Script(tmp_path / "job", FOLDERS)
@@ -1357,7 +1340,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_unread_files_do_not_invalidate_cache(tmp_path: Path) -> None:
     """Files that only the script itself reads or writes do not cause recomputation.
 

@@ -48,7 +48,6 @@ def workdir_with(path: Path, *steps: str) -> Workdir:
     return Workdir(path / "job", {"tens.py": SLAVE, "both.py": text})
 
 
-@pytest.mark.unmeasured
 def test_pool_and_master_each_get_their_own_results(tmp_path: Path) -> None:
     pool = "pool = Executor()", "print(pool.submit(square, 3).result())"
     workdir = workdir_with(
@@ -74,7 +73,6 @@ def point(x):
 """
 
 
-@pytest.mark.unmeasured
 def test_pool_can_stay_open_across_a_phase(tmp_path: Path) -> None:
     """The two equal calls around the phase are computed separately, and each is cached.
 
@@ -110,7 +108,6 @@ def test_pool_between_phases_keeps_their_results_separate(tmp_path: Path) -> Non
         assert f"another phase of this program: {made_before} calls were made before" in run.stderr
 
 
-@pytest.mark.unmeasured
 def test_later_phase_with_changing_inputs_needs_no_confirmation(tmp_path: Path) -> None:
     """The inputs are times, so none matches an earlier result.
 
@@ -124,7 +121,6 @@ def test_later_phase_with_changing_inputs_needs_no_confirmation(tmp_path: Path) 
         assert run.code == 0 and float(first) < float(last), run
 
 
-@pytest.mark.unmeasured
 def test_pool_killed_before_first_job_keeps_other_programs_calls(tmp_path: Path) -> None:
     """The master's input is the time, so it prints the same only if its recorded call is kept."""
     workdir = workdir_with(tmp_path, "with_a_master(time.time())")

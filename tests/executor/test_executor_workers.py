@@ -78,7 +78,6 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["Fork", "Spawn", "ForkServer"])
-@pytest.mark.unmeasured
 def test_worker_serves_all_functions_until_shutdown(tmp_path: Path, name: str) -> None:
     workdir = workdir_with(tmp_path, SHARED_BY_FUNCTIONS)
     assert printed_lines(workdir, name.lower()) == [f"{name}Process-1", "5 5 5 3", "1 exited"]
@@ -169,7 +168,6 @@ with ProcessPoolExecutor(1, max_output="100kB") as pool:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_results_and_output_of_any_size_are_delivered_and_reused(tmp_path: Path) -> None:
     workdir = workdir_with(tmp_path, LARGE)
     assert printed_lines(workdir) == ["x" * 2_000_000, "4000000"]
@@ -185,7 +183,6 @@ with ProcessPoolExecutor(1) as pool:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_arguments_may_exceed_the_limit_on_inputs(tmp_path: Path) -> None:
     assert printed_lines(workdir_with(tmp_path, LARGE_ARGUMENTS)) == [f"{70 << 20} {5 << 20}"]
 
@@ -243,7 +240,7 @@ with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), lambda: None) 
 @pytest.mark.slow
 def test_worker_that_cannot_start_fails_the_future(tmp_path: Path) -> None:
     (line,) = printed_lines(workdir_with(tmp_path, CANNOT_START))
-    assert "pickle" in line
+    assert "pickle" in line or "when serializing" in line  # Python 3.14 adds that note
 
 
 EXCEPTION_IN_BLOCK = """
@@ -300,7 +297,6 @@ with ProcessPoolExecutor(1) as pool:
 """
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("method", ["terminate_workers", "kill_workers"])
 def test_ending_workers_breaks_only_their_pool(tmp_path: Path, method: str) -> None:
     os.mkfifo(tmp_path / "gate")
@@ -386,7 +382,6 @@ print(*sorted(queue.get(timeout=30) for _ in range(4)))
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("name", ["ProcessPoolExecutor", "Executor"])
 def test_calls_can_use_the_programs_queue(tmp_path: Path, name: str) -> None:
     assert printed_lines(workdir_with(tmp_path, QUEUE), name) == ["0 1 2 3"]
@@ -403,7 +398,6 @@ print(*sorted(open("rows.txt").read().split()))
 
 
 @pytest.mark.linux  # only forked workers inherit open files
-@pytest.mark.unmeasured
 def test_rows_in_an_inherited_file_are_there_after_each_run(tmp_path: Path) -> None:
     workdir = workdir_with(tmp_path, OPEN_FILE)
     assert [printed_lines(workdir), printed_lines(workdir)] == [["a b c"], ["a b c"]]
@@ -424,7 +418,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -485,7 +478,6 @@ with getattr(pyboinc, sys.argv[1])(2) as pool:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("arguments", ["ProcessPoolExecutor map", "Pool imap"])
 def test_killed_program_resumes_with_its_results_and_files(tmp_path: Path, arguments: str) -> None:
     gate = tmp_path / "gate"

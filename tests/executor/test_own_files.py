@@ -885,7 +885,6 @@ def test_denied_syscall_falls_back_to_real_directory(program: Program) -> None:
     assert number > 5, "with so few calls nothing can have been mounted"
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("folder", ["/", "gone"])
 def test_root_and_missing_directory_get_no_private_view(tmp_path: Path, folder: str) -> None:
 

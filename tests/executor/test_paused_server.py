@@ -49,7 +49,6 @@ def test_later_pools_use_the_first_server_which_ends_with_the_program(tmp_path: 
     assert not Path(f"/proc/{servers[0]}").exists()
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "between",
     ["wait_for_exit(server)", "os.kill(server, signal.SIGKILL); wait_for_exit(server)"],
@@ -74,7 +73,6 @@ if len(sys.argv) == 1:
     assert not (run(tmp_path, body) / "results").exists()
 
 
-@pytest.mark.unmeasured
 def test_only_one_server_is_kept_for_many_directories(tmp_path: Path) -> None:
     run(tmp_path, "for name in 'abc':\n    assert len(compute(directory=name)) == 1")
 

@@ -267,7 +267,6 @@ with Pool(2) as pool:
     assert not re.search("[1-9] failed", stderr)
 
 
-@pytest.mark.unmeasured
 @pytest.mark.smoke
 def test_imap_reuses_the_results_of_an_earlier_map(tmp_path: Path) -> None:
     body = "with Pool(2) as pool:\n    print(*getattr(pool, sys.argv[1])(square, range(4)))"

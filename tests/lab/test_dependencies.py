@@ -28,7 +28,6 @@ def dependencies_above_their_minimum() -> list[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_lab_runs_a_batch_with_the_installed_dependencies(tmp_path: Path) -> None:
     # Check that the lowest versions are really installed: another package may require newer ones.
     if os.environ.get("PYBOINC_TEST_LOWEST_VERSIONS"):

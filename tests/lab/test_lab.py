@@ -84,7 +84,6 @@ def assert_finished(workdir: Workdir, run: Run, answer: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_several_users_share_the_same_hosts(tmp_path: Path) -> None:
     """The lab is behind a reverse proxy that adds a path prefix."""
     proxy = Proxy("/science")
@@ -157,7 +156,6 @@ def test_lab_works_behind_proxy_with_path_prefix(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_hosts_keep_working_while_master_is_offline(shared_lab: LabSite, tmp_path: Path) -> None:
     """Also checks that a copy of the job directory is refused while the first master runs."""
     lab = shared_lab
@@ -183,7 +181,6 @@ def test_hosts_keep_working_while_master_is_offline(shared_lab: LabSite, tmp_pat
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_killed_lab_resumes_without_duplicate_jobs(lab: LabSite, tmp_path: Path) -> None:
     """While the lab is down, its standby process answers clients and stalls their transfers."""
     ann = lab.invite("ann")
@@ -228,7 +225,6 @@ def test_upload_for_an_unknown_batch_ends_unless_that_may_return(lab: LabSite) -
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_stopped_lab_keeps_its_computers_in_contact(lab: LabSite) -> None:
     """A client that got no answer would stay away for five minutes or more."""
     computer = OfficeComputer(lab.address, lab.password, 1)
@@ -337,7 +333,6 @@ def test_jobs_lost_by_host_are_recomputed(shared_lab: LabSite, tmp_path: Path) -
     assert_finished(workdir, finish(master), "The answer is 1\n")
 
 
-@pytest.mark.unmeasured
 def test_users_see_only_their_own_results(lab: LabSite, tmp_path: Path) -> None:
     ann = lab.invite("ann")
     bob = lab.invite("bob")

@@ -113,7 +113,6 @@ def test_commands_that_only_look_end_while_the_lab_is_away(lab: LabSite, tmp_pat
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_running_master_resends_a_deleted_batch(lab: LabSite, tmp_path: Path) -> None:
     workdir = make_program(tmp_path / "job", 8)
     master = start_master(workdir, lab.invite("ann"))

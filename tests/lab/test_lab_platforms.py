@@ -55,7 +55,6 @@ def check_downloads(lab: LabSite, job: Path, version: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_each_platform_gets_its_version(tmp_path: Path) -> None:
     """The Python for Windows is missing at first.  The lab says so, and builds it once it can."""
     archive = pythons.mirror(tmp_path / "mirror", runs=False) / pythons.name_of(WINDOWS)

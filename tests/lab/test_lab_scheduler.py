@@ -80,7 +80,6 @@ def test_one_reply_has_jobs_of_several_people(
         assert sorted(os.listdir(batch.directory.new)) == ["1_0.out", "1_1.out"]
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("has_night", [False, True])
 def test_people_get_equal_processor_time(bench: LabBench, has_night: bool) -> None:
     """Ann's jobs take six times as long as Bob's.

@@ -220,7 +220,6 @@ _VALUES = st.recursive(_KEYS | st.tuples(_ARRAYS, _ARRAYS), _nested_values, max_
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @settings(max_examples=300)
 @given(_VALUES, st.sampled_from([b"\x80\x04", b"\x80\x05"]))
 def test_lab_and_emulator_reach_the_same_verdict(values: tuple[Any, Any], header: bytes) -> None:

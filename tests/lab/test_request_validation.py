@@ -354,7 +354,8 @@ def owners_data(lab: Server) -> object:
     files = {
         path: path.read_bytes()
         for path in (lab.path / "lab/people/owner").rglob("*")
-        if path.is_file() and ".sqlite" not in path.name
+        # The lab itself keeps writing to these.
+        if path.is_file() and ".sqlite" not in path.name and path.name != "lock"
     }
     _, text = lab.send("GET", f"{lab.values['project']}api/jobs", None, lab.bearer("owner"))
     jobs = [(job["input"], job["output"], job["attempts"]) for job in json.loads(text)["jobs"]]
@@ -379,7 +380,6 @@ def check_log(path: Path) -> None:
     assert "\nforged" not in text  # mutated requests contain this, to try to add a line to the log
 
 
-@pytest.mark.unmeasured
 def test_generated_requests_of_a_member_change_only_their_own_batch(lab: Server, seed: int) -> None:
     directory = lab.path / "lab"
     token = lab.values["token"]
@@ -414,7 +414,6 @@ def test_generated_requests_of_a_member_change_only_their_own_batch(lab: Server,
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("start", "batches", "log"),
     [(lab_server, "lab/people/owner", "lab/log"), (served_project, "job", "job/.pyboinc/log")],

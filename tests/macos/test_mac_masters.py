@@ -51,7 +51,6 @@ sum(range(10**15))  # holds the GIL
 
 
 @pytest.mark.parametrize("victims", ["master", "keeper", "master server keeper"])
-@pytest.mark.unmeasured
 def test_busy_slave_ends_with_the_processes_above_it(tmp_path: Path, victims: str) -> None:
     """Only a surviving keeper or fork server can find a subprocess in another session."""
     gate = tmp_path / "gate"
@@ -117,7 +116,6 @@ def test_validate_that_ends_its_process_fails_only_that_job(tmp_path: Path) -> N
     workdir.wait_for_processes()
 
 
-@pytest.mark.unmeasured
 def test_simulated_slave_cannot_change_the_users_files(tmp_path: Path) -> None:
     original = tmp_path.resolve() / "job/data.txt"
     slave = f"open({str(original)!r}, 'w').close()\n"
@@ -134,9 +132,9 @@ def test_doctor_says_what_a_mac_cannot_do(tmp_path: Path) -> None:
     assert "no private files" in run.stdout
 
 
-@pytest.mark.unmeasured
-def test_tests_of_a_new_program_pass(tmp_path: Path) -> None:
-    workdir = MacWorkdir(tmp_path)
+def test_tests_of_a_new_program_pass(on_disk: Path) -> None:
+    workdir = MacWorkdir(on_disk / "job")
     assert workdir.python("-m", "pyboinc", "init", "mine").code == 0
-    run = workdir.python("-m", "pytest", "-q", "-p", "no:cacheprovider", "mine")
+    options = "-q", "-p", "no:cacheprovider", f"--basetemp={on_disk / 'temp'}"
+    run = workdir.python("-m", "pytest", *options, "mine")
     assert "3 passed" in run.stdout, run

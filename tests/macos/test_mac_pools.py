@@ -327,7 +327,6 @@ if __name__ == "__main__":
 FILES = {"fit.py": NEEDS, "bias.txt": "5", "one.txt": "1", "two.txt": "2"}
 
 
-@pytest.mark.unmeasured
 def test_trial_finds_what_a_served_pool_needs(tmp_path: Path) -> None:
     workdir = MacWorkdir(tmp_path, FILES)
     install_keys(workdir / ".pyboinc/local")

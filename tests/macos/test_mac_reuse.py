@@ -79,7 +79,6 @@ def test_native_calls_resume_only_in_an_unchanged_folder(tmp_path: Path, reader:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_python_and_numpy_calls_are_cached_as_on_linux(tmp_path: Path) -> None:
     script = POOL.format(reader=READERS["python"])
     workdir = MacWorkdir(tmp_path, {"fit.py": script, "data.txt": "old", "notes.txt": ""})

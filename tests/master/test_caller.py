@@ -57,8 +57,6 @@ def test_job_directory_is_program_directory(tmp_path: Path, launch: str) -> None
         tmp_path / "study", {"app_master.py": MASTER_WITH_MAIN_GUARD, "test_study.py": USER_TEST}
     )
     elsewhere = Workdir(tmp_path)
-    # Turn coverage measurement off, because it would clash with the profiler or debugger.
-    elsewhere.measured = False
     for name in ("app_types.py", "app_slave.py", "app_master.py"):
         (elsewhere / name).unlink()
 
@@ -113,7 +111,6 @@ COMMANDS_WITHOUT_FILE = {
 }
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("launch", sweep_only_except(COMMANDS_WITHOUT_FILE, "in a command line"))
 def test_program_without_file_supports_phases(tmp_path: Path, launch: str) -> None:
     workdir = Workdir(tmp_path, {"app_master.py": TWO_PHASE_MASTER})
@@ -159,7 +156,6 @@ exec(compile(open(sys.argv[0]).read(), sys.argv[0], "exec"), names)
 """
 
 
-@pytest.mark.unmeasured
 def test_custom_profiler_is_not_taken_for_program(tmp_path: Path) -> None:
     """The job directory is that of the script which the profiler runs, not the profiler's.
 

@@ -140,7 +140,6 @@ print(len(open("results.csv").readlines()))
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("program", "lines"),
     [
@@ -218,7 +217,6 @@ print(json.loads(Path("sum.json").read_text())["sum"])
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_double_counted_sum_in_file_is_reported(tmp_path: Path) -> None:
     workdir = make_workdir(tmp_path, UPDATES_JSON_FILES)
     (workdir / "settings.json").write_text("{}")
@@ -251,7 +249,6 @@ print(*database.execute("select total from sums").fetchone())
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("change", "first", "total"),
     [
@@ -312,7 +309,6 @@ def test_duplicate_database_results_are_detected_from_rows(
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_sent_files_are_reported_once_across_phases(tmp_path: Path) -> None:
     phases = "for _ in range(3):\n    pyboinc_master(make_calls, print, lambda failure: None)\n"
     workdir = make_workdir(tmp_path, phases)
@@ -324,7 +320,6 @@ def test_sent_files_are_reported_once_across_phases(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_slave_called_only_by_handler_can_use_own_classes(tmp_path: Path) -> None:
     workdir = make_workdir(
         tmp_path,

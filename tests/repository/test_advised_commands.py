@@ -69,7 +69,6 @@ def find_faults(message: str) -> Iterator[str]:
                 )
 
 
-@pytest.mark.unmeasured
 def test_commands_in_messages_can_be_parsed() -> None:
     paths = [
         *(ROOT / "pyboinc").rglob("*.py"),
@@ -89,7 +88,6 @@ def test_faulty_command_is_found(message: str) -> None:
     assert list(find_faults(message)) != []
 
 
-@pytest.mark.unmeasured
 def test_messages_name_only_pages_that_an_installed_user_has() -> None:
     paths = [*(ROOT / "pyboinc").rglob("*.py"), *(ROOT / "simulator").rglob("*.py")]
     paths = [path for path in paths if "docs" in path.read_text()]
@@ -101,7 +99,6 @@ def test_messages_name_only_pages_that_an_installed_user_has() -> None:
         assert CliRunner().invoke(docs_command, [section]).stdout.startswith("##"), section
 
 
-@pytest.mark.unmeasured
 def test_troubleshooting_page_quotes_real_messages() -> None:
     _, _, table = (ROOT / "docs/troubleshooting.md").read_text().partition("## Messages")
     first_cells = " ".join(re.findall(r"^\| (`.*?`) \|", table, re.MULTILINE))
@@ -122,7 +119,6 @@ def settings_advised_in(message: str) -> Iterator[tuple[str, object]]:
         yield name, ast.literal_eval(value) if value else None
 
 
-@pytest.mark.unmeasured
 def test_pools_advise_only_settings_that_any_script_accepts() -> None:
     """A script's own parser may reject a flag, but not a keyword of its pool or a variable."""
     paths = [

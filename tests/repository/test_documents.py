@@ -18,7 +18,6 @@ PLACES = (".", "docs", "docs/internals", "examples/*", "benchmarks", "ops", "tes
 DOCUMENTS = sorted(document for place in PLACES for document in ROOT.glob(f"{place}/*.md"))
 
 
-@pytest.mark.unmeasured
 def test_every_module_has_a_docstring() -> None:
     assert [module.name for module in modules() if not has_summary_line(module)] == []
 

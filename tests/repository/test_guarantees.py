@@ -64,7 +64,6 @@ def has_test(name: str) -> bool:
     )
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "guarantee",
     [guarantee for page in PAGES for guarantee in load_guarantees(page)],

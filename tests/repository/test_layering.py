@@ -91,9 +91,6 @@ CORE = [
 ]
 
 
-pytestmark = pytest.mark.unmeasured
-
-
 def own_imports(module: Module) -> Iterator[tuple[str, int]]:
     """Yield the name and line of each PyBOINC import in *module*, except ``pyboinc`` itself."""
     for imported in module.all_imports:

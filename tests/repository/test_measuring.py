@@ -1,19 +1,17 @@
-"""Checks the suite's own coverage tracer, ``measuring``, against coverage.py."""
+"""Checks the suite's own collector of coverage, ``measuring``, against coverage.py's."""
 
-from __future__ import annotations
-
+import json
 import os
 import subprocess
 import sys
-from collections.abc import Mapping
-from pathlib import Path
 
-import coverage
-import measuring
 import pytest
+from source import SUPPORT
+
+pytestmark = pytest.mark.python(3, 14)
 
 PROGRAM = """
-import os, sys, threading
+import os, threading
 from pyboinc import codec, faults
 
 def work(value):
@@ -26,71 +24,65 @@ def work(value):
 
 child = os.fork()
 if not child:
-    print(faults.parse_faults("late=0.25"), flush=True)
+    faults.parse_faults("late=0.25")
     os._exit(0)
 os.waitpid(child, 0)
-# After the fork: a thread may outlive its join, and Python 3.12 warns of a fork beside one.
+# After the fork: a thread may outlive its join, and Python warns of a fork beside one.
 for value in ([1, "two", {3: (4.0, None)}], {5}):
     thread = threading.Thread(target=work, args=[value])
     thread.start()
     thread.join()
-try:
-    faults.parse_faults("late=much")
-except Exception as error:
-    print(type(error))
-sys.exit(3)
 """
-"""A program that uses threads, a fork, caught exceptions, ``os._exit`` and ``sys.exit``."""
 
-CONFIGURATION = f"""
+PARENT = """
+import subprocess, sys
+from pathlib import Path
+import coverage
+receiver = coverage.Coverage.current()
+receiver.stop()  # the import of PyBOINC is not the child's
+import measuring
+
+sources = (path for path in measuring.PACKAGE.rglob("*.py") if "templates" not in path.parts)
+events = measuring.EventMap(Path.cwd(), sources)
+receiver.start()
+killed = "\\nos.kill(os.getpid(), 9)"
+program = events.startup_line + Path("program.py").read_text() + killed
+assert subprocess.run([sys.executable, "-S", "-c", program]).returncode == -9
+events.replay(receiver)
+"""
+
+CONFIGURATION = """
 [run]
 branch = true
 source_pkgs = pyboinc
-source_dirs = {measuring.INSTALLED}
 parallel = true
 patch = _exit
+
+[report]
+include = */pyboinc/codec/*, */pyboinc/faults.py
 """
 
 
-def run(path: Path, environ: Mapping[str, str]) -> None:
-    """Run PROGRAM with the variables in *environ* in place of our own coverage variables."""
-    clean = {name: value for name, value in os.environ.items() if "COVERAGE" not in name}
-    command = [sys.executable, "-c", PROGRAM]
-    done = subprocess.run(command, cwd=path, env={**clean, **environ}, check=False)
-    assert done.returncode == 3
+def report(directory, script):
+    """Run *script* under coverage.py.  Return the lines and the branches that have run."""
+    # Without site, a run of the tests that is itself measured does not install its collector.
+    coverage = [sys.executable, "-S", "-m", "coverage"]
+    environ = {**os.environ, "PYTHONPATH": os.pathsep.join([str(SUPPORT), *sys.path])}
+    for arguments in (["run", script], ["combine"], ["json"]):
+        subprocess.run([*coverage, *arguments], cwd=directory, env=environ, check=True)
+    files = json.loads((directory / "coverage.json").read_text())["files"].items()
+    return (
+        {(name, line) for name, file in files for line in file["executed_lines"]},
+        {(name, *branch) for name, file in files for branch in file["executed_branches"]},
+    )
 
 
-@pytest.mark.slow
-def test_measured_branches_match_coverage_py(tmp_path: Path) -> None:
-    (tmp_path / "coveragerc").write_text(CONFIGURATION)
-    data_environ = {"COVERAGE_FILE": str(tmp_path / "data")}
-    run(tmp_path, {"COVERAGE_PROCESS_START": str(tmp_path / "coveragerc"), **data_environ})
-    expected: dict[str, set[tuple[int, int]]] = {}
-    for path in tmp_path.glob("data.*"):
-        data = coverage.CoverageData(str(path))
-        data.read()
-        for name in data.measured_files():
-            expected.setdefault(name, set()).update(data.arcs(name) or ())
-    data_directory = tmp_path / "found"
-    data_directory.mkdir()
-    measuring.install()
-    run(tmp_path, measuring.environment(data_directory))
-    actual = measuring.branches(data_directory)
-    assert len(actual) > 10
-    assert actual == {name: branches for name, branches in expected.items() if branches}
-
-
-@pytest.mark.slow
-def test_a_process_that_outlives_the_tests_is_quiet(
-    tmp_path: Path, capfd: pytest.CaptureFixture[str]
-) -> None:
-    """Such a process finds that the directory for its coverage data has been removed."""
-    measuring.install()
-    run(tmp_path, measuring.environment(tmp_path / "gone"))
-    assert capfd.readouterr().err == ""
-
-
-@pytest.mark.unmeasured
-def test_a_marked_test_is_not_measured() -> None:
-    assert sys.gettrace() is None
-    assert not measuring.is_on()
+def test_killed_subprocess_has_the_coverage_that_coverage_py_measures(tmp_path):
+    (tmp_path / ".coveragerc").write_text(CONFIGURATION)
+    (tmp_path / "program.py").write_text(PROGRAM)
+    (tmp_path / "parent.py").write_text(PARENT)
+    expected_lines, expected_branches = report(tmp_path, "program.py")
+    lines, branches = report(tmp_path, "parent.py")
+    assert len(expected_branches) > 50
+    assert lines == expected_lines
+    assert branches == expected_branches

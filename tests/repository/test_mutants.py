@@ -41,7 +41,6 @@ made = outer(1)
 """
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("before", "after"),
     [

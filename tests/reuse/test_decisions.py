@@ -25,8 +25,6 @@ from source import ROOT
 
 from pyboinc.reuse.decisions import CALL_CASES, PROGRAM_CASES, SLAVE_CASES, CallFacts, Decision
 
-pytestmark = pytest.mark.unmeasured
-
 PAGE = ROOT / "docs/internals/protocol.md"
 _TABLES_PATTERN = re.compile(r"(?s)(<!-- the cases begin -->\n).*(<!-- the cases end -->)")
 

@@ -120,7 +120,6 @@ FILE_CASES = {
 """For each case: the expression for the master's inputs, the set-up steps, and the change."""
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "case",
     sweep_only_except(
@@ -154,7 +153,6 @@ ENVIRONMENT_READS = {
 }
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("way", sweep_only_except(ENVIRONMENT_READS, "one", "in a path"))
 def test_changed_environment_variable_is_detected(tmp_path: Path, way: str) -> None:
     """Variables that merely differ between terminals must not count as a change."""
@@ -195,7 +193,6 @@ print(word)
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_password_is_not_stored_in_readable_records(tmp_path: Path) -> None:
     slave = SQUARE.replace("pyboinc_get_input() ** 2", "pyboinc_get_input()[0]")
     workdir = Workdir(tmp_path / "job", {"app_master.py": READS_A_PASSWORD, "app_slave.py": slave})
@@ -221,7 +218,6 @@ RANDOM_INPUTS = {
 """For each case: a top-level statement of the master, and the expression for its input."""
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("case", sweep_only_except(RANDOM_INPUTS, "at the top", "clock"))
 def test_nondeterministic_inputs_are_kept_on_resume(tmp_path: Path, case: str) -> None:
     top, number = RANDOM_INPUTS[case]
@@ -277,7 +273,6 @@ def install(site: Path, version: str, factor: int) -> None:
     file_writer(f"swinging_things-{version}.dist-info/RECORD", record)(site)
 
 
-@pytest.mark.unmeasured
 def test_upgraded_master_package_is_detected(tmp_path: Path) -> None:
     """Only ``make_calls`` imports the package.  Reinstalling the same version is not a change."""
     site = tmp_path / "site-packages"
@@ -294,7 +289,6 @@ def test_upgraded_master_package_is_detected(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_upgraded_slave_package_counts_as_slave_change(tmp_path: Path) -> None:
     site = tmp_path / "site-packages"
     slave = "from pendulum import FACTOR" + SQUARE.replace("** 2", "* FACTOR")
@@ -382,7 +376,6 @@ print(*table.execute("select sum(square) from squares").fetchone())
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_removed_results_database_resubmits_calls(tmp_path: Path) -> None:
     """The program skips the numbers in its database, and creates an empty one if it is missing."""
     workdir = Workdir(tmp_path, {"app_master.py": SKIPS_ROWS, "app_slave.py": SQUARE})

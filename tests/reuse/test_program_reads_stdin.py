@@ -15,7 +15,7 @@ from masters import PROGRAM as COMMAND
 from masters import Workdir
 from variants import sweep_only
 
-pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
+pytestmark = pytest.mark.slow
 
 PROGRAM = """
 import os, sys

@@ -95,7 +95,6 @@ def assert_reports_change(workdir: Workdir, change: str) -> None:
     assert f"were computed: {change}. " in run.stderr
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("slave", "slave_input"),
     [
@@ -126,7 +125,6 @@ def test_accepted_change_is_remembered_but_next_one_prompts(data: Path) -> None:
     assert_keeps_results(workdir)
 
 
-@pytest.mark.unmeasured
 def test_retargeted_symlink_is_a_change(data: Path) -> None:
     data.symlink_to(data.rename(data.with_name("first")))
     workdir = run_first_time(data, READS_IN_FOLDER, "folder")
@@ -136,7 +134,6 @@ def test_retargeted_symlink_is_a_change(data: Path) -> None:
     assert_reports_change(workdir, f"{data} changed")
 
 
-@pytest.mark.unmeasured
 def test_files_are_compared_in_moved_job_directory(data: Path) -> None:
     (data.parent.parent / "job").mkdir()
     data.rename(data.parent.parent / "job" / "data")
@@ -147,7 +144,6 @@ def test_files_are_compared_in_moved_job_directory(data: Path) -> None:
     assert_reports_change(workdir, "data changed")
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "slave",
     [
@@ -161,7 +157,6 @@ def test_files_written_by_slaves_are_not_changes(data: Path, slave: str) -> None
     assert_keeps_results(run_first_time(data, slave))
 
 
-@pytest.mark.unmeasured
 def test_database_is_tracked_until_possible_writer_is_killed(data: Path) -> None:
     """A slave that is killed with a database open may have written it, so changes are excused."""
     data.write_text("")
@@ -182,7 +177,6 @@ def test_database_is_tracked_until_possible_writer_is_killed(data: Path) -> None
     assert_keeps_results(workdir)
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "program",
     [
@@ -211,7 +205,6 @@ def test_only_digests_are_stored_and_privately(data: Path) -> None:
     assert folder.stat().st_mode & 0o077 == 0
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "slave",
     [
@@ -249,7 +242,6 @@ if not os.path.exists(f"{given}/by_solver_{number}"):
 """
 
 
-@pytest.mark.unmeasured
 def test_program_that_changes_what_its_slaves_list_is_unchanged(data: Path) -> None:
     shared = data.parents[1] / "tmp"
     notes = data.parents[1] / "notes"
@@ -275,7 +267,6 @@ def test_observed_writes_of_a_killed_run_are_not_changes(data: Path) -> None:
     assert_keeps_results(run_first_time(data, slave, "folder", at_last_result=handler))
 
 
-@pytest.mark.unmeasured
 def test_killed_run_resumes_with_a_warning_about_a_file_of_unknown_origin(data: Path) -> None:
     handler = "os.system(f'touch {data}.sum'); print(*sorted(seen), flush=True); os._exit(0)"
     workdir = run_first_time(data, "os.listdir(given)", "folder", at_last_result=handler)
@@ -284,7 +275,6 @@ def test_killed_run_resumes_with_a_warning_about_a_file_of_unknown_origin(data: 
     assert f"where a slave looked, {data}.sum is new. The last run was killed" in resumed.stderr
 
 
-@pytest.mark.unmeasured
 def test_every_path_in_a_long_list_is_tracked(data: Path) -> None:
     workdir = run_first_time(data, "", "[f'{data}{n}' for n in range(1500)] + [data]")
     data.write_text("5")

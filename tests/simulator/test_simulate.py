@@ -161,7 +161,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_program_reads_data_from_working_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -372,7 +371,6 @@ def test_master_killed_by_own_faults_is_restarted(workdir: Workdir) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_the_same_seed_gives_the_same_trace(workdir: Workdir, tmp_path: Path) -> None:
     traces = []
     for name in ("one", "two"):
@@ -401,7 +399,6 @@ def test_design_document_program_can_be_simulated(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_repeat_command_keeps_the_programs_arguments(workdir: Workdir) -> None:
     write_master(
         workdir, before="import sys\n", handler="    total = 2 * total + len(sys.argv[2])\n"
@@ -430,7 +427,6 @@ def test_duration_beside_the_answer_is_not_blamed(workdir: Workdir) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_failed_job_is_not_blamed_on_order(workdir: Workdir) -> None:
     text = MASTER.format(calls=6).replace("handle_result)", "handle_result, lambda failure: None)")
     (workdir / "app_master.py").write_text(text)
@@ -519,7 +515,6 @@ pyboinc_master(make_calls, handle_result, handle_error)
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_a_slave_that_raises_fails_as_on_the_emulator(workdir: Workdir) -> None:
     (workdir / "app_slave.py").write_text(FAILS_FOR_INPUT_4)
     text = MASTER.format(calls=6).replace(

@@ -77,7 +77,6 @@ class SlaveUnderClient:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("work", ["in threads", "in a process of its own"])
 def test_quit_exits_0_without_finishing(client: Client, work: str) -> None:
     slave = SlaveUnderClient(client, BUSY_LOOPS[work])
@@ -88,7 +87,6 @@ def test_quit_exits_0_without_finishing(client: Client, work: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_task_resumes_from_state_at_quit(client: Client) -> None:
     """The last checkpoint is written at quit, although the volunteer allows only one per hour."""
     client.tell(checkpoint_period=3600, wu_cpu_time=50)
@@ -127,7 +125,6 @@ thread.join()
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_task_exceeding_memory_limit_is_stopped(client: Client) -> None:
     """The task enforces this limit itself, because a BOINC client does not."""
     client.tell(rsc_memory_bound=2e8)
@@ -138,7 +135,6 @@ def test_task_exceeding_memory_limit_is_stopped(client: Client) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_a_suspended_task_does_not_compute(client: Client) -> None:
     process, _ = SlaveUnderClient(client, BUSY_LOOPS["in threads"]).start()
     client.send("<suspend/>")
@@ -245,7 +241,6 @@ def test_client_of_another_user_counts_as_alive(
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_cpu_time_is_reported_automatically(client: Client) -> None:
     client.tell(wu_cpu_time=50)
     process, _ = SlaveUnderClient(client, BUSY_LOOPS["in C, with Python's lock"]).start()

@@ -123,7 +123,6 @@ ALWAYS_TESTED = ("in a try", "before it defines", "after its arguments")
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("master", "isolation"),
     [

@@ -63,7 +63,6 @@ def numbers_of_calls(generator: Any, count: int = 1000) -> list[float]:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("kind", FACTORIES)
 def test_calls_draw_independent_numbers(kind: str) -> None:
     numbers, other_seed_numbers = (numbers_of_calls(FACTORIES[kind](seed)) for seed in (1, 2))

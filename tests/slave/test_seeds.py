@@ -32,7 +32,6 @@ VARYING_SEEDS = [
 ]
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "draw", [*CONSTANT_SEEDS, "np.random.seed(1) or np.random.rand", *VARYING_SEEDS]
 )

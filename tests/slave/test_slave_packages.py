@@ -103,7 +103,6 @@ def write(path: Path, text: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("isolation", ["fork", "spawn"])
 def test_slave_finds_installed_packages(python: Path, tmp_path: Path, isolation: str) -> None:
     files = {"app_types": TYPES, "app_slave": SLAVE, "app_master": MASTER, "helper": "name = 1\n"}

@@ -104,7 +104,6 @@ if __name__ == "__main__":
         assert computer.output() == [9]
 
 
-@pytest.mark.unmeasured
 def test_each_start_method_works_under_a_client(tmp_path: Path) -> None:
     """The test lays out a slot as a BOINC client does, and runs the app version's script in it."""
     slot = tmp_path / "slots/0"

@@ -22,7 +22,6 @@ from starter import Process
 BOINC = [
     pytest.mark.skipif(shutil.which("boinc") is None, reason="needs boinc-client (apt)"),
     pytest.mark.xdist_group("boinc"),
-    pytest.mark.unmeasured,
 ]
 """Marks for tests with real clients.  They run one at a time, so as not to compete for the CPU."""
 

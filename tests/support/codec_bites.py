@@ -7,20 +7,19 @@ loads each pickle in a throwaway process, and reports the effects that it observ
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
 
 from codec_techniques import TECHNIQUES
-from measuring import unmeasured
 from source import SUPPORT
 
 
 def bites(names: Sequence[str]) -> dict[str, list[str]]:
     """Load the techniques *names* with `pickle`; return the observed effects, by technique."""
-    # Coverage measurement is switched off, because some techniques would write its data files.
-    environment = {**unmeasured(), "PYTHONPATH": str(SUPPORT)}
+    environment = {**os.environ, "PYTHONPATH": str(SUPPORT)}
     with tempfile.TemporaryDirectory() as workdir:
         command = [sys.executable, str(SUPPORT / "codec_sacrifice.py"), *names]
         completed = subprocess.run(

@@ -6,16 +6,13 @@ import os
 import select
 import time
 import zipfile
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-import pytest
 from other_processes import ends_within
 
 from pyboinc import codec, system
-from pyboinc.worker import processes
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.worker import EndedInstance, Worker
 
@@ -28,23 +25,6 @@ ISOLATION = "fork" if system.CAN_FORK else "spawn"
 NOTHING = codec.Registry({})
 
 HEAD = "from pyboinc import pyboinc_get_input, pyboinc_return_output\n"
-
-
-@contextmanager
-def measured() -> Iterator[None]:
-    """Let coverage, if it runs, measure keepers, fork servers and slaves, too.
-
-    For this they need some variables that slaves else never see.
-    """
-    variables = [name for name in os.environ if name.startswith("COVERAGE_")]
-    with pytest.MonkeyPatch.context() as patch:
-        if variables:
-            clean = processes.slave_environment
-            kept = {name: os.environ[name] for name in variables}
-            patch.setattr(
-                processes, "slave_environment", lambda directory: {**clean(directory), **kept}
-            )
-        yield
 
 
 def pack(archive: Path, files: Mapping[str, str]) -> Path:
@@ -63,14 +43,12 @@ class Computer:
         directory: Path,
         isolation: Any = ISOLATION,
         preload: Iterable[str] = (),
-        measure: bool = True,
     ) -> None:
         self.directory = directory
         self.isolation = isolation
         self.preload = list(preload)
         self.runs = 0
-        with measured() if measure else nullcontext():
-            self.worker = Worker(isolation, self.preload)
+        self.worker = Worker(isolation, self.preload)
         self.ended: dict[str, EndedInstance] = {}
 
     @property

@@ -14,7 +14,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from measuring import unmeasured
 from source import ROOT
 
 NOT_SOURCES = shutil.ignore_patterns(
@@ -70,7 +69,5 @@ def pip(*arguments: str) -> None:
 
 
 def _run(*command: str, cwd: Path) -> None:
-    completed = subprocess.run(
-        command, cwd=cwd, env=unmeasured(), capture_output=True, text=True, check=False
-    )
+    completed = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
     assert completed.returncode == 0, f"{' '.join(command)}\n{completed.stdout}{completed.stderr}"

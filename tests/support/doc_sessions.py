@@ -10,8 +10,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-from measuring import unmeasured
-
 VARIES = [
     (r"seed(=|:? )\d+", "seed N"),
     (r"\bresume: \d+ of", "resume: N of"),
@@ -73,7 +71,7 @@ def environment_with_tools(workdir: Path, python: str = sys.executable) -> dict[
         (tools / name).write_text(f'#!/bin/sh\nexec "{python}"{command} "$@"\n')
         (tools / name).chmod(0o755)
     path = f"{tools}{os.pathsep}{os.environ['PATH']}"
-    return {**unmeasured(), "PATH": path}
+    return {**os.environ, "PATH": path}
 
 
 def run_session(session: str, directory: Path, environment: dict[str, str]) -> str:

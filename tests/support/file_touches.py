@@ -144,7 +144,7 @@ _WAYS_BY_USE: dict[Use, dict[str, Callable[[Path], object]]] = {
         ),
     },
     Use.REMOVES: {
-        "remove": os.remove,
+        "unlink": Path.unlink,
         "dir_fd": lambda file: in_directory(file, lambda fd: os.remove(file.name, dir_fd=fd)),
         "a tree above": lambda file: shutil.rmtree(file.parents[1]),
     },

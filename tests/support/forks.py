@@ -138,7 +138,7 @@ def _open_standard_stream(old: Any, number: int, name: str, mode: str) -> Any:
 def _reset_interpreter(command: Sequence[str], import_directory: str) -> None:
     """Redo Python's start-up for *command*, with *import_directory* first in ``sys.path``.
 
-    Coverage is reset and the crash hook is imported before that directory is added.
+    The crash hook is imported before that directory is added.
     """
     from pyboinc.reuse.program_reads import PROGRAM_READS
     from pyboinc.utils.filesystem import disk
@@ -152,9 +152,6 @@ def _reset_interpreter(command: Sequence[str], import_directory: str) -> None:
     # Make tempfile read TMPDIR again.
     tempfile.tempdir = None
     sys.excepthook = sys.__excepthook__
-    measured = sys.modules.get("measured")
-    if measured is not None:
-        measured.measured.reset()
     disk.before_step = disk._ignore_step
     # Otherwise each master would track every file that the warm process has read.
     PROGRAM_READS.forget()
@@ -178,8 +175,9 @@ def program(command: Sequence[str]) -> Callable[[], object]:
         sys.modules.pop(command[2], None)
         return lambda: runpy._run_module_as_main(command[2])  # type: ignore[attr-defined]
     path = os.path.join(os.getcwd(), command[1])
-    main.__dict__.update(__file__=path, __cached__=None, __annotations__={})
-    main.__dict__.update(__builtins__=builtins)
+    main.__dict__.update(__file__=path, __cached__=None, __builtins__=builtins)
+    if sys.version_info < (3, 14):
+        main.__annotations__ = {}
     main.__loader__ = SourceFileLoader("__main__", path)
 
     def run() -> None:

@@ -122,8 +122,6 @@ class Workdir:
         self.path = path
         self.sighted: dict[str, str] = {}
         """The SHA-256 of each outcome that :meth:`check_at_rest` has seen, by its name."""
-        self.measured = True
-        """Whether processes started here take part in coverage measurement, when that is on."""
         self.timeout = TIMEOUT
         """Seconds after which :meth:`run` fails."""
         path.mkdir(parents=True, exist_ok=True)
@@ -152,13 +150,8 @@ class Workdir:
     ) -> starter.Process:
         """Start the program, or another command, in a process group of its own."""
         path = os.pathsep.join(filter(None, [str(HOOKS), os.environ.get("PYTHONPATH")]))
-        inherited = {
-            name: value
-            for name, value in os.environ.items()
-            if self.measured or not name.startswith("COVERAGE_")
-        }
         environment = {
-            **inherited,
+            **os.environ,
             "PYTHONPATH": path,
             "PYTHONDONTWRITEBYTECODE": "1",
             # Many tests run on a copy of a prepared directory.  Tests of copy detection override

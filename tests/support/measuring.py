@@ -1,129 +1,127 @@
-"""Measuring every process that the tests start: what coverage's patch "subprocess" does, quickly.
+"""Branch coverage of every process that the tests start, on Python 3.14 or newer.
 
-``coverage run -m pytest`` is all that is needed.  ``tests/conftest.py`` calls :func:`begin`,
-from which on each new Python imports ``measured.py`` at its start, and :func:`end`, which
-gives what all of them saw to the coverage that runs here.  tests/repository/test_measuring.py holds
-it against coverage's own way, branch by branch.
+``coverage run pytest`` is all that is needed.  ``tests/conftest.py`` then enters
+:func:`subprocesses`, and coverage.py resolves, stores and reports the branches as usual.
+
+Only the collecting is ours.  coverage.py would import itself and parse the measured sources in each
+of some ten thousand short processes; ``benchmarks/coverage_cost.py`` compares the two.  Here all
+processes share one map with a slot for each event that ``sys.monitoring`` can report, which
+``measured.py`` fills in.  At the end, the marked events are replayed to coverage.py.
 """
 
 from __future__ import annotations
 
+import array
 import marshal
-import os
 import shutil
 import sys
 import sysconfig
 import tempfile
-import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from types import CodeType
 
 import coverage
+import measured
 import pyboinc_simulator
 
 import pyboinc
 
-HOOK = """\
-import os, sys; tests = "pip" not in sys.orig_argv and os.environ.get("COVERAGE_MEASURED"); \
-tests and (sys.path.insert(0, tests), __import__("measured"), sys.path.remove(tests))
-"""
-"""What Python executes at its start if it lies beside the installed packages: one line.
-
-Not for pip, which runs nothing of ours, and would take twice as long.
-"""
-
-INSTALLED = Path(pyboinc.__file__).parent
-"""The package that is tested."""
+PACKAGE = Path(pyboinc.__file__).parent
 SIMULATOR = Path(pyboinc_simulator.__file__).parent
 
-_BITS = 28
-"""How long a line's number is in what the tracer packs; above two of them are their signs."""
+
+class EventMap:
+    """The files in *directory* with which processes mark what they run of *sources*."""
+
+    def __init__(self, directory: Path, sources: Iterable[Path]) -> None:
+        self._directory = directory
+        self._regions: list[tuple[CodeType, int, int]] = []
+        files = {}
+        size = 0
+        for path in sources:
+            bases = {}
+            module = compile(path.read_bytes(), str(path), "exec", dont_inherit=True)
+            for code in _with_nested(module):
+                count = _count_positions(code)
+                bases[measured.key_of(code)] = size
+                self._regions.append((code, size, count))
+                size = measured.slot_of(size, count, 0)
+            files[str(path)] = marshal.dumps(bases)
+        (directory / "index").write_bytes(marshal.dumps((str(PACKAGE), files)))
+        (directory / "marks").write_bytes(array.array("H", [0]) * size)
+
+    @property
+    def startup_line(self) -> str:
+        """The line of Python that starts measuring.  It is valid in a ``.pth`` file."""
+        return (
+            f"import sys; sys.path.insert(0, {str(Path(__file__).parent)!r}); "
+            f"__import__('measured').start({str(self._directory)!r}); "
+            "del sys.path[0], sys.modules['measured']\n"
+        )
+
+    def replay(self, receiver: coverage.Coverage) -> None:
+        """Report the marked events to *receiver*, which is measuring this process."""
+        events = sys.monitoring.events
+        on_start = _callback(events.PY_START)
+        on_return = _callback(events.PY_RETURN)
+        on_branch = _callback(events.BRANCH_LEFT)
+        marks = array.array("H", (self._directory / "marks").read_bytes())
+        lines: dict[str, set[tuple[int, int]]] = {}
+        for code, base, count in self._regions:
+            # coverage.py takes the package from the globals of the callback's caller.
+            exec("on_start(code, 0)", {"__name__": "pyboinc", "on_start": on_start, "code": code})
+            for index, mark in enumerate(marks[base : measured.slot_of(base, count, 0)]):
+                if not mark:
+                    continue
+                position, kind = divmod(index, len(measured.KINDS))
+                if kind == measured.LINE:
+                    # Its callback would take consecutive lines for a branch that was taken.
+                    lines.setdefault(code.co_filename, set()).add((mark, mark))
+                elif kind == measured.RETURN:
+                    on_return(code, 2 * position, None)
+                else:
+                    on_branch(code, 2 * position, mark)
+        receiver.get_data().add_arcs(lines)
 
 
-def environment(found: Path) -> dict[str, str]:
-    """Return the variables with which a process is measured and leaves what ran in *found*."""
-    return {
-        "COVERAGE_MEASURED": str(Path(__file__).parent),
-        "COVERAGE_TRACER": str(Path(coverage.__file__).parent),
-        "COVERAGE_FOUND": str(found),
-        "COVERAGE_SOURCE": os.path.join(os.path.realpath(INSTALLED), ""),
-        "COVERAGE_SIMULATOR": os.path.join(os.path.realpath(SIMULATOR), ""),
-    }
+def _with_nested(code: CodeType) -> Iterator[CodeType]:
+    if code.co_name != "__annotate__":  # coverage.py ignores annotations too
+        yield code
+        for constant in code.co_consts:
+            if isinstance(constant, CodeType):
+                yield from _with_nested(constant)
 
 
-def is_on() -> bool:
-    """Whether this process is measured: the one that coverage runs, or a worker of its tests."""
-    return "COVERAGE_FOUND" in os.environ
+def _count_positions(code: CodeType) -> int:
+    last_line = max(line or 0 for _, _, line in code.co_lines())
+    return max(len(code.co_code) // 2, last_line - code.co_firstlineno + 1)
 
 
-def unmeasured() -> dict[str, str]:
-    """Return the environment without what has a process measured: it takes half of the time.
-
-    For what runs the same lines over and over that other tests reach as well.
-    """
-    return {name: text for name, text in os.environ.items() if not name.startswith("COVERAGE_")}
+def _callback(event: int):
+    """Return coverage.py's callback, which ``sys.monitoring`` shows only when it is replaced."""
+    callback = sys.monitoring.register_callback(sys.monitoring.COVERAGE_ID, event, None)
+    sys.monitoring.register_callback(sys.monitoring.COVERAGE_ID, event, callback)
+    return callback
 
 
 @contextmanager
-def paused() -> Iterator[None]:
-    """Measure neither this process nor what it starts."""
-    tracer = sys.gettrace()
-    of_threads = threading.gettrace()
-    variables = {name: os.environ.pop(name) for name in set(os.environ) - set(unmeasured())}
-    sys.settrace(None)
-    threading.settrace(None)  # type: ignore[arg-type]
+def subprocesses() -> Iterator[None]:
+    """Measure each Python that starts in this environment, if coverage.py measures this one."""
+    receiver = coverage.Coverage.current()
+    if receiver is None or sys.version_info < (3, 14):
+        yield
+        return
+    # A job with a host's view of the files sees /var/tmp too.
+    directory = Path(tempfile.mkdtemp(prefix="measured-", dir="/var/tmp"))
+    sources = [path for package in (PACKAGE, SIMULATOR) for path in package.rglob("*.py")]
+    events = EventMap(directory, (path for path in sources if "templates" not in path.parts))
+    hook = Path(sysconfig.get_path("purelib"), "a0_measured.pth")
+    hook.write_text(events.startup_line)
     try:
         yield
+        events.replay(receiver)
     finally:
-        os.environ.update(variables)
-        threading.settrace(of_threads)  # type: ignore[arg-type]
-        sys.settrace(tracer)
-
-
-def install() -> None:
-    """Let Python, as it is installed here, import ``measured`` where the environment says so."""
-    path = Path(sysconfig.get_path("purelib"), "a0_measured.pth")
-    if not path.exists() or path.read_text() != HOOK:
-        part = path.with_suffix(f".{os.getpid()}")
-        part.write_text(HOOK)
-        part.rename(path)  # at once: another process may start just now
-
-
-def begin() -> Path | None:
-    """Have every process from here on measured, if coverage measures this one."""
-    if coverage.Coverage.current() is None:
-        return None
-    install()
-    # A job with a host's view of the files must see it too.
-    parent = "/var/tmp" if os.access("/var/tmp", os.W_OK) else None
-    found = Path(tempfile.mkdtemp(prefix="measured-", dir=parent))
-    os.environ.update(environment(found))
-    return found
-
-
-def end(found: Path) -> None:
-    """Give what the processes saw to the coverage that measures this one."""
-    here = coverage.Coverage.current()
-    assert here is not None
-    here.get_data().add_arcs(branches(found))
-    shutil.rmtree(found)
-
-
-def branches(found: Path) -> dict[str, set[tuple[int, int]]]:
-    """Return the branches that ran in any process: by file, from which line to which."""
-    packed: dict[str, set[int]] = {}
-    for path in found.glob("*.ran"):
-        for name, numbers in marshal.loads(path.read_bytes()).items():
-            packed.setdefault(name, set()).update(numbers)
-    return {name: set(map(_unpacked, numbers)) for name, numbers in packed.items()}
-
-
-def _unpacked(number: int) -> tuple[int, int]:
-    mask = (1 << _BITS) - 1
-    first = number & mask
-    second = number >> _BITS & mask
-    return (
-        -first if number >> 2 * _BITS & 1 else first,
-        -second if number >> 2 * _BITS & 2 else second,
-    )
+        hook.unlink()
+        shutil.rmtree(directory)

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import io
 import os
+import re
+import subprocess
 import sys
 import sysconfig
 import tarfile
@@ -105,6 +107,10 @@ def this_python() -> Iterator[tuple[str, bytes]]:
     if shared.suffix != ".a" and shared.is_file():
         yield f"lib/{shared.name}", shared.read_bytes()
     library = Path(sysconfig.get_path("stdlib"))
+    # A Python from conda brings its own libffi, zlib and so on.
+    needed = subprocess.check_output(["ldd", *library.glob("lib-dynload/*.so")], text=True)
+    for name in sorted(set(re.findall(rf"=> ({re.escape(sys.base_prefix)}/\S+)", needed))):
+        yield f"lib/{Path(name).name}", Path(name).read_bytes()
     # Skip what app versions omit anyway, such as the 45 MB in config-* for embedding Python.
     unwanted = {*OMITTED_FROM_STDLIB, "tests", "site-packages", "__pycache__"}
     for folder, folders, names in os.walk(library):

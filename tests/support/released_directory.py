@@ -12,7 +12,6 @@ from pathlib import Path
 from subprocess import CompletedProcess
 
 from cli_apps import python, run_process
-from measuring import unmeasured
 from released_data import unpack
 
 from pyboinc.executor.call_reads import Dependency, reads_in, state_of
@@ -74,9 +73,7 @@ class Released:
     def run_pool(self, *flags: str) -> CompletedProcess[str]:
         """Run ``measure.py`` in a new interpreter; test modules would count as an edit."""
         command = [sys.executable, "measure.py", "--workers=1", *flags]
-        return subprocess.run(
-            command, cwd=self.path, env=unmeasured(), capture_output=True, text=True, check=False
-        )
+        return subprocess.run(command, cwd=self.path, capture_output=True, text=True, check=False)
 
     def sources(self) -> dict[str, str]:
         """Return the text of each of the program's modules."""

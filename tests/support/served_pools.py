@@ -7,10 +7,8 @@ import sys
 
 from masters import Run, Workdir
 from served_masters import install_keys
-from starter import MEASURES_SLAVES
 
 SERVED = {"PYBOINC_BACKEND": "local", "PYBOINC_SERVE": "127.0.0.1:0", "PYBOINC_WORKERS": "1"}
-SERVED[MEASURES_SLAVES] = "yes"  # much of a pool's code runs only on hosts
 
 
 def run(workdir: Workdir, *command: str, code: int | None = 0, **environ: str) -> Run:

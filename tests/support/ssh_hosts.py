@@ -19,7 +19,7 @@ from served_site import free_port
 _SSHD = "/usr/sbin/sshd"
 
 SSH_HOST = [
-    *(mark for mark in BARE_HOST if mark.name != "unmeasured"),
+    *BARE_HOST,
     pytest.mark.skipif(not os.path.exists(_SSHD), reason="needs openssh-server (apt)"),
 ]
 """Marks for tests with such a host.  No others reach their lines, so they are measured."""

@@ -12,6 +12,7 @@ Each pytest process starts its server on first use.  ``forking.py`` implements t
 
 from __future__ import annotations
 
+import functools
 import marshal
 import os
 import re
@@ -38,19 +39,13 @@ OWN = re.compile(
     r"(PYBOINC_(?!TEST_(TRACER|CLOCK))|PYTEST_|KMP_"
     r"|(TMPDIR|PHASES|TIMELINE|FIRST|COUNT|OTHER|RATE|SCALE"
     r"|NOTES|ONLY_HERE|UP_TO|SETTLED|SIGNS|SIZE_.|DB_PASSWORD|WINDOWID|TERM_PROGRAM"
-    r"|XDG_CONFIG_HOME|UV_PYTHON_INSTALL_MIRROR|COVERAGE_SLAVES)$)"
+    r"|XDG_CONFIG_HOME|UV_PYTHON_INSTALL_MIRROR)$)"
 )
 """Matches the variables that do not affect Python's start-up, and so may differ in a fork.
 
 joblib and scikit-learn set the KMP_ variables on import.  The names that are listed in full are
 used by programs in tests.
 """
-
-MEASURED = "COVERAGE_"
-"""The prefix of the variables that turn on coverage measurement (see measuring.py)."""
-
-MEASURES_SLAVES = "COVERAGE_SLAVES"
-"""If a process with this variable is measured, so are its slaves (see crash_hook/)."""
 
 WITHOUT_FORKING = {"PYTHON_WHOLE": "1"}
 """Add this to an environment to disable forking, so each process is a fresh interpreter."""
@@ -143,15 +138,11 @@ ENVIRONMENT = dict(os.environ)
 
 
 class Starter:
-    """Starts a forking server and sends it requests.  *measured* holds coverage's variables."""
+    """Starts a forking server and sends it requests."""
 
-    def __init__(self, measured: Mapping[str, str]) -> None:
+    def __init__(self) -> None:
         path = os.pathsep.join(filter(None, [str(forks.HOOKS), ENVIRONMENT.get("PYTHONPATH")]))
-        self._base_environ = {
-            **{name: text for name, text in ENVIRONMENT.items() if not name.startswith(MEASURED)},
-            **measured,
-        }
-        self.environ = {**self._base_environ, "PYTHONPATH": path, "PYTHONDONTWRITEBYTECODE": "1"}
+        self.environ = {**ENVIRONMENT, "PYTHONPATH": path, "PYTHONDONTWRITEBYTECODE": "1"}
         self._owner = os.getpid()
         # The server may cache bytecode.  Each fork follows the variable in its own environment.
         server_environ = {**self.environ, "PYTHONDONTWRITEBYTECODE": ""}
@@ -168,7 +159,7 @@ class Starter:
                 return False
         names = environ.keys() | self.environ.keys()
         unchanged = {name for name in names if environ.get(name) == self.environ.get(name)}
-        unchanged |= {name for name in names if environ.get(name) == self._base_environ.get(name)}
+        unchanged |= {name for name in names if environ.get(name) == ENVIRONMENT.get(name)}
         return all(OWN.match(name) for name in names - unchanged)
 
     def start(
@@ -187,28 +178,16 @@ class Starter:
         self._server.close(self._owner == os.getpid())
 
 
-_starters: dict[tuple[bool, bool], Starter] = {}
-"""The servers, by whether they measure masters and slaves: a fork cannot switch that on or off."""
-
-
-def _starter(environ: Mapping[str, str]) -> Starter:
-    """Return the server for processes with this environment."""
-    # Ignore variables that only this test sets: the server would keep them for later tests.
-    shared = environ.items() & os.environ.items()
-    measured = {name: text for name, text in shared if name.startswith(MEASURED)}
-    if measured and MEASURES_SLAVES in environ:
-        measured[MEASURES_SLAVES] = environ[MEASURES_SLAVES]
-    key = bool(measured), MEASURES_SLAVES in measured
-    if key not in _starters:
-        _starters[key] = Starter(measured)
-    return _starters[key]
+@functools.cache
+def _starter() -> Starter:
+    return Starter()
 
 
 def start(
     command: Sequence[str], workdir: Path, environ: Mapping[str, str], stdin: str = ""
 ) -> Process:
     """Start *command* in *workdir*, in a new process group, with the text *stdin* as input."""
-    starter = _starter(environ) if system.CAN_FORK else None
+    starter = _starter() if system.CAN_FORK else None
     path = os.fspath(workdir)
     reader = _open_as_stdin(stdin)
     try:
@@ -243,7 +222,7 @@ def fork_servers(patch: pytest.MonkeyPatch) -> None:
         command = [sys.executable, *arguments]
         environ = processes.environment()
         message = marshal.dumps((command, os.getcwd(), environ))
-        return forking.Fork(_starter(environ).address, message, [options["stdin"], 1, 2])
+        return forking.Fork(_starter().address, message, [options["stdin"], 1, 2])
 
     if system.CAN_FORK:
         patch.setattr(processes, "start_python", start_process)
@@ -275,9 +254,10 @@ def run(
 
 
 def close() -> None:
-    """Stop all servers, so that their coverage data is complete."""
-    while _starters:
-        _starters.popitem()[1].close()
+    """Stop the server, if it has been started."""
+    if _starter.cache_info().currsize:
+        _starter().close()
+        _starter.cache_clear()
 
 
 # ---------------------------------------------------------------- the server

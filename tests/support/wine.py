@@ -26,7 +26,6 @@ from clients import Client
 from computers import TIMEOUT
 from cryptography.hazmat.primitives.asymmetric import rsa
 from distributions import once
-from measuring import unmeasured
 
 from pyboinc import codec
 from pyboinc.shipping import app_versions as versions
@@ -58,7 +57,7 @@ def runtime(workdir: Path) -> Iterator[tuple[str, bytes]]:
     yield "python.exe", program.read_bytes()
     command = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", PANDA3D]
     command += ["--only-binary=:all:", "--platform", "win_amd64", "--dest", str(workdir)]
-    subprocess.run(command, check=True, env=unmeasured())
+    subprocess.run(command, check=True)
     (wheel,) = workdir.glob("panda3d-*.whl")
     with zipfile.ZipFile(wheel) as members:
         for path in members.namelist():
@@ -98,7 +97,7 @@ class Wine:
     def environment(self) -> dict[str, str]:
         """The environment in which ``wine`` uses this prefix, without display or debug output."""
         system = {"WINEPREFIX": str(self.workdir / "system"), "WINEDLLOVERRIDES": "mscoree,mshtml="}
-        return {**unmeasured(), **system, "WINEDEBUG": "-all", "DISPLAY": ""}
+        return {**os.environ, **system, "WINEDEBUG": "-all", "DISPLAY": ""}
 
     @property
     def python(self) -> str:

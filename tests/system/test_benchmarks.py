@@ -6,6 +6,7 @@ targets as "met" or "MISSED".
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -15,10 +16,7 @@ from pathlib import Path
 import pytest
 import pythons
 from boinc_project import mariadb
-from measuring import unmeasured
 from source import ROOT
-
-pytestmark = pytest.mark.unmeasured
 
 BENCHMARKS = ROOT / "benchmarks"
 
@@ -27,8 +25,8 @@ def run(*arguments: str) -> str:
     """Return what a benchmark prints."""
     program, *others = arguments
     command = [sys.executable, str(BENCHMARKS / program), *others]
-    # Turn coverage measurement off, and let the benchmark share this test run's database server.
-    environ = {**unmeasured(), mariadb.RUN: str(mariadb.run_of_tests())}
+    # Let the benchmark share this test run's database server.
+    environ = {**os.environ, mariadb.RUN: str(mariadb.run_of_tests())}
     done = subprocess.run(
         command, capture_output=True, text=True, timeout=300, check=False, env=environ
     )

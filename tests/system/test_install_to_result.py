@@ -10,11 +10,8 @@ import distributions
 import pytest
 import pythons
 from boinc_lab import BOINC
-from measuring import unmeasured
 
 from pyboinc.shipping import app_versions as versions
-
-pytestmark = pytest.mark.unmeasured  # not measured by coverage, to save time
 
 WAVES = {
     "app_types.py": """
@@ -65,7 +62,7 @@ class Scientist:
     def __init__(self, home: Path, programs: Path) -> None:
         self.home = home
         path = f"{programs}{os.pathsep}{os.environ['PATH']}"
-        self.environment = {**unmeasured(), "HOME": str(home), "PATH": path}
+        self.environment = {**os.environ, "HOME": str(home), "PATH": path}
 
     def run_command(self, line: str) -> str:
         """Run the shell command *line* in the home directory; assert success, return stdout."""

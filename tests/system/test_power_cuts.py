@@ -17,13 +17,10 @@ import sys
 from pathlib import Path
 
 import pytest
-from measuring import unmeasured
 from source import SUPPORT
 from sweep.power_cut import Recording, Tree, states
 from sweep.recorder import Place
 from sweep.trace import CALLS, NotUnderstood, Trace, record
-
-pytestmark = pytest.mark.unmeasured
 
 
 def contents(tree: Tree) -> dict[str, bytes | None]:
@@ -167,7 +164,7 @@ def test_program_recovers_from_any_power_cut_state(seed: int) -> None:
     assert shutil.which("strace"), "install strace, as CI does"
     run = subprocess.run(
         [sys.executable, "-m", "sweep.disk_states", str(seed)],
-        env={**unmeasured(), "PYTHONPATH": str(SUPPORT)},
+        env={**os.environ, "PYTHONPATH": str(SUPPORT)},
         capture_output=True,
         text=True,
         check=False,

@@ -12,8 +12,6 @@ import pytest
 from project_directory import make_project, put_program, snapshot_tree
 from source import ROOT
 
-pytestmark = pytest.mark.unmeasured
-
 PHP = shutil.which("php")
 SCRIPT = ROOT / "ops" / "py_boinc.php"
 ECHO_ARGUMENTS = '#!/bin/sh\nprintf "%s|" "$@"\ncat\nexit 42\n'

@@ -55,7 +55,6 @@ def put_scripts(released: Path, project: Path) -> None:
         (project / "bin" / script.name).write_text(text)
 
 
-@pytest.mark.unmeasured
 def test_setup_upgrades_and_removes_released_project(
     commit: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -89,7 +88,6 @@ def test_setup_upgrades_and_removes_released_project(
     assert [remaining[name] for name in backups] == [before[backup] for backup in backups.values()]
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("validator", ["trivial", "bitwise"])
 def test_setup_with_pending_jobs_loses_nothing(tmp_path: Path, validator: str) -> None:
     """Setup upgrades the output template and the validator while jobs are waiting.
@@ -151,7 +149,6 @@ def test_quorum_is_rejected_until_setup_is_rerun(
     check_quorum(project, 2)
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("commit", LATER)
 def test_quorum_works_without_rerunning_setup(
     commit: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
@@ -175,7 +172,6 @@ def test_quorum_works_without_rerunning_setup(
         StandIn.close_all()
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("commit", [FIRST])
 def test_batch_with_quorum_resumes(
     commit: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
@@ -219,7 +215,6 @@ def test_batch_with_quorum_resumes(
         StandIn.close_all()
 
 
-@pytest.mark.unmeasured
 def test_released_daemon_scripts_still_work(commit: str, tmp_path: Path) -> None:
     project = unpack(commit, "project", tmp_path)
     for name in ("pyboinc_validate", "pyboinc_compare"):
@@ -307,7 +302,6 @@ def pool(tmp_path_factory: pytest.TempPathFactory) -> Workdir:
     return workdir
 
 
-@pytest.mark.unmeasured
 def test_released_app_version_runs_current_pool_calls(
     commit: str, pool: Workdir, tmp_path: Path
 ) -> None:

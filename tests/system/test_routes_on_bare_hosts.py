@@ -6,6 +6,7 @@ they cannot show that a job has brought all that it needs.
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 from pathlib import Path
@@ -17,7 +18,6 @@ from bare_hosts import BARE_HOST, HOST_NAME, BareHost
 from doc_sessions import blocks, run_cells, section
 from lab_site import LabSite
 from masters import Workdir
-from measuring import unmeasured
 from package_site import write
 from served_masters import serve, stop
 from source import ROOT
@@ -130,7 +130,7 @@ def check_notebook_guide(directory: Path, **environ: str) -> None:
     _, first_cell = blocks(page)[0]
     (_, cell), (_, shown) = blocks(section(page, "## Use a lab"))
     directory.mkdir()
-    ran = run_cells([first_cell, cell], directory, unmeasured() | environ)
+    ran = run_cells([first_cell, cell], directory, os.environ | environ)
     *reports, answer = shown.splitlines()
     assert ran.stdout.splitlines() == [answer], ran.stderr
     assert [line for line in reports if line not in ran.stderr] == [], ran.stderr

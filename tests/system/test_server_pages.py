@@ -40,7 +40,7 @@ from source import ROOT
 
 from pyboinc.server.serve.client_supervisor import Client
 
-pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
+pytestmark = pytest.mark.slow
 
 Pages = dict[tuple[str, str], tuple[str, int]]
 """The guides to follow in this order: each a page and a heading, or "" for the whole page, with its

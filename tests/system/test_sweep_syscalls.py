@@ -26,7 +26,6 @@ from variants import sweep_only_except
 
 pytestmark = [
     pytest.mark.skipif(STRACE is None, reason="needs strace: apt-get install strace"),
-    pytest.mark.unmeasured,
 ]
 
 SAMPLE_SIZE = 2

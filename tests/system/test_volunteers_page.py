@@ -23,8 +23,6 @@ from boinc_project.world import World
 from doc_sessions import blocks, environment_with_tools, masked, run_session, shortened
 from source import ROOT
 
-pytestmark = pytest.mark.unmeasured
-
 PAGES = {"volunteers.md": 3, "public_project.md": 6}
 """Each page, with its number of ``console`` code blocks."""
 

@@ -39,7 +39,7 @@ from pyboinc.shipping.archive.packing import pack
 from pyboinc.shipping.archive.zip_writer import uncompressed_zip
 from pyboinc.slave.package_cache import CACHE, wheel_name
 
-pytestmark = [wine.needs_wine, pytest.mark.unmeasured]
+pytestmark = wine.needs_wine
 
 SLAVE_PRELUDE = """
 from pyboinc import *

@@ -272,7 +272,7 @@ def test_slave_does_not_inherit_user_environment(
 ) -> None:
     program = """
 import os, sys, site
-known = ("COVERAGE_", "PYTHON")  # what measures, and where Python looks for packages
+known = "PYTHON"  # where Python looks for packages
 environment = {k: v for k, v in os.environ.items() if not k.startswith(known)}
 if sys.platform == "darwin":  # macOS and its imitation set these in the process itself
     environment.pop("__CF_USER_TEXT_ENCODING", None)

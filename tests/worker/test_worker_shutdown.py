@@ -245,7 +245,7 @@ def test_startup_failure_is_reported(
     shutil.copytree(workers._PACKAGE_PARENT / "pyboinc", library)
     (library / "worker" / f"{broken}.py").write_text("raise RuntimeError('bad disk')\n")
     monkeypatch.setattr(workers, "_PACKAGE_PARENT", tmp_path)
-    computer = Computer(tmp_path, measure=False)
+    computer = Computer(tmp_path)
     assert computer.run(HEAD).reason == "worker died"
     computer.close()
     assert "RuntimeError: bad disk" in capfd.readouterr().err

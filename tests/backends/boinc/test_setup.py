@@ -1090,7 +1090,6 @@ def test_interrupted_setup_is_completed_or_undone(
     assert number > 30
 
 
-@pytest.mark.unmeasured
 def test_interrupted_removal_is_completed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, no_jobs: None, seed: int
 ) -> None:
@@ -1109,7 +1108,6 @@ def test_interrupted_removal_is_completed(
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_documented_commands_replace_key(project: Path, tmp_path: Path) -> None:
     """Runs the commands that docs/public_project.md gives for replacing a project's key."""
     page = section((ROOT / "docs/public_project.md").read_text(), "### Replace a signing key")

@@ -55,7 +55,6 @@ def test_exit_code_of_status_agrees_with_that_of_the_last_run(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_server_counts_the_calls_that_raised_on_a_host(tmp_path):
     workdir = Workdir(tmp_path, {"fit.py": SCRIPT.replace("range(3)", "(1, 0, 2)")})
     ran = run(workdir, "fit.py", "careful")

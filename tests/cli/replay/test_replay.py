@@ -231,7 +231,6 @@ def test_output_and_replay_honor_raised_output_limit(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_replay_works_for_pool_job_whose_input_exceeds_the_output_limit(tmp_path: Path) -> None:
     app = make_app(tmp_path / "small", master=POOL_PROGRAM)
     run = python("app_master.py", "--max-output=1000", cwd=app)
@@ -358,7 +357,6 @@ print(*squares)
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_rerun_remakes_calls_made_by_handler(tmp_path: Path) -> None:
     """The handler derives each job's input from the previous result, which the edit changes."""
     slave = FIXED_SLAVE.replace("** 2", "** {}")
@@ -384,7 +382,6 @@ def test_rerun_with_unknown_job_changes_nothing(app: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_cancelled_jobs_fail_and_can_be_rerun(tmp_path: Path) -> None:
     app = make_app(tmp_path / "app", slave=FIXED_SLAVE)
     with running_master(app) as master:
@@ -408,7 +405,6 @@ def test_cancelled_jobs_fail_and_can_be_rerun(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_suggested_command_accounts_for_changed_slave(tmp_path: Path) -> None:
     app = make_app(tmp_path / "app", slave=FIXED_SLAVE)
     assert python("app_master.py", cwd=app).returncode == 0

@@ -46,7 +46,6 @@ def test_spot_check_in_another_place_accepts_equal_files(tmp_path, pool, size, f
 
 
 @pytest.mark.parametrize("pool", ["Pool", "Executor"])
-@pytest.mark.unmeasured
 def test_local_spot_check_rejects_a_hosts_different_file(tmp_path, pool):
     run_script(tmp_path, ON_HOSTS, pool)
     ran = run_script(tmp_path, LOCAL, pool, edit="string.digits = 'other'")

@@ -26,7 +26,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.unmeasured
 def test_returned_files_outdate_only_the_stage_that_could_read_them(tmp_path):
     workdir = Workdir(tmp_path, {"fit.py": PIPELINE})
     for _ in ("computed", "cached"):
@@ -53,7 +52,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.unmeasured
 def test_directory_that_a_call_has_made_for_its_subprocess_does_not_outdate_it(tmp_path):
     workdir = Workdir(tmp_path, {"fit.py": OWN_DIRECTORIES})
     run(workdir, "fit.py")

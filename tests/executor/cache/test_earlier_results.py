@@ -13,7 +13,7 @@ from masters import Run, Workdir, crash
 
 from pyboinc.reuse.keys.hashing import digest
 
-pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
+pytestmark = pytest.mark.slow
 
 
 def run(workdir: Workdir, *arguments: str, **environ: str) -> Run:

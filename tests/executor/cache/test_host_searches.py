@@ -30,7 +30,6 @@ def program(path, expression, names):
     return workdir
 
 
-@pytest.mark.unmeasured
 def test_call_is_recomputed_once_the_file_in_its_argument_exists(tmp_path):
     workdir = program(tmp_path, "int(path.read_text()) if path.exists() else 0", "ac")
     assert run(workdir, "fit.py").stdout == "[1, 0, 1]\n"
@@ -46,7 +45,6 @@ def test_call_is_recomputed_once_the_file_in_its_argument_exists(tmp_path):
 @pytest.mark.parametrize(
     "expression", ["int(Path(f'{path}.gain').exists())", "len(glob.glob(f'{path}.*'))"]
 )
-@pytest.mark.unmeasured
 def test_optional_file_that_is_added_later_is_not_overlooked(tmp_path, expression):
     workdir = program(tmp_path, expression, "abc")
     assert run(workdir, "fit.py").stdout == "[0, 0, 0]\n"
@@ -72,7 +70,6 @@ def test_search_that_is_too_long_to_report_gives_a_note_but_keeps_the_results(tm
     assert stderr.count("data/1_fit.gain is new") == 1
 
 
-@pytest.mark.unmeasured
 def test_file_that_is_newer_than_the_archive_is_sent_if_a_call_misses_it(tmp_path):
     workdir = program(tmp_path, "int(path.exists() or Path(f'{path}.gain').exists())", "")
     with open(workdir / "fit.py", "a") as script:
@@ -84,12 +81,10 @@ READS_IN_C = "__import__('ctypes').CDLL(None).open(bytes(path), 0) >= 0"
 
 
 @pytest.mark.linux
-@pytest.mark.unmeasured
 def test_files_in_arguments_are_sent_even_if_that_of_the_first_call_is_missing(tmp_path):
     assert run(program(tmp_path, READS_IN_C, "bc"), "fit.py").stdout == "[False, True, True]\n"
 
 
-@pytest.mark.unmeasured
 def test_summary_lists_files_in_arguments_even_if_no_call_reads_them(tmp_path):
     stderr = run(program(tmp_path, "path.stem", "abc"), "fit.py").stderr
     assert stderr.count("the files that each call names") == 1

@@ -68,7 +68,6 @@ class Script:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.usefixtures("trusted_cache")
 def test_upgraded_packages_are_noticed_however_they_were_imported(tmp_path: Path) -> None:
     site = tmp_path / "site-packages"
@@ -98,7 +97,6 @@ print(*run(scale, [1, 2]))
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.usefixtures("trusted_cache")
 def test_programs_and_files_outside_the_folder_are_tracked(tmp_path: Path) -> None:
     """Change a program on the PATH, a file named inside an argument, and an included file."""
@@ -158,7 +156,6 @@ print(*run(step, range(5)))
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.usefixtures("trusted_cache")
 def test_reads_cached_by_a_package_or_an_initializer_count_for_later_calls(tmp_path: Path) -> None:
     text = """
@@ -183,7 +180,6 @@ print(*run(load, range(3), initializer=begin))
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_written_files_are_checked_as_the_run_left_them(tmp_path: Path) -> None:
     """The calls overwrite a scratch file, write one file each, update a total, and append rows."""
     text = """
@@ -239,7 +235,6 @@ print(Path("rows.csv").read_text())
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_file_that_the_program_reads_between_calls_is_not_scratch(tmp_path: Path) -> None:
     text = """
 def work(x):
@@ -280,7 +275,6 @@ print(len(list(Path().glob("runs/*/field.csv"))))
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("private_files", [False, True])
 @pytest.mark.usefixtures("trusted_cache")
 def test_output_of_the_program_counts_only_for_calls_that_may_have_opened_it(
@@ -315,7 +309,6 @@ for file in list(files.values())[:-1]:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.usefixtures("trusted_cache")
 def test_inconclusive_spot_check_recomputes_each_call_once(tmp_path: Path) -> None:
     """``timed`` fails its spot check, but ``draw`` passes, since it draws the same number again.
@@ -346,7 +339,6 @@ print(*run(draw, range(3)))
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_data_that_a_pickle_omits_is_tracked_by_its_file(tmp_path: Path) -> None:
     """A ``Molecule`` is pickled without its dose, so its hash stays the same when the dose changes.
 
@@ -458,7 +450,7 @@ def look_up(task):
     note(task[1])
     return task[0]["offset"] + task[1]
 
-with multiprocessing.Manager() as manager:
+with multiprocessing.get_context("fork").Manager() as manager:
     shared = manager.dict(offset=10)
     print(run(look_up, [(shared, 1), (shared, 2)]))
 """

@@ -88,7 +88,6 @@ def scale(x):
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_reuse_is_reported_only_in_a_functions_first_round(tmp_path: Path) -> None:
     program = Program(tmp_path, SCALE + "run(scale, numbers)\nrun(scale, [7, 8])")
     program.run()
@@ -97,7 +96,6 @@ def test_reuse_is_reported_only_in_a_functions_first_round(tmp_path: Path) -> No
     assert re.findall(r"(\d+) from the cache", program.stderr) == ["4", "2"]
 
 
-@pytest.mark.unmeasured
 def test_setting_chooses_between_one_call_none_and_all(tmp_path: Path) -> None:
     program = Program(tmp_path, SCALE + "run(scale, numbers)")
     assert program.run() == ("0 1 2 3", "0 1 2 3")
@@ -108,7 +106,6 @@ def test_setting_chooses_between_one_call_none_and_all(tmp_path: Path) -> None:
     assert program.run(reuse="resume") == ("0 1 2 3", "0 1 2 3")
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("pool", ["Pool", "Executor"])
 def test_unobserved_change_recomputes_all_calls_once(tmp_path: Path, pool: str) -> None:
     """The second run does not ask for the input 3, whose old result must not come back later."""
@@ -120,7 +117,6 @@ def test_unobserved_change_recomputes_all_calls_once(tmp_path: Path, pool: str) 
     assert program.run() == ("0 2 4 6", "2 3")
 
 
-@pytest.mark.unmeasured
 def test_results_of_the_oldest_run_are_the_ones_verified(tmp_path: Path) -> None:
     program = Program(tmp_path, SCALE + "run(scale, numbers)")
     program.run("1")
@@ -136,7 +132,6 @@ def test_result_of_zero_does_not_vouch_for_later_calls(tmp_path: Path) -> None:
     assert program.run()[0] == "0 2 4 6"
 
 
-@pytest.mark.unmeasured
 def test_duration_beside_a_result_is_noise_and_hides_no_change(tmp_path: Path) -> None:
     text = "def work(x):\n    return scale(x) + 1, time.perf_counter()\nrun(work, numbers)"
     program = Program(tmp_path, SCALE + text)
@@ -147,7 +142,6 @@ def test_duration_beside_a_result_is_noise_and_hides_no_change(tmp_path: Path) -
     assert "(7, " in program.run()[0]
 
 
-@pytest.mark.unmeasured
 def test_call_that_wrote_a_file_is_not_repeated_to_verify_it(tmp_path: Path) -> None:
     text = """
 def work(x):
@@ -183,7 +177,6 @@ def work(x):
 }
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("effect", EFFECTS)
 def test_call_with_an_effect_is_made_again_unless_the_run_resumes(
     tmp_path: Path, effect: str, monkeypatch: pytest.MonkeyPatch
@@ -199,7 +192,6 @@ def test_call_with_an_effect_is_made_again_unless_the_run_resumes(
         assert program.run()[1] == "2 3"
 
 
-@pytest.mark.unmeasured
 def test_connection_of_the_initializer_counts_for_every_call(tmp_path: Path) -> None:
     text = """
 def connect():
@@ -219,7 +211,6 @@ with Pool(1, connect) as pool:
             assert program.run(end=server.getsockname()[1]) == ("1 1 1 1", "0 1 2 3")
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("begin", "write", "computed"),
     [
@@ -250,7 +241,6 @@ print(*Path("rows.csv").read_text().split())
     assert program.run() == ("0 1 2 3", computed)
 
 
-@pytest.mark.unmeasured
 def test_results_of_an_interrupted_run_are_rejected_with_the_others(tmp_path: Path) -> None:
     program = Program(tmp_path, SCALE + "run_one_by_one(scale, numbers)")
     program.run("1")
@@ -275,7 +265,6 @@ run_one_by_one(square, numbers, lambda _: ProcessPoolExecutor(2))
     assert program.stderr.count("are not repeated when a run resumes") == 1
 
 
-@pytest.mark.unmeasured
 def test_killed_run_resumes_although_it_rewrites_an_input_for_each_round(tmp_path: Path) -> None:
     text = """
 def load(x):
@@ -314,7 +303,6 @@ with Pool(1) as pool:
     assert program.run("1 50", reuse="trust")[0] == "1 2\n50 100"
 
 
-@pytest.mark.unmeasured
 def test_new_pool_does_not_remember_what_an_earlier_one_has_read(tmp_path: Path) -> None:
     text = """
 import linecache
@@ -349,7 +337,6 @@ run_one_by_one(add, numbers, lambda _: ProcessPoolExecutor(workers=1))
     assert "calls of add() that changed variables of their worker are made again" in program.stderr
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("ending", "computed"),
     [("raise KeyboardInterrupt", "2 3"), ("sys.exit(1)", "0 1 2 3"), ("1 / 0", "0 1 2 3")],
@@ -366,7 +353,6 @@ run(note, numbers[2:])
     assert program.run()[1] == computed
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("signal_name", ["SIGTERM", "SIGINT"])
 def test_handled_signal_leaves_a_run_to_resume(tmp_path: Path, signal_name: str) -> None:
     text = f"""
@@ -390,7 +376,6 @@ with Pool(1) as pool:
     assert program.run("0 1 2", end=1)[1] == "2"
 
 
-@pytest.mark.unmeasured
 def test_database_that_the_program_has_opened_is_tracked(tmp_path: Path) -> None:
     text = """
 database = sqlite3.connect("../data.db", isolation_level=None)
@@ -440,7 +425,6 @@ if end > 0:
 """
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(("mode", "padding"), [("wal", 0), ("wal", 2_000_000), ("delete", 0)])
 def test_calls_that_share_a_database_follow_its_changes(
     tmp_path: Path, mode: str, padding: int
@@ -452,7 +436,6 @@ def test_calls_that_share_a_database_follow_its_changes(
     assert program.run(end=1, reuse="trust")[0] == "4\n2 1 1 1"
 
 
-@pytest.mark.unmeasured
 def test_killed_executor_resumes_although_its_solver_has_written_files(tmp_path: Path) -> None:
     text = """
 import subprocess
@@ -470,7 +453,6 @@ run_one_by_one(solve, numbers, Executor)
     assert program.run() == ("0 1 2 3", "3")
 
 
-@pytest.mark.unmeasured
 def test_failed_call_is_made_again_before_the_calls_that_follow_it(tmp_path: Path) -> None:
     text = """
 def fail_first(x):
@@ -516,7 +498,6 @@ def test_calls_that_read_a_solvers_scratch_files_are_resumed_and_reused(
     assert program.run() == ("0 1 2 3", "0")
 
 
-@pytest.mark.unmeasured
 def test_file_behind_a_link_in_a_scratch_directory_is_tracked(tmp_path: Path) -> None:
     (tmp_path / "data").write_text("a")
     command = repr(f"mkdir out; ln -s {tmp_path}/$(echo da)ta out/link")
@@ -527,7 +508,6 @@ def test_file_behind_a_link_in_a_scratch_directory_is_tracked(tmp_path: Path) ->
     assert program.run()[0] == "b b b b"
 
 
-@pytest.mark.unmeasured
 def test_input_that_a_call_touches_and_removes_is_no_scratch_file(tmp_path: Path) -> None:
     text = """
 def consume(path):
@@ -547,7 +527,6 @@ os._exit(0)
     assert program.run()[0] == "2"
 
 
-@pytest.mark.unmeasured
 def test_input_with_a_future_date_is_no_scratch_file(tmp_path: Path) -> None:
     text = """
 def consume(_):
@@ -577,7 +556,6 @@ def advance(x):
 """
 
 
-@pytest.mark.unmeasured
 def test_rerun_says_that_calls_do_not_continue_from_their_files(tmp_path: Path) -> None:
     program = Program(tmp_path, CHAINS + "run(advance, numbers)")
     assert [program.run("0 1") for _ in range(2)] == [("1 1", "0 1"), ("1 1", "")]
@@ -585,7 +563,6 @@ def test_rerun_says_that_calls_do_not_continue_from_their_files(tmp_path: Path) 
     assert program.run("0 1", reuse="resume") == ("2 2", "0 1")
 
 
-@pytest.mark.unmeasured
 def test_locked_updates_of_an_executor_are_all_made_again(tmp_path: Path) -> None:
     text = """
 import fcntl
@@ -604,7 +581,6 @@ print(Path("count").read_text())
     assert [program.run()[0][-1] for _ in range(2)] == ["4", "8"]
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("lock", ["rows", 'open("rows.lock", "w")'])
 def test_locked_append_of_an_executor_happens_once(tmp_path: Path, lock: str) -> None:
     """The first run is killed by a call, before that call has written."""
@@ -631,7 +607,6 @@ print(*Path("rows.csv").read_text().split())
     assert [program.run()[0] for _ in range(2)] == ["0 1 2 3"] * 2
 
 
-@pytest.mark.unmeasured
 def test_finished_run_of_another_function_leaves_a_run_to_resume(tmp_path: Path) -> None:
     program = Program(tmp_path, "def work(x):\n    note(x)\nrun_one_by_one(work, numbers)")
     program.run_until_killed(2)
@@ -643,7 +618,6 @@ def test_finished_run_of_another_function_leaves_a_run_to_resume(tmp_path: Path)
     assert program.run()[1] == "2 3"
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("consume", ["os.remove(name)", 'os.replace(name, "done")'])
 def test_file_that_a_later_call_consumes_is_written_again(tmp_path: Path, consume: str) -> None:
     text = f"""
@@ -663,7 +637,6 @@ with Pool(1) as pool:
     assert [program.run()[0] for _ in range(2)] == ["0 1 2 3"] * 2
 
 
-@pytest.mark.unmeasured
 def test_threads_that_submit_one_function_share_its_spot_check(tmp_path: Path) -> None:
     text = """
 from concurrent.futures import ThreadPoolExecutor

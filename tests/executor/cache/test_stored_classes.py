@@ -91,7 +91,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_class_that_only_a_later_call_returns_is_reused(tmp_path):
     workdir = Workdir(tmp_path, {"fit.py": ECHO})
     run(workdir, "fit.py")

@@ -41,7 +41,6 @@ def run_pipeline(path, pool, factor, end=""):
 
 @pytest.mark.slow
 @pools
-@pytest.mark.unmeasured
 def test_edited_second_stage_starts_from_the_files_of_the_first(tmp_path, pool):
     for factor in (2, 3, 3, 5):
         run = run_pipeline(tmp_path, pool, factor)

@@ -51,7 +51,6 @@ def run(tmp_path: Path, **parts: object) -> tuple[str, Counter[int]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("pool", ["ProcessPoolExecutor", "Executor"])
-@pytest.mark.unmeasured
 def test_no_call_waits_behind_a_blocked_one(tmp_path: Path, pool: str) -> None:
     parts = {"pool": pool, "workers": 2, "ready": 299, "action": 'Path("../gate").touch()'}
     assert run(tmp_path, **parts) == ("44850\n", Counter(range(300)))
@@ -93,7 +92,6 @@ with pyboinc.ProcessPoolExecutor(2) as pool:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_resumed_run_does_not_repeat_calls_that_other_workers_took_over(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path / "job", {"fit.py": FIRST_CALL_BLOCKS})
     assert workdir.run(command=[sys.executable, "fit.py"]).killed

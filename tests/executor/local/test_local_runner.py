@@ -26,8 +26,6 @@ from pyboinc.reuse.keys.object_keys import Dependencies
 from pyboinc.slave.files_left import files_in
 from pyboinc.slave.random_streams import Streams
 
-pytestmark = pytest.mark.unmeasured
-
 
 def run(workdir: Workdir, *arguments: str) -> Run:
     """Run the script ``fit.py`` on the emulator, with two workers."""

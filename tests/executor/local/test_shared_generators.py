@@ -234,7 +234,6 @@ ROUTES = {
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("setting", [[], ["--keep-generators"]], ids=["reseeded", "kept"])
 @pytest.mark.parametrize(("workdir_class", "arguments"), ROUTES.values(), ids=ROUTES)
 def test_numbers_do_not_depend_on_where_calls_run(tmp_path, workdir_class, arguments, setting):
@@ -287,7 +286,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("setting", [[], ["--keep-generators"]], ids=["reseeded", "kept"])
 @pytest.mark.parametrize(("workdir_class", "arguments"), ROUTES.values(), ids=ROUTES)
 def test_closures_draw_the_same_numbers_everywhere(tmp_path, workdir_class, arguments, setting):
@@ -313,7 +311,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_another_seed_gives_other_numbers_on_hosts(tmp_path):
     workdir = Workdir(tmp_path, {"fit.py": SEED_FROM_OUTSIDE})
     printed = [run(workdir, "fit.py", SEED=seed).stdout for seed in "112"]

@@ -58,7 +58,6 @@ def table_in(path):
     return [header, *sorted(rows)]
 
 
-@pytest.mark.unmeasured
 def test_files_prints_and_log_records_come_home(tmp_path):
     workdir = project(tmp_path)
     results = tmp_path / "project/results"
@@ -270,7 +269,6 @@ def test_subprocesses_append_much_to_a_common_file(tmp_path):
 
 
 @pytest.mark.linux
-@pytest.mark.unmeasured
 def test_command_line_finds_its_inputs_by_absolute_paths_and_irregular_names(tmp_path):
     names = ["chr1", "chrX", "chr2"]
     commands = [f"cat {tmp_path}/{name}.fa > {tmp_path}/{name}.out" for name in names]
@@ -425,7 +423,6 @@ def test_scratch_directories_of_an_earlier_run_do_not_fail_the_next(tmp_path):
     assert (workdir / "case_0/notes.txt").exists()
 
 
-@pytest.mark.unmeasured
 def test_call_runs_in_a_process_that_is_named_like_a_worker(tmp_path):
     body = "import multiprocessing as mp; p = mp.current_process(); return p.name, p._identity"
     ran = run(script(tmp_path, body, arguments="range(2)"), "fit.py")

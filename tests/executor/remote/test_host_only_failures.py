@@ -13,7 +13,6 @@ from textwrap import dedent, indent
 
 import pytest
 from masters import TIMEOUT, Workdir
-from measuring import unmeasured
 from served_masters import install_keys
 from served_pools import logged, run, stderr_messages
 
@@ -67,7 +66,7 @@ def run_to_exit(workdir, *flags):
     install_keys(workdir / ".pyboinc/local")
     command = [sys.executable, "fit.py", "--serve=127.0.0.1:0", "--workers=1", *flags]
     options = {"capture_output": True, "text": True, "timeout": TIMEOUT}
-    return subprocess.run(command, cwd=workdir.path, env=unmeasured(), check=False, **options)
+    return subprocess.run(command, cwd=workdir.path, check=False, **options)
 
 
 @pytest.mark.slow

@@ -409,7 +409,6 @@ def test_public_host_gets_an_unread_argument_unless_it_may_be_secret(tmp_path):
     assert ran.stdout == "[True, False, False]\n"
 
 
-@pytest.mark.unmeasured
 def test_function_is_tried_once_in_a_run(tmp_path):
     body = """
         if argument and place() != "host":
@@ -439,7 +438,6 @@ def test_difference_that_the_trial_finds_after_hosts_have_finished_stops_the_run
         assert not (workdir / "out.txt").exists()
 
 
-@pytest.mark.unmeasured
 def test_first_jobs_are_replaced_if_the_trial_finds_another_input(tmp_path, shared_with_trials):
     body = """
         if place() != "host":
@@ -495,7 +493,6 @@ def test_quorum_delivers_the_files_on_which_its_hosts_agree(tmp_path):
     assert (workdir / "a.txt").read_text() == "stable"
 
 
-@pytest.mark.unmeasured
 def test_local_run_for_a_public_host_holds_up_no_other_result(tmp_path):
     body = """
         if argument == 0:

@@ -144,7 +144,6 @@ def test_file_that_a_call_has_missed_goes_to_public_hosts_without_its_like(tmp_p
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_archive_for_private_hosts_is_not_reused_for_public_ones(tmp_path):
     workdir = with_data(tmp_path, LISTS, "[os.environ['METAL']]")
     run(workdir, "fit.py", METAL="iron")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from concurrent.futures import Future
@@ -129,16 +128,13 @@ def test_exit_code_tells_of_calls_that_the_script_has_overlooked(tmp_path, flags
     assert (workdir / "unclosed").read_text() == "kept"
 
 
-def run_untraced(command, directory):
-    """Coverage's tracer would take the place of the one that observes the script's exit."""
-    environ = {name: value for name, value in os.environ.items() if "COVERAGE" not in name}
+def run_command(command, directory):
     options = {"capture_output": True, "text": True, "timeout": TIMEOUT}
-    return subprocess.run(command, cwd=directory, env=environ, check=False, **options)
+    return subprocess.run(command, cwd=directory, check=False, **options)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "code"), [("../results/a.txt", 1), ("run.sh", 0)])
-@pytest.mark.unmeasured
 def test_run_fails_if_a_calls_only_output_is_withheld(tmp_path, name, code):
     (tmp_path / "results").mkdir()
     body = f"Path(' {name}'.strip()).touch(); return 7"
@@ -146,7 +142,7 @@ def test_run_fails_if_a_calls_only_output_is_withheld(tmp_path, name, code):
     (workdir / "fit.py").write_text((workdir / "fit.py").read_text() + "    raise SystemExit(0)")
     install_keys(workdir / ".pyboinc/local")
     command = [sys.executable, "fit.py", "--serve=127.0.0.1:0", "--workers=1"]
-    ran = run_untraced(command, workdir.path)
+    ran = run_command(command, workdir.path)
     assert (ran.returncode, ran.stdout) == (code, "[7]\n"), ran.stderr
     assert "PYBOINC_OUTPUTS=" in ran.stderr
 
@@ -184,7 +180,7 @@ def test_only_an_explicit_exit_code_is_the_scripts_choice(
 ):
     (tmp_path / "fit.py").write_text(ENDING + ending)
     command = [sys.executable, "fit.py", str(is_observed)]
-    ran = run_untraced(command, tmp_path)
+    ran = run_command(command, tmp_path)
     assert ran.stdout == f"{has_chosen}\n", ran.stderr
 
 

@@ -73,7 +73,6 @@ def test_injected_error_is_recognized_by_prefix() -> None:
     assert parse_stderr(slave_faults.INJECTED_ERROR_MESSAGE).is_injected
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "message",
     [

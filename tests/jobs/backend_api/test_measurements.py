@@ -74,7 +74,6 @@ def measure(directory: Path, program: str, *kinds: str) -> Any:
     return json.loads(run_cli("status", "--json", directory).stdout)["measurements"]
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_cpu_time_is_the_sum_over_jobs_and_their_subprocesses(program: str, tmp_path: Path) -> None:
     measurements = measure(tmp_path, program, "compute", "compute in a subprocess")
@@ -94,7 +93,7 @@ def test_job_that_leaves_a_subprocess_counts_as_not_measured(program: str, tmp_p
 INITIALIZER = """
 import multiprocessing, time, pyboinc
 
-both_running = multiprocessing.Barrier(2)
+both_running = multiprocessing.get_context("fork").Barrier(2)
 
 def compute():
     end = time.process_time() + 0.3

@@ -230,7 +230,6 @@ def test_commands_in_copy_do_not_change_original_batch(
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_copy_exits_with_code_4_until_accepted(killed_batch: Workdir, tmp_path: Path) -> None:
     workdir = copy_workdir(killed_batch, tmp_path / "copy")
     refused = workdir.run(environ=CHECK_FOR_COPIES)
@@ -256,7 +255,6 @@ pyboinc_return_output(Output(number ** 2))
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("replaced", [False, True])
 def test_moving_directory_stops_master_and_batch_resumes(tmp_path: Path, replaced: bool) -> None:
     """If *replaced*, a copy is put at the old path, and the master must not touch it."""

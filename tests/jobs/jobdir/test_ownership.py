@@ -101,7 +101,6 @@ def finished(original: Path, tmp_path: Path) -> Workdir:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_run_resume_and_fresh_keep_user_files(workdir: Workdir) -> None:
     assert workdir.run(environ=crash("retire", "*_2.out")).killed
     workdir.wait_for_processes()
@@ -116,7 +115,6 @@ def test_run_resume_and_fresh_keep_user_files(workdir: Workdir) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_rerun_cancel_and_clean_keep_user_files(workdir: Workdir) -> None:
     before = set(workdir.names("old"))
     assert workdir.run().code == 0
@@ -132,7 +130,6 @@ def test_rerun_cancel_and_clean_keep_user_files(workdir: Workdir) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_clean_removes_only_directories_pyboinc_created(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path / "job")
     (workdir / "old").mkdir()
@@ -145,7 +142,6 @@ def test_clean_removes_only_directories_pyboinc_created(tmp_path: Path) -> None:
     assert not (workdir / "new").exists()
 
 
-@pytest.mark.unmeasured
 def test_clean_without_manifest_removes_empty_directories(finished: Workdir) -> None:
     """The manifest, ``.pyboinc/made``, lists the directories that PyBOINC has created.
 
@@ -180,7 +176,6 @@ def test_clean_restores_files_moved_by_earlier_versions(finished: Workdir) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_results_follow_symlinked_directory(on_disk: Path) -> None:
     workdir = Workdir(on_disk / "job")
     for name, target in (("new", on_disk), ("old", Path("/dev/shm"))):
@@ -264,7 +259,6 @@ def test_inspecting_directory_creates_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "listing", ['os.listdir("new")', sweep_only('map(os.path.basename, glob("new/*"))')]
 )

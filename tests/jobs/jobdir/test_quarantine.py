@@ -294,7 +294,6 @@ def test_directory_at_outcome_path_is_moved_aside(bench: Bench) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("folder", ["new", "old"])
 def test_directory_named_like_outcome_loses_no_outcome(tmp_path: Path, folder: str) -> None:
     job = Workdir(tmp_path / "job")
@@ -432,7 +431,6 @@ print("The answer is", total, "without", sorted(failed))
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_hostile_slave_does_not_affect_other_jobs(public_directory: Path) -> None:
     workdir = Workdir(public_directory / "job")
     workdir.path.chmod(0o777)
@@ -487,7 +485,6 @@ def zip_bomb() -> bytes:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_replaced_archive_is_restored_not_unpacked(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path / "job")
     assert workdir.run(environ=crash("make jobs")).killed

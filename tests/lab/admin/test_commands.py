@@ -107,7 +107,6 @@ def test_abandoned_programs_are_cancelled_by_form_and_by_command(tmp_path: Path)
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_backup_of_running_lab_finishes_its_batch(tmp_path: Path) -> None:
     """The original lab keeps working after the backup.  The master recovers on its own."""
     lab = LabSite(tmp_path)

@@ -34,7 +34,6 @@ def test_every_route_has_a_row(server: Server) -> None:
     assert routes == {row.route for row, _ in server.rows}
 
 
-@pytest.mark.unmeasured
 def test_each_key_is_granted_only_its_routes(server: Server) -> None:
     with ThreadPoolExecutor(32) as threads:  # wrong passwords are refused slowly
         answers = [
@@ -57,7 +56,6 @@ PATH_VARIANTS = [
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_path_variants_do_not_bypass_job_access_control(server: Server) -> None:
     project = server.values["project"]
     (readers,) = (keys for row, keys in server.rows if row.route == "GET P/api/jobs/{sequence}")
@@ -92,7 +90,6 @@ def test_chunked_body_is_refused_at_the_limit(server: Server) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_large_body_without_a_key_is_refused_early(server: Server) -> None:
     for row, _ in server.rows:
         if row.limit is not None and row.limit > 10**5:

@@ -58,7 +58,6 @@ def post(url: str, chunks: Iterator[bytes], key: str = "") -> bytes:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_uploads_are_not_held_in_memory(tmp_path: Path) -> None:
     lab = LabSite(tmp_path)
     try:

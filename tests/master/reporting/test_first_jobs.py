@@ -91,7 +91,6 @@ print(sum(values))
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_fixed_slave_runs_all_jobs_after_kill_during_stop(tmp_path: Path) -> None:
     """An early stop updates the journal, then the run record.  The master is killed in between."""
     # Jobs 0 to 11 fail, and the others hang.  Lower numbers have a higher priority, so a job's
@@ -110,7 +109,6 @@ def test_batch_with_no_jobs_left_fails_instead_of_stopping(tmp_path: Path) -> No
     assert "4 of 4 jobs can not be done" in run.stderr
 
 
-@pytest.mark.unmeasured
 def test_changed_slave_that_still_fails_is_stopped_again(tmp_path: Path) -> None:
     workdir = make_workdir(tmp_path, "raise ValueError(f'no data for station {number}')")
     assert stopped_early(workdir.run())
@@ -127,7 +125,6 @@ def test_slave_without_output_stops_batch(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_broken_validate_stops_batch_until_fixed(tmp_path: Path) -> None:
     """A ``validate`` that raises or returns None is broken; one that returns False may be right."""
     # With few jobs, all might fail for good before a busy master has looked at them.
@@ -147,7 +144,6 @@ def test_broken_validate_stops_batch_until_fixed(tmp_path: Path) -> None:
     assert workdir.run().stdout == "The answer is 2470\n"
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "slave",
     [
@@ -174,7 +170,6 @@ def test_handle_error_disables_early_stop(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_outputs_that_never_agree_stop_batch(tmp_path: Path) -> None:
     output = "Output(random.getrandbits(60))"
     workdir = make_workdir(
@@ -191,7 +186,6 @@ def test_outputs_that_never_agree_stop_batch(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_limit_hit_by_all_jobs_stops_batch_until_raised(tmp_path: Path) -> None:
     slave = "memory = bytearray(120_000_000); import time; time.sleep(0.3)"
     workdir = make_workdir(tmp_path, slave, calls=6)

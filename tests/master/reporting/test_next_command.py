@@ -82,7 +82,6 @@ def test_advice_fixes_file_missing_in_some_jobs(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_advice_includes_path_of_program_in_other_directory(tmp_path: Path) -> None:
     slave = SLAVE_READING_TABLE.format(which="> 4")
     program = f"import os\nos.chdir(os.path.dirname(__file__))\n{MASTER}"
@@ -182,7 +181,6 @@ def test_untrusted_host_cannot_get_private_file_suggested(tmp_path: Path, name: 
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_advice_after_slave_fix_reruns_failed_jobs(tmp_path: Path) -> None:
     slave = SLAVE_READING_TABLE.format(which="> 4")
     workdir = Workdir(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
@@ -291,7 +289,6 @@ with Executor(directory="run") as pool:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("kind", PROGRAMS_WITH_OTHER_DIRECTORY)
 def test_advice_locates_program_outside_job_directory(tmp_path: Path, kind: str) -> None:
     parent = Workdir(tmp_path / "first", {"study.py": PROGRAMS_WITH_OTHER_DIRECTORY[kind]})
@@ -316,7 +313,6 @@ def test_advice_locates_program_outside_job_directory(tmp_path: Path, kind: str)
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_advice_names_keyword_for_limit_set_in_program(tmp_path: Path) -> None:
     """A keyword in the program overrides the flag, so suggesting the flag would not help."""
     master = MASTER.replace("seen.append)", 'seen.append, memory="100MB")').replace("(7)", "(1)")
@@ -372,7 +368,6 @@ def run_from_parent_directory(tmp_path: Path, kind: str) -> tuple[Workdir, Workd
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("kind", WITH_ARGUMENTS)
 def test_copied_command_repeats_arguments_and_directory(tmp_path: Path, kind: str) -> None:
     """A suggested command can be pasted into a shell in any directory.
@@ -463,7 +458,6 @@ def test_names_are_not_mistaken_for_flags_or_lists(
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_advice_includes_a_file_with_a_comma(tmp_path: Path) -> None:
     slave = SLAVE_READING_TABLE.format(which="> 5").replace('"my"', '"Oslo,"')
     workdir = Workdir(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})

@@ -19,7 +19,7 @@ from changing_programs import HALF, PHASES, WITH_CENTRE
 from masters import Workdir, finish
 from served_masters import serve, stop, wait_briefly
 
-pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
+pytestmark = pytest.mark.slow
 
 MASTER_COMMAND = (sys.executable, "app_master.py")
 

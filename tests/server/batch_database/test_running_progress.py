@@ -137,7 +137,6 @@ def test_progress_lines_include_running_jobs() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("ahead", [0, 86_400])
 def test_status_shows_progress_of_running_job(tmp_path: Path, ahead: int) -> None:
     """One of two jobs is half done.

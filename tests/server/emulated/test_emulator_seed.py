@@ -105,7 +105,6 @@ def replay(workdir: Workdir, *flags: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, input="", capture_output=True, text=True, check=False)
 
 
-@pytest.mark.unmeasured
 def test_restart_point_does_not_depend_on_speed(tmp_path: Path) -> None:
     runs = []
     for pause, flags in ((0, ["--workers=2"]), (0.005, ["--workers=1", "--isolation=spawn"])):
@@ -123,7 +122,6 @@ def test_slave_with_one_checkpoint_resumes_from_it(tmp_path: Path) -> None:
     assert workdir.run("--fault=restart=1", "--seed=7").stdout == f"The answer is {JOBS}\n"
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(("name", "is_torn"), [("state", True), ("state.tmp", False)])
 def test_restart_tears_only_file_written_in_place(tmp_path: Path, name: str, is_torn: bool) -> None:
     """The slave saves its state in a file of its own, rather than in a checkpoint.
@@ -156,7 +154,6 @@ def test_restart_of_local_pool_keeps_answer(tmp_path: Path) -> None:
     assert (run.stdout, run.code) == ("14\n", 0), run
 
 
-@pytest.mark.unmeasured
 def test_replay_shows_crash_on_resume(tmp_path: Path) -> None:
     workdir = workdir_with(tmp_path / "job", SLAVE_THAT_CRASHES_ON_RESUME)
     assert workdir.run("--fault=restart=1", "--seed=7", "--max-errors=1").code == 1
@@ -180,7 +177,6 @@ def test_replay_repeats_restart_point_and_hash_seed(tmp_path: Path) -> None:
     assert stderr in replay(workdir).stderr
 
 
-@pytest.mark.unmeasured
 def test_quorum_finds_dependence_on_hash_seed(tmp_path: Path) -> None:
     """Each instance of a job gets a different hash seed, and ``--seed`` determines them all."""
     runs = []

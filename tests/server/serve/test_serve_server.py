@@ -42,8 +42,6 @@ from starter import WITHOUT_FORKING, Process
 from pyboinc.server.addresses import listen_for_clients
 from pyboinc.server.scheduler.files.keys import TransferSecret
 
-pytestmark = pytest.mark.unmeasured
-
 SERVE = ("--serve", "127.0.0.1:0")
 MASTER_COMMAND = (sys.executable, "app_master.py")
 """Unlike the tests' default command, this has no ``--workers``, so clients do all the work."""

@@ -98,7 +98,6 @@ def project_pid_of(workdir: Workdir) -> int:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_server_outlives_successive_masters(tmp_path: Path) -> None:
     workdir = make_workdir(tmp_path / "job", 8)
     server, address = serve(workdir)
@@ -164,7 +163,6 @@ def test_master_continues_after_server_restart(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_status_says_to_start_server_first_after_power_cut(tmp_path: Path) -> None:
     """A master without the server would repeat the jobs that the clients hold."""
     workdir = make_workdir(tmp_path / "job", 8)
@@ -335,7 +333,6 @@ def test_second_server_and_misplaced_settings_are_rejected(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("has_shared_server", [False, pytest.param(True, marks=pytest.mark.sweep)])
 def test_unsent_module_variable_triggers_warning(tmp_path: Path, has_shared_server: bool) -> None:
     """The master changes a module's variable, which slaves on other computers would not see."""
@@ -374,7 +371,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_pool_jobs_outlive_pool_on_standalone_server(tmp_path: Path) -> None:
     workdir = make_workdir(tmp_path / "job", 8)
     (workdir / "app_master.py").write_text(POOL)
@@ -392,7 +388,6 @@ def test_pool_jobs_outlive_pool_on_standalone_server(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_open_pool_uses_server_started_later(tmp_path: Path) -> None:
     """A long-lived program, such as a notebook, may be older than the server."""
     workdir = make_workdir(tmp_path / "job", 8)

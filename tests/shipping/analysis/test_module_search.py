@@ -108,7 +108,6 @@ def test_a_master_may_be_a_module_of_a_package(
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_commands_support_master_in_package(tmp_path: Path) -> None:
     """``run``, ``replay`` and ``simulate`` get a file or a directory, rather than a module name."""
     directory = write_package(tmp_path, "campaign", ".")

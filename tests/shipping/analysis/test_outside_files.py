@@ -179,7 +179,6 @@ def test_very_large_files_are_compared_by_size_and_mtime(
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("name", "slave", "new_content"),
     [

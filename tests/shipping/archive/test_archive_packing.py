@@ -203,7 +203,6 @@ def test_a_slave_runs_from_its_archive(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @given(st.dictionaries(PATHS, st.binary(max_size=50), max_size=6))
 def test_every_archive_is_a_proper_zip_file(files: dict[str, bytes]) -> None:
     unique_files = {f"{i}/{name}": data for i, (name, data) in enumerate(files.items())}

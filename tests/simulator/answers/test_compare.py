@@ -159,7 +159,6 @@ def test_changed_lost_or_doubled_row_always_matters(table: dict[int, int], rando
         assert difference.change is ChangeKind.VALUE
 
 
-@pytest.mark.unmeasured
 @few_examples
 @given(st.text(), st.text(), st.text(), st.integers(0, 2))
 def test_any_text_can_be_compared(old: str, new: str, repeat: str, progress_lines: int) -> None:

@@ -73,7 +73,6 @@ APPENDS_A_ROW = 'print(f"{job.input.number},{output.value}", file=open("table.cs
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_rows_duplicated_by_restart_are_explained(simulate_handler: Callable[..., Any]) -> None:
     """Each row has a timestamp, which differs in every run but must not hide the duplicates."""
     run = simulate_handler(APPENDS_A_ROW.replace('f"', 'f"{time.time_ns()},'))
@@ -91,7 +90,6 @@ print(held + output.value, file=open("sum.txt", "w"))
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "end",
     ["", pytest.param('print("The sum is", open("sum.txt").read())', marks=pytest.mark.sweep)],
@@ -103,7 +101,6 @@ def test_doubled_sum_is_blamed_on_restart_not_order(
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_order_dependent_file_is_blamed_on_order(simulate_handler: Callable[..., Any]) -> None:
     assert simulate_handler('print(output.value, file=open("last.txt", "w"))')["checks"] == [
         "order"

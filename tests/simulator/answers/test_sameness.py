@@ -117,7 +117,6 @@ output = sum(values) / 2"""
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(("saved", "passes"), [("values", True), ("[0.6] * len(values)", False)])
 def test_tolerance_accepts_other_random_numbers_but_not_a_systematic_error(
     tmp_path: Path, saved: str, passes: bool

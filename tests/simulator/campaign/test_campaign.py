@@ -68,7 +68,6 @@ def _share_processes() -> Iterator[None]:
 # ---------------------------------------------------------------- the examples
 
 
-@pytest.mark.unmeasured
 @pytest.mark.sweep
 def test_example_keeps_answer_under_faults_and_kills(pyboinc_simulate: Simulate, seed: int) -> None:
     """``make sweep PARTS=simulated`` tests more examples, and kills them before each step."""
@@ -147,7 +146,6 @@ def test_simulation_works_with_spawn(simulate_handler: Simulate) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_processes_are_reused_for_same_program_and_settings(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path / "app", calls=2)
     simulations = Simulations()

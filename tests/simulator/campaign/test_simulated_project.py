@@ -14,8 +14,6 @@ from simulated_states import COLUMNS, States, simulate_states
 
 from pyboinc.config.faults import FaultKind, FaultPlan, parse_faults
 
-pytestmark = pytest.mark.unmeasured
-
 JOBS = 25
 
 

@@ -109,7 +109,6 @@ def test_check_finds_the_bug(bug: Bug, tmp_path: Path) -> None:
     assert not bug.line or finding["location"] == bug.location(), finding
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("bug", sweep_only_except(BUGS, *FIXES_TESTED_BY_DEFAULT), indirect=True)
 def test_check_passes_the_fixed_program(bug: Bug, tmp_path: Path) -> None:
     report = simulate(
@@ -120,7 +119,6 @@ def test_check_passes_the_fixed_program(bug: Bug, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("bug", sweep_only_except(BUGS, "dropped job", "encoding"), indirect=True)
 def test_repeat_command_reproduces_the_finding(bug: Bug, tmp_path: Path) -> None:
     """A finding's field "repeat" is a ``pyboinc simulate`` command that shows it again."""
@@ -136,7 +134,6 @@ def test_repeat_command_reproduces_the_finding(bug: Bug, tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_plain_command_runs_all_checks_and_is_repeatable(tmp_path: Path) -> None:
     master = write_program(tmp_path, BUGS["checkpoint repeats a step"].files)
     before = {path: path.stat().st_mtime_ns for path in tmp_path.rglob("*")}
@@ -150,7 +147,6 @@ def test_plain_command_runs_all_checks_and_is_repeatable(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_harmless_output_causes_no_finding(tmp_path: Path) -> None:
     handler = 'results[job.input] = output; print(len(results), "done, the last on", job.host)'
     end = 'print(results, sum(results.values()), "at", time.time(), random.random())'
@@ -162,7 +158,6 @@ def test_harmless_output_causes_no_finding(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_pool_without_a_seed_passes(tmp_path: Path) -> None:
     text = """\
 import random
@@ -186,7 +181,6 @@ def test_simulated_pool_groups_calls_regardless_of_their_run_time(tmp_path: Path
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_calls_that_make_their_own_generator_draw_different_numbers(tmp_path: Path) -> None:
     """The simulator seeds the master's random generators, to make its runs repeatable.
 
@@ -228,7 +222,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("check", "files"),
     [
@@ -270,7 +263,6 @@ def test_two_pools_draw_different_numbers(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_job_that_needs_its_masters_server_is_not_portable(tmp_path: Path) -> None:
     files = make_program(
         "socket.create_connection(number).close()\noutput = 1",
@@ -297,7 +289,6 @@ def test_output_limit_that_the_program_sets_is_checked(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_job_that_uses_a_unix_signal_is_not_portable(tmp_path: Path) -> None:
     files = make_program("import signal; signal.alarm(0); output = number")
     (finding,) = simulate(write_program(tmp_path, files), "--select=portability")["findings"]
@@ -314,7 +305,6 @@ def test_answer_that_builds_on_an_earlier_run_is_an_error(tmp_path: Path) -> Non
     assert (finding["severity"], finding["location"]) == ("error", "app_master.py:9")
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("scenario", "passes"),
     [
@@ -357,7 +347,6 @@ for step in range(1, 10**9):
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_default_timeout_counts_from_the_last_progress_of_a_job(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -383,7 +372,6 @@ WITH_BREAKPOINTS = make_program("breakpoint()\noutput = number", end="breakpoint
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("check", "scenario", "expression"),
     [("order", "job 0 arrives last", "results[1]"), ("baseline", "job 0 runs alone", "number")],
@@ -401,7 +389,6 @@ def test_run_of_a_given_scenario_stops_at_a_breakpoint(
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_breakpoint_is_ignored_unless_a_scenario_is_given(tmp_path: Path) -> None:
     flags = ("--select=master-restart,portability", "--strict")
     done = run_process(

@@ -124,7 +124,6 @@ def test_pool_with_files_and_cores_has_its_local_answer(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_files_of_a_pool_are_its_answer_even_if_a_local_run_has_left_them(tmp_path: Path) -> None:
     files = {"a.bin": "one", "b.bin": "two", "a.bin.txt": "one 1", "b.bin.txt": "two 1"}
     program = write_program(tmp_path, files | {"app_master.py": POOL.replace("END", "")})
@@ -244,7 +243,6 @@ def test_time_stamp_in_a_file_is_found_under_a_quorum(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_file_of_a_pool_that_differs_between_hosts_is_named(tmp_path: Path) -> None:
     pool = POOL.replace("END", "").replace("pyboinc_cores())", "os.getpid())")
     program = write_program(tmp_path, {"app_master.py": pool, "a.bin": "one", "b.bin": "two"})

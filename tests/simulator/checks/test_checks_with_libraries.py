@@ -97,7 +97,6 @@ def with_library(files: dict[str, str], library: str) -> dict[str, str]:
 
 @for_each_library
 @pytest.mark.parametrize("name", BUG_NAMES)
-@pytest.mark.unmeasured
 def test_bug_is_found_and_fixed_program_passes(name: str, library: str, tmp_path: Path) -> None:
     bug = BUGS[name]
     flags = "--select", bug.check
@@ -109,7 +108,6 @@ def test_bug_is_found_and_fixed_program_passes(name: str, library: str, tmp_path
     assert (report["checks"][0]["status"], report["findings"]) == ("ok", []), report
 
 
-@pytest.mark.unmeasured
 @for_each_library
 @pytest.mark.parametrize(("quorum", "status"), [(1, "error"), (2, "ok")])
 def test_wrong_outputs_are_found_without_a_quorum(
@@ -132,7 +130,6 @@ def test_slave_fixture_resumes_a_slave_with_libraries(tmp_path: Path, pyboinc_sl
     assert (run.output, run.resume(after=1).output) == (3, 4)
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("imports", "expression"),
     [

@@ -47,7 +47,6 @@ output = number, {}"""
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("value", "status"),
     [
@@ -129,7 +128,6 @@ output = sum(map(int, open("rows.txt")))"""
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_warning_about_a_cache_does_not_hide_an_error(tmp_path: Path) -> None:
     assert (
         run_check(tmp_path, make_program(HAS_A_CACHE_AND_APPENDS), "checkpoint")["status"]
@@ -150,7 +148,6 @@ output = int(open("total.txt").read())"""
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_cause_does_not_blame_only_the_first_file_that_a_job_writes(tmp_path: Path) -> None:
     """The job writes .trace first, but total.txt holds the bug, so the cause must name that too."""
     report = simulate(
@@ -173,7 +170,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_duration_in_a_result_does_not_hide_another_local_answer(tmp_path: Path) -> None:
     """``seen`` carries over between calls in a local process, but not between volunteers' jobs.
 
@@ -185,7 +181,6 @@ def test_duration_in_a_result_does_not_hide_another_local_answer(tmp_path: Path)
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(("start", "status"), [(b"", "warning"), (b"\x89HDF", "incomplete")])
 def test_ignored_failure_that_changes_a_binary_file_does_not_pass(
     tmp_path: Path, start: bytes, status: str
@@ -208,7 +203,6 @@ output = {"value": number, "starts": starts, "seconds": time.monotonic() - began
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_printed_duration_of_a_resumed_job_does_not_count_as_a_changed_answer(
     tmp_path: Path,
 ) -> None:
@@ -248,7 +242,6 @@ def test_tar_member_that_a_restart_appends_again_does_not_pass(tmp_path: Path) -
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("check", ["checkpoint", "order", "timing"])
 def test_scenario_that_the_selected_check_does_not_support_is_reported_without_a_cause(
     tmp_path: Path, check: str
@@ -312,7 +305,6 @@ output = total, time.monotonic() - began"""
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_printed_duration_may_exceed_the_tolerance(tmp_path: Path) -> None:
     end = "print('total', results[1][0])\nprint('took', results[1][1])"
     files = make_program(RETURNS_A_TOTAL_AND_ITS_DURATION, end=end)
@@ -330,7 +322,6 @@ output = hits, 1"""
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_bias_beyond_the_tolerance_does_not_pass(tmp_path: Path) -> None:
     end = "for k in 0, 1: print('sum', k, sum(one[k] for one in results.values()))"
     files = make_program(LOSES_ITS_HITS, end=end)
@@ -359,7 +350,6 @@ value = os.path.getsize(file.name)""",
 
 @pytest.mark.slow
 @pytest.mark.parametrize("check", NOISY_JOBS)
-@pytest.mark.unmeasured
 def test_tolerance_does_not_hide_the_bug_of_an_unseeded_job(tmp_path: Path, check: str) -> None:
     slave = f"{NOISY_JOBS[check]}\noutput = value * (1 + random.random() / 1000)"
     files = make_program(slave, jobs=2, end="print(sum(results.values()))")
@@ -390,7 +380,6 @@ output = sum(int(name[0]) * (1 + random.random() / 1000) for name in names)"""
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_random_numbers_drawn_in_another_order_cause_no_finding(tmp_path: Path) -> None:
     files = make_program(DRAWS_IN_THE_ORDER_OF_FILES, jobs=2, end="print(sum(results.values()))")
     files["pyboinc.toml"] = "simulate.tolerance = 0.01"
@@ -410,7 +399,6 @@ output = (1.5 if time.monotonic() - began > 5 else 1.0) + random.random() / 1000
 
 @pytest.mark.slow
 @pytest.mark.parametrize("check", CHANGE_ONE_JOB_BY_HALF)
-@pytest.mark.unmeasured
 def test_error_of_one_job_does_not_vanish_in_the_tolerance(tmp_path: Path, check: str) -> None:
     files = make_program(CHANGE_ONE_JOB_BY_HALF[check], jobs=6, end="print(sum(results.values()))")
     files["pyboinc.toml"] = "simulate.tolerance = 0.2"
@@ -458,7 +446,6 @@ if not os.path.exists(f"{job.input}.txt"):
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("handler", "is_appended_again"),
     [(SKIPS_SAVED_RESULTS, False), ('print(output, file=open("all.txt", "a"), flush=True)', True)],
@@ -481,7 +468,6 @@ output = number"""
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("name", ["checkpoint", "shared-host"])
 def test_kill_between_commits_to_a_shared_database_is_listed_as_not_checked(
     tmp_path: Path, name: str
@@ -498,7 +484,6 @@ output = number"""
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("name", ["portability", "timing"])
 @pytest.mark.parametrize("slave", [STARTS_A_PROCESS, "output = number"], ids=["process", "none"])
 def test_process_that_a_job_starts_is_listed_as_not_checked(
@@ -520,7 +505,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(("is_portable", "status"), [(False, "error"), (True, "ok")])
 def test_host_traits_reach_the_workers_of_a_job(
     tmp_path: Path, is_portable: bool, status: str
@@ -534,7 +518,6 @@ def test_host_traits_reach_the_workers_of_a_job(
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(("stream", "count"), [("stdout", 1), ("stderr", 0)])
 def test_warning_about_a_printed_duration_ends_when_it_goes_to_stderr(
     tmp_path: Path, stream: str, count: int

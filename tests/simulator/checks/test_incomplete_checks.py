@@ -85,7 +85,6 @@ except Exception:
 """
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("writer", "write", "status"),
     [
@@ -119,7 +118,6 @@ def test_incomplete_checks_are_returned_to_pytest(tmp_path: Path, pyboinc_simula
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_bug_is_found_when_the_default_budget_is_used_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -158,7 +156,6 @@ def test_failure_of_an_observer_does_not_reach_the_job(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_finding_is_kept_if_the_search_for_its_cause_crashes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -230,7 +227,6 @@ if not os.path.exists(path):
 output = int(open(path).read())"""
 
 
-@pytest.mark.unmeasured
 def test_shared_host_pairs_jobs_that_write_the_same_file(tmp_path: Path) -> None:
     master = write_program(tmp_path, make_program(CACHE_KEY_LACKS_A_PARAMETER, jobs=6))
     (finding,) = simulate(master, "--select=shared-host")["findings"]
@@ -247,7 +243,6 @@ subprocess.run(["cp", own, common])
 output = int(open(common).read())"""
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("mode", ["r", "r+"])
 def test_other_job_runs_again_after_a_file_of_its_own_was_overwritten(
     tmp_path: Path, mode: str
@@ -285,7 +280,6 @@ for step in range(start, 3):
     os.replace(".next", ".state")"""
 
 
-@pytest.mark.unmeasured
 def test_job_is_killed_at_its_writes_of_hidden_files(tmp_path: Path) -> None:
     master = write_program(tmp_path, make_program(SAVES_IN_A_HIDDEN_FILE))
     (finding,) = simulate(master, "--select=checkpoint")["findings"]
@@ -293,7 +287,6 @@ def test_job_is_killed_at_its_writes_of_hidden_files(tmp_path: Path) -> None:
     assert finding["severity"] == "warning"
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("check", ["checkpoint", "portability"])
 @pytest.mark.parametrize(
     ("value", "status", "reason"),
@@ -309,7 +302,6 @@ def test_output_that_varies_by_itself_is_reported(
     assert any(reason in note for note in result["not_checked"])
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "slave",
     [
@@ -378,7 +370,6 @@ from concurrent.futures import wait
         print(future.done())"""
 
 
-@pytest.mark.unmeasured
 def test_cause_names_every_timeout_that_expired(tmp_path: Path) -> None:
     master = write_program(tmp_path, make_pool_program(RETRIES_AFTER_MANY_DAYS))
     (finding,) = simulate(master, "--select=timing")["findings"]
@@ -393,7 +384,6 @@ from concurrent.futures import as_completed
         print("total", sum(future.result() for future in futures))"""
 
 
-@pytest.mark.unmeasured
 def test_differing_lines_that_are_taken_for_progress_are_reported(tmp_path: Path) -> None:
     """The rows depend on the order of results, but are ignored as progress messages.
 
@@ -404,7 +394,6 @@ def test_differing_lines_that_are_taken_for_progress_are_reported(tmp_path: Path
     assert any("are taken for progress" in reason for reason in baseline["not_checked"])
 
 
-@pytest.mark.unmeasured
 def test_file_that_varies_in_every_run_makes_the_baseline_incomplete(tmp_path: Path) -> None:
     before = 'import time; open("a.mat", "wb").write(b"\\xff%d" % time.time_ns())'
     report = simulate(
@@ -444,7 +433,6 @@ def test_changed_value_that_depends_on_the_clock_does_not_pass(
     assert statuses_by_check(simulate(master, "--select=checkpoint")) == {"checkpoint": status}
 
 
-@pytest.mark.unmeasured
 def test_time_that_a_job_sleeps_does_not_count_against_its_fpops(tmp_path: Path) -> None:
     """The sleep stands for a job that has to wait for the processor on a busy computer."""
     master = write_program(tmp_path, make_program("time.sleep(2)\noutput = 1", more="fpops=3e7"))
@@ -515,7 +503,6 @@ def test_order_is_skipped_if_results_cannot_overtake_each_other(tmp_path: Path) 
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(("ignored", "status"), [("limits", "error"), ("order", "incomplete")])
 def test_faults_are_not_ok_if_another_check_explains_the_difference(
     tmp_path: Path, ignored: str, status: str
@@ -551,7 +538,6 @@ def test_faults_and_failed_job_checks_agree_on_whether_dropping_jobs_is_a_bug(
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_dropped_jobs_do_not_excuse_a_wrong_output(tmp_path: Path) -> None:
     end = "print(sum(results.values()), 'some are lost' * (len(results) < 8))"
     files = make_program(jobs=8, more="lambda failure: None, max_errors=1", end=end)
@@ -573,7 +559,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_runs_of_a_pool_have_the_same_jobs(tmp_path: Path) -> None:
     """If the archives differed between runs, every run would have to compute all jobs again."""
     files = {
@@ -727,7 +712,6 @@ def make_pool_program(body: str) -> dict[str, str]:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("check", "files", "status"),
     [
@@ -794,7 +778,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "change", ["sqlite3.connect(PATH).execute('create table t(x)')", "os.remove(PATH)"]
 )

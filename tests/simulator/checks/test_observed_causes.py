@@ -108,7 +108,6 @@ def test_dependence_on_order_does_not_hide_another_local_answer(tmp_path):
     assert not report["complete"]
 
 
-@pytest.mark.unmeasured
 def test_failure_that_nobody_asks_for_is_not_said_to_be_caught(tmp_path):
     main = (
         "calls = [pool.apply_async(work, [number]) for number in (10, 20)]",

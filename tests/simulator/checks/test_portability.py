@@ -95,7 +95,6 @@ with tempfile.NamedTemporaryFile(delete=False) as kept, tempfile.NamedTemporaryF
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_reopened_temporary_file_is_blamed_and_a_harmless_contact_is_not(tmp_path: Path) -> None:
     (finding,) = findings_of(tmp_path, make_program(REOPENS_TEMPORARY_FILES))
     assert (finding["severity"], finding["location"]) == ("warning", "app_slave.py:10")

@@ -153,7 +153,6 @@ def test_lost_variable_is_incomplete_if_checkpoints_cannot_show_its_effect(tmp_p
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_lost_variable_is_an_error_if_the_step_is_counted_inside_the_state(tmp_path):
     master = write_program(tmp_path, make_program(FORGETS_ITS_SPEED))
     (finding,) = simulate(master, "--sample=1", "--select=checkpoint")["findings"]

@@ -44,8 +44,6 @@ from pyboinc_simulator.plan.simulation import MAX_RECORDED_HOSTS, MAX_SAMPLES, P
 
 from pyboinc.errors import BackendError, ConfigurationError
 
-pytestmark = pytest.mark.unmeasured
-
 SMALL_PLAN = Plan(("seti-2016-all:30",), jobs=100, quorum=2, days=60)
 
 

@@ -60,7 +60,6 @@ def up_intervals(model: AvailabilityModel, key: int, until: float) -> list[tuple
     return up_times
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("name", MODELS)
 @pytest.mark.parametrize("step", [300.0, 7 * HOUR, 5 * DAY])
 def test_queries_match_model_intervals(name: str, step: float, seed: int) -> None:
@@ -120,7 +119,6 @@ SETI_MEAN_SHARES = [
 ]
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(("cap", "hours", "share", "rounding"), SETI_MEAN_SHARES)
 def test_seti_uptime_matches_measured_share(
     cap: float, hours: float, share: float, rounding: float, seed: int

@@ -42,9 +42,6 @@ from pyboinc.jobs.project import (
     validate,
 )
 
-# Coverage is not measured here, because it would be slow and other tests reach the same lines.
-pytestmark = pytest.mark.unmeasured
-
 TEMPLATE = JobTemplate(
     min_quorum=2,
     target_nresults=3,

@@ -21,8 +21,7 @@ import pytest
 from pyboinc_simulator.world.world import World
 from source import ROOT
 
-# Coverage is not measured here, because it would be slow and other tests reach the same lines.
-pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
+pytestmark = pytest.mark.slow
 
 
 def load_benchmark() -> Any:

@@ -28,9 +28,6 @@ from scenarios import never_run_out
 
 from pyboinc.config.faults.distributions import Distribution, constant, exponential, parse
 
-# Coverage is not measured here, because it would be slow and other tests reach the same lines.
-pytestmark = pytest.mark.unmeasured
-
 INSTANT_DAEMONS = dict.fromkeys(
     (
         "transitioner_interval",

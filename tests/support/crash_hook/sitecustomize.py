@@ -16,7 +16,6 @@ With "then", a further such object, that happens to a later process, and its fil
 PYBOINC_TEST_STEPS names a file to which every step is appended: who, step, subject.
 With PYBOINC_TEST_TRACER the process asks to be traced before it begins (``tracing.py``).
 PYBOINC_TEST_CLOCK names a file with the seconds by which the time of day is wrong.
-With COVERAGE_SLAVES slaves are measured, too: they else get none of the variables for that.
 """
 
 from __future__ import annotations
@@ -134,13 +133,6 @@ if CLOCK:
             return right() + float(file.read() or 0)
 
     time.time = wrong
-
-if "COVERAGE_SLAVES" in os.environ and "COVERAGE_FOUND" in os.environ:
-    from pyboinc.worker import processes
-
-    processes._LIBRARY_VARIABLES += tuple(
-        name for name in os.environ if name.startswith("COVERAGE_")
-    )
 
 me = who()
 if me is not None and (STEPS or CRASH):

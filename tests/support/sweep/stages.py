@@ -144,9 +144,7 @@ class Stage:
         """The prepared directory once more, for somebody to break."""
         path = self._path / f"copy{os.getpid()}-{next(self._copies)}"
         shutil.copytree(self._prepared.path, path, symlinks=True)
-        place = Workdir(path, {"app_master.py": PROGRAM})
-        place.measured = False  # a fault that strikes coverage's own files is of no interest
-        return place
+        return Workdir(path, {"app_master.py": PROGRAM})
 
     def run(self, place: Workdir, tracer: Tracer) -> Run:
         """The run that is disturbed: by a fork, too, where this process is one for that."""

@@ -56,8 +56,6 @@ from pyboinc.master.outcome_handling import attempts_for_handler
 from pyboinc.master.reporting.slave_reports import note_on_seeds
 from pyboinc.utils.filesystem import disk
 
-pytestmark = pytest.mark.unmeasured
-
 BACKENDS = ("local", "served", "lab", "simulated", "boinc")
 
 FORWARDING_LAB = "forwarding-lab"

@@ -16,8 +16,6 @@ from boinc_project.world import World
 from masters import Run, Workdir, crash
 from variants import sweep_only
 
-pytestmark = pytest.mark.unmeasured  # not measured by coverage, to save time
-
 SLAVE = """
 from app_types import Output
 from pyboinc import pyboinc_get_input, pyboinc_return_output

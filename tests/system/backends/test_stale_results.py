@@ -90,7 +90,6 @@ def add_gate(slave: str, gate: Path) -> str:
     return f"import os, time\nwhile not os.path.exists({str(gate)!r}): time.sleep(0.01)\n{slave}"
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("slave", "is_killed"),
     [
@@ -183,7 +182,6 @@ print(*outputs)
 """
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("has_result", [False, True], ids=["no result", "accepted"])
 def test_checkpoint_is_discarded_after_data_file_edit(tmp_path: Path, has_result: bool) -> None:
     """The job must start over, or its output would combine both versions of the file."""
@@ -227,7 +225,6 @@ def workdir(tmp_path: Path, world: World) -> Workdir:
     return BoincWorkdir(tmp_path / "job", world.project, FILES)
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("slave", [OLD_SLAVE, BROKEN_SLAVE], ids=["outputs", "failures"])
 def test_stale_results_from_boinc_project_are_discarded(
     workdir: Workdir, world: World, slave: str
@@ -241,7 +238,6 @@ def test_stale_results_from_boinc_project_are_discarded(
         assert_all_new(workdir.start())
 
 
-@pytest.mark.unmeasured
 def test_stale_results_of_later_phase_are_discarded(workdir: Workdir, world: World) -> None:
     """The first phase makes no calls, so there is no result that the user could be asked about."""
     text = MASTER.replace("outputs = []", "outputs = []\npyboinc_master(lambda: None, print)")
@@ -286,7 +282,6 @@ def edit_slave_with_undelivered_outputs(workdir: Workdir, world: World) -> None:
     world.assimilator_stop_reason = ""
 
 
-@pytest.mark.unmeasured
 def test_stale_outputs_awaiting_assimilator_are_discarded(workdir: Workdir, world: World) -> None:
     """The jobs have finished before the master starts, and are assimilated after it is killed."""
     edit_slave_with_undelivered_outputs(workdir, world)
@@ -295,7 +290,6 @@ def test_stale_outputs_awaiting_assimilator_are_discarded(workdir: Workdir, worl
     assert_all_new(workdir.start())
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("program", [sweep_only("cp"), "mv"])
 def test_stale_output_being_assimilated_is_discarded(
     workdir: Workdir, world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str
@@ -324,7 +318,6 @@ def test_stale_output_being_assimilated_is_discarded(
         assert_all_new(master)
 
 
-@pytest.mark.unmeasured
 def test_cancel_does_not_admit_stale_results(workdir: Workdir, world: World) -> None:
     """``pyboinc cancel`` does not tell the project of the new slave; the next master does."""
     edit_slave_with_undelivered_outputs(workdir, world)
@@ -402,7 +395,6 @@ def test_stale_results_at_project_behind_lab_are_discarded(
 # Results of calls that the program was not making when the slave was edited.
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "step",
     [

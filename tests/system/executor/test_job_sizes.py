@@ -158,7 +158,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.unmeasured
 def test_signing_counts_as_consent_to_send(project: StandIn, tmp_path: Path) -> None:
     """`pyboinc sign` shows what will be sent, so the next run does not warn about it again."""
     workdir = BoincWorkdir(tmp_path / "job", project, {"fit.py": PROGRAM_TO_SIGN})

@@ -104,7 +104,6 @@ def test_failed_query_leaves_the_default_size(directory: JobDirectory) -> None:
     assert directory.job_limits["fpops"] == DEFAULT_FPOPS
 
 
-@pytest.mark.unmeasured
 def test_real_project_gets_the_size_from_a_local_run(tmp_path: Path) -> None:
     mariadb.require()
     with closing(StandIn(tmp_path / "project")) as project:

@@ -230,7 +230,6 @@ if __name__ == "__main__":
 
 
 # Skip this test if no BOINC client is installed, which is the first of the marks in BOINC.
-@pytest.mark.unmeasured
 @pytest.mark.skipif(*BOINC[0].args, **BOINC[0].kwargs)
 @pytest.mark.xdist_group("boinc")
 def test_real_client_works_behind_tls_proxy(tmp_path: Path, certificate: Path) -> None:

@@ -29,7 +29,6 @@ def _restore_logger() -> Iterator[None]:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_log_summarizes_run_and_lists_jobs_only_on_request(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path / "job", calls=9)
     workdir.check(workdir.run("--failure-rate=0.2", "--seed=2"))  # draws several kinds of fault

@@ -95,7 +95,6 @@ UPDATES = {
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("update_kind", UPDATES)
 def test_overlapping_updates_are_all_kept(tmp_path: Path, update_kind: str) -> None:
     before, update, expected = UPDATES[update_kind]
@@ -118,7 +117,6 @@ def test_rerun_does_not_apply_a_rejected_update(tmp_path: Path) -> None:
         assert (workdir / "table").read_text() == expected, result
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "write",
     [
@@ -174,7 +172,6 @@ os.kill(os.getpid(), signal.SIGSEGV)"""
     assert [(workdir / name).read_text() for name in ("state", "rows")] == ["step 3", "row"]
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("has_state", [True, False])
 def test_call_resumes_from_its_files_after_a_kill(tmp_path: Path, has_state: bool) -> None:
     """The files of a killed call are kept only if it has saved a state from which to resume.
@@ -206,7 +203,6 @@ def test_collision_is_reported_without_overlays(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "fault",
     [
@@ -298,7 +294,6 @@ def executions(tmp_path: Path) -> list[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("before", "call"),
     [
@@ -330,7 +325,6 @@ return position"""
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("before", "check", "mode"),
     [("", "", "a"), ("", "", "a+"), (HEADER, "", "a+"), (HEADER, 'os.path.getsize("rows")', "a")],
@@ -405,7 +399,6 @@ EVENTS = "import fcntl; steps = [multiprocessing.Event() for _ in range(4)]"
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("lock_kind", LOCKS)
 def test_lock_excludes_other_calls_until_it_is_released(tmp_path: Path, lock_kind: str) -> None:
     before, acquire, release = LOCKS[lock_kind]
@@ -444,7 +437,6 @@ REPLACEMENTS = {
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("replacement", REPLACEMENTS)
 def test_file_is_replaced_under_a_lock(tmp_path: Path, replacement: str) -> None:
     update = indent(f"{READ_COUNT}\n{REPLACEMENTS[replacement]}", " " * 8)
@@ -462,7 +454,6 @@ def test_file_is_replaced_under_a_lock(tmp_path: Path, replacement: str) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_file_that_is_truncated_and_then_locked_keeps_no_old_content(tmp_path: Path) -> None:
     call = 'with open("rows", "w") as file: fcntl.flock(file, fcntl.LOCK_EX); file.write("1")'
     workdir = workdir_with(tmp_path, call, f"import fcntl; {HEADER}", count=1)
@@ -490,7 +481,6 @@ return was_held"""
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_rerun_repeats_a_removal_under_a_lock(tmp_path: Path) -> None:
     call = 'with open("../guard", "w") as lock: fcntl.flock(lock, fcntl.LOCK_EX); os.remove("rows")'
     workdir = workdir_with(tmp_path, call, f"import fcntl; {HEADER}", count=1)
@@ -500,7 +490,6 @@ def test_rerun_repeats_a_removal_under_a_lock(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("before", ["", 'open("rows", "w").close()'], ids=["kept", "emptied"])
 def test_rerun_keeps_one_copy_of_appends_under_a_lock(tmp_path: Path, before: str) -> None:
     call = """for _ in range(2):
@@ -616,7 +605,6 @@ return has_met"""
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("before", "create"),
     [("", 'shell("mkdir work")'), ('os.mkdir("work")', 'os.rmdir("work"); os.mkdir("work")')],
@@ -636,7 +624,6 @@ os.remove("work/solver.lock")"""
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("handler", ["raise", 'raise RuntimeError("the solver is in use")'])
 def test_call_that_fails_on_a_file_named_like_a_lock_is_made_again(
     tmp_path: Path, handler: str
@@ -695,7 +682,6 @@ TAKE_LOCK = 'lock = open("guard", "w"); fcntl.flock(lock, fcntl.LOCK_EX)'
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("release", ["lock.close()", "fcntl.flock(lock, fcntl.LOCK_UN)"])
 def test_scratch_file_is_private_once_the_lock_is_released(tmp_path: Path, release: str) -> None:
     call = f"""{TAKE_LOCK}
@@ -709,7 +695,6 @@ os.replace("part", f"out{{number}}")"""
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "steps",
     [

@@ -59,7 +59,6 @@ def test_file_that_the_program_adds_reaches_later_calls(tmp_path, count, size, a
 
 
 @pytest.mark.parametrize("environ", [{"PYBOINC_INCLUDE": "data"}, {}], ids=["included", "read"])
-@pytest.mark.unmeasured
 def test_file_that_the_program_removes_is_gone_for_later_calls(tmp_path, environ):
     count = "sum(len(path.read_text()) for path in Path('data').glob(pattern))"
     workdir = program(tmp_path, "write('second')\n" + around("os.remove('data/second')"), count)
@@ -72,7 +71,6 @@ def test_added_program_stays_executable(tmp_path):
     assert run(workdir, "fit.py", PYBOINC_INCLUDE="data").stdout == "0\n1\n"
 
 
-@pytest.mark.unmeasured
 def test_cached_later_round_is_outdated_by_a_file_that_the_program_now_adds(tmp_path):
     for names, expected in (("a", "1\n2\n"), ("ab", "1\n3\n"), ("b", "1\n2\n")):
         workdir = program(tmp_path, around(f"for name in {names!r}: write(name)"), IN_SHELL)
@@ -145,7 +143,6 @@ def test_run_says_that_the_initializer_sees_a_changed_file(tmp_path):
     assert stderr.count("data/first has changed, and each job of count() runs the init") == 1
 
 
-@pytest.mark.unmeasured
 def test_subprocess_sees_the_files_of_a_finished_run_but_not_of_a_resumed_one(tmp_path):
     kill = "\nif not os.path.lexists('.resumed'): os._exit(9)"
     workdir = program(tmp_path, around("write('second')") + kill, IN_SHELL)

@@ -51,6 +51,5 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_call_finds_the_directories_of_its_round_even_if_no_trial_writes_there(tmp_path):
     assert run(Workdir(tmp_path, {"fit.py": ROUNDS}), "fit.py").stdout == "['hit.txt']\n" * 2

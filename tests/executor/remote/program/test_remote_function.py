@@ -77,7 +77,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_all_kinds_of_functions_can_be_sent(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path, {"fit.py": ALL_KINDS_OF_FUNCTIONS})
     assert run(workdir, "fit.py").stdout == "all right\n"
@@ -132,7 +131,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_package_run_as_module_can_be_sent(tmp_path: Path) -> None:
     files = {
         "trip/__init__.py": "",
@@ -220,7 +218,6 @@ def test_notebook_functions_and_classes_can_be_sent(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_code_run_with_python_c_can_be_sent(tmp_path: Path) -> None:
     text = """
 from pyboinc import Executor
@@ -341,7 +338,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_calls_can_read_and_write_files_on_hosts(tmp_path: Path) -> None:
     """Hosts get the files that the first call read or ran, and those that each call's arguments
     name.  For a function that builds file names itself, they get the files of a derived pattern."""
@@ -390,7 +386,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_difference_from_local_run_is_reported_before_sending(tmp_path: Path) -> None:
     """The trial finds three causes: a result that a host cannot return, a setting that is changed
     under the ``__main__`` guard, and a file that the call may change by its absolute path."""
@@ -426,7 +421,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_results_that_lacked_the_keywords_of_a_partial_are_not_reused(tmp_path: Path) -> None:
     """Earlier releases did not send these keywords with a call whose arguments were numbers."""
     workdir = Workdir(tmp_path, {"fit.py": BOUND_KEYWORD})
@@ -508,7 +502,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_slow_first_call_is_stopped_and_sent_to_hosts(tmp_path: Path) -> None:
     """The trial is cut short, and the files that it has read until then are sent.
 
@@ -546,7 +539,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_function_that_fails_only_on_hosts_is_not_sent(tmp_path: Path) -> None:
     """Hosts lack the variable ONLY_HERE.  It is read through C, so PyBOINC does not send it.
 
@@ -578,7 +570,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_max_output_raises_the_limit_on_a_result(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path, {"fit.py": LARGE_RESULT})
     assert run(workdir, "fit.py", "--max-output=141MB").stdout == "70000000\n"
@@ -598,7 +589,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_database_opened_by_calls_is_sent(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path, {"fit.py": DATABASE})
     with closing(sqlite3.connect(workdir / "prices.db")) as database, database:
@@ -634,7 +624,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_equal_results_match_despite_internal_layout(tmp_path: Path) -> None:
     """A trial runs the call both in the program and as on a host, and compares the two tables.
 
@@ -693,7 +682,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.unmeasured
 def test_list_of_what_is_sent_is_logged_without_values(tmp_path: Path) -> None:
     script = """
 import sys
@@ -717,7 +705,6 @@ if __name__ == "__main__":
     assert not re.search("aardvark|zebra", log)
 
 
-@pytest.mark.unmeasured
 def test_imported_modules_are_named_before_they_are_sent(tmp_path: Path) -> None:
     workdir = Workdir(
         tmp_path, {"fit.py": IMPORTS_A_MODULE, "service.py": "name = 'db'\n", "account.txt": "ada"}

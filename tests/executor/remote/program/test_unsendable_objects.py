@@ -128,7 +128,6 @@ def outcome_of(call: str, directory: Path, settings: str = "", code: int = 2) ->
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_lock_that_hosts_create_by_importing_the_script_only_warns(tmp_path: Path) -> None:
     result, stderr = outcome_of("locked, 3", tmp_path, code=0)
     assert result == "3\n"

@@ -122,7 +122,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_call_gets_an_earlier_calls_file_whether_it_names_it_or_looks_for_it(tmp_path):
     assert run(Workdir(tmp_path, {"fit.py": CHAIN}), "fit.py").stdout == "[1, 2, 3]\n4\n"
 
@@ -274,7 +273,6 @@ def test_calls_are_recomputed_when_an_included_directory_gains_a_file(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_refusal_is_shown_even_if_nobody_reads_the_results(tmp_path):
     workdir = script(tmp_path, "open('.pyboinc/run.json')", "outputs=['*.out']", "[0]")
     source = workdir / "fit.py"
@@ -285,7 +283,6 @@ def test_refusal_is_shown_even_if_nobody_reads_the_results(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_single_call_returns_its_file(tmp_path):
     body = "Path('a.out').write_text('x'); __import__('time').sleep(2.1)"
     run(script(tmp_path, body, "outputs=['*.out']", "[0]"), "fit.py")
@@ -369,7 +366,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_later_round_does_not_get_files_that_the_program_has_removed(tmp_path):
     ran = run(Workdir(tmp_path, {"fit.py": FEWER_PARTS}), "fit.py")
     assert ran.stdout == "[16, 16]\n[4, 4]\n"
@@ -412,7 +408,6 @@ def test_call_that_no_trial_covers_is_reported_also_when_cached(tmp_path, statem
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_search_that_misses_no_input_causes_no_warning(tmp_path):
     statement = (
         "import importlib.metadata as metadata; list(metadata.distributions()); "
@@ -453,7 +448,6 @@ def test_files_that_are_returned_again_do_not_crowd_out_others():
 
 @pytest.mark.slow
 @pytest.mark.linux
-@pytest.mark.unmeasured
 def test_output_of_an_earlier_run_is_no_input_if_a_library_only_looks_for_it(tmp_path):
     body = "name = f'{argument}.out'; os.path.exists(name); open(name, 'w+b').close()"
     workdir = script(tmp_path, body, "outputs=['*.out']")
@@ -482,7 +476,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_include_may_name_outputs_that_do_not_exist_yet(tmp_path):
     workdir = Workdir(tmp_path, {"fit.py": SECOND_STAGE_BUILDS_ITS_PATHS})
     for _ in ("computed", "cached"):
@@ -565,7 +558,6 @@ READS_THROUGH_C = """import ctypes, subprocess, time
     ],
     ids=["C code", "subprocess"],
 )
-@pytest.mark.unmeasured
 def test_files_that_c_code_reads_are_sent(tmp_path, read):
     workdir = script(tmp_path, READS_THROUGH_C + read)
     (workdir / "data").mkdir()
@@ -601,7 +593,6 @@ def test_files_that_c_code_may_miss_are_reported_if_only_one_call_can_be_tried(t
     ids=["no similar file", "named by the call", "read by Python", "common input"],
 )
 @pytest.mark.linux
-@pytest.mark.unmeasured
 def test_c_code_is_not_suspected_without_reason(tmp_path, body, arguments):
     workdir = script(tmp_path, body, arguments=arguments)
     for name in ("only.csv", "0.h5", "1.h5", "2.h5"):
@@ -628,7 +619,6 @@ def test_simulation_reports_a_file_that_is_left_behind_as_a_warning(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_absolute_path_may_be_in_directories_that_the_call_creates(tmp_path):
     body = "to, name = argument; to.mkdir(parents=True, exist_ok=True); (to / name).touch()"
     arguments = "[(Path.cwd() / 'runs' / name, Path('a.txt')) for name in 'ab']"
@@ -638,7 +628,6 @@ def test_absolute_path_may_be_in_directories_that_the_call_creates(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.linux
-@pytest.mark.unmeasured
 def test_earlier_output_is_no_input_if_a_subprocess_rewrites_it_before_it_is_read(tmp_path):
     body = "os.system(f'echo new > {argument}.out'); return Path(f'{argument}.out').read_text()[:3]"
     workdir = script(tmp_path, body, "outputs=['*.out']")
@@ -667,7 +656,6 @@ def test_input_of_a_function_that_returns_no_files_is_protected_too(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_path_object_without_a_suffix_is_sent_with_its_call(tmp_path):
     workdir = script(tmp_path, "return argument.read_text()", arguments="map(Path, 'AB')")
     for name in "AB":
@@ -682,7 +670,6 @@ def test_absolute_path_keeps_its_trailing_slash(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_later_stage_has_the_same_jobs_in_any_order_of_results(tmp_path):
     workdir = Workdir(tmp_path, {"fit.py": SECOND_STAGE_BUILDS_ITS_PATHS})
     command = [sys.executable, "-m", "pyboinc", "simulate", "fit.py", "--select=order", "--strict"]
@@ -692,7 +679,6 @@ def test_later_stage_has_the_same_jobs_in_any_order_of_results(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.linux
-@pytest.mark.unmeasured
 def test_template_is_copied_over_the_copies_of_earlier_runs(tmp_path):
     body = "__import__('shutil').copytree('template', f'runs/{argument}', dirs_exist_ok=True)"
     workdir = script(tmp_path, body, "include=['template', 'runs'], outputs=['runs/']")
@@ -727,7 +713,6 @@ def test_later_round_that_replaces_a_file_without_having_got_it_is_told_of_inclu
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_large_argument_resolves_to_its_own_name(tmp_path):
     body = "return os.path.relpath(Path(argument).resolve()), open(argument).read(1)"
     workdir = script(tmp_path, body, arguments="['scan.bin']")
@@ -737,7 +722,6 @@ def test_large_argument_resolves_to_its_own_name(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_failed_trial_does_not_blame_a_function_of_pyboinc(tmp_path):
     workdir = script(tmp_path, "return pyboinc_cores(), len(os.getcwd())", arguments="[0]")
     stderr = run(workdir, "fit.py", code=2).stderr
@@ -766,7 +750,6 @@ def test_hosts_replace_included_files_that_local_calls_wrote_first(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_listing_does_not_lack_what_its_function_wrote_in_an_earlier_run(tmp_path):
     body = "Path(f'{argument}.out').touch(); list(Path().glob('*.out'))"
     workdir = script(tmp_path, body, "outputs=['*.out']")
@@ -833,7 +816,6 @@ def test_trial_does_not_update_an_output_file_in_place(tmp_path, function):
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_call_that_lists_earlier_outputs_gets_them(tmp_path):
     workdir = script(tmp_path, "return os.listdir('hits')", "outputs=['hits/']", "[0]")
     (workdir / "hits").mkdir()
@@ -842,7 +824,6 @@ def test_call_that_lists_earlier_outputs_gets_them(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_simulation_lets_a_round_overwrite_the_files_of_the_one_before(tmp_path):
     workdir = script(tmp_path, "Path('a.txt').write_text(argument)", "outputs=['a.txt']", "'1'")
     with open(workdir / "fit.py", "a") as file:
@@ -853,7 +834,6 @@ def test_simulation_lets_a_round_overwrite_the_files_of_the_one_before(tmp_path)
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_warning_of_other_bytes_is_repeated_with_the_cached_files(tmp_path):
     body = "Path(f'{argument}.out').write_text(str(len(os.getcwd())))"
     workdir = script(tmp_path, body, "outputs=['*']")
@@ -904,7 +884,6 @@ def test_trial_notices_a_subprocess_that_appends_to_an_earlier_file(
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_listing_of_a_calls_own_directory_does_not_lack_a_later_stages_file(tmp_path):
     body = "os.makedirs('run', exist_ok=True); Path('run/a').touch(); os.listdir('run')"
     workdir = script(tmp_path, body, "outputs=['run/']", "[0]")
@@ -932,7 +911,6 @@ def test_call_that_looks_for_a_file_it_has_removed_is_not_told_to_include_it(tmp
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_search_for_the_file_of_a_stage_that_ran_separately_is_reported(tmp_path):
     workdir = script_with_odd_call(tmp_path, "glob.glob('hit*'); Path('sum.out').touch()")
     first = SCRIPT.format(body="Path('hit.out').touch()", settings="outputs=['*']", arguments="[0]")

@@ -13,8 +13,8 @@ GRANT_DURING_SANDBOX = """
     comparison._may_overlap = lambda *_: False
 
     def compare(self, archive, local, calls, early=None, compare=comparison.CallComparer.compare):
-        def run_job(job, run_job=self._run_job):
-            trial = run_job(job)
+        def run_job(*arguments, run_job=self._run_job):
+            trial = run_job(*arguments)
             calls[0].extra_paths |= set(map(os.path.abspath, ["set0.txt", "set1.txt"]))
             return trial
 
@@ -25,7 +25,6 @@ GRANT_DURING_SANDBOX = """
     with Executor"""
 
 
-@pytest.mark.unmeasured
 def test_file_that_a_host_requests_while_the_sandbox_runs_still_counts_as_missed(tmp_path):
     workdir = script(tmp_path, "return Path(f'set{argument}.txt').read_text()", "", [0, 1])
     source = (workdir / "fit.py").read_text()

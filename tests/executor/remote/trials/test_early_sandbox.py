@@ -92,7 +92,6 @@ def test_sandbox_runs_beside_the_local_trial(
     assert barrier.runs == local_sandbox_and_host + needs_further_run
 
 
-@pytest.mark.unmeasured
 def test_call_that_fails_only_in_the_sandbox_is_still_refused(tmp_path):
     secret = tmp_path / "elsewhere.txt"
     secret.write_text("only here")

@@ -42,7 +42,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_call_is_sent_again_with_a_file_that_it_has_missed(tmp_path: Path) -> None:
     files = [f"corrections/{number}.txt" for number in (1, 2, 3)]
     workdir = Workdir(tmp_path / "job", {"fit.py": READS_OPTIONAL_FILES, "output.txt": ""})
@@ -98,7 +97,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-@pytest.mark.unmeasured
 def test_packages_that_only_calls_import_are_needed(tmp_path: Path) -> None:
     files = {"fit.py": LATE_PACKAGES, "helper.py": "import simpy\nNAME = simpy.__name__\n"}
     assert "  they need     simpy, tqdm\n" in run(Workdir(tmp_path, files), "fit.py").stderr

@@ -54,7 +54,6 @@ def workdir(tmp_path: Path) -> Iterator[WorkdirWithoutKey]:
     project.close()
 
 
-@pytest.mark.unmeasured
 def test_fixed_slave_is_signed_and_run(workdir: WorkdirWithoutKey) -> None:
     assert "it is not signed yet" in workdir.run("--max-errors=1").stderr
     assert "Signed:" in workdir.sign()
@@ -91,7 +90,6 @@ exec bin/real "$@"
 """
 
 
-@pytest.mark.unmeasured
 def test_jobs_created_after_kill_are_not_taken_for_new_slave(workdir: WorkdirWithoutKey) -> None:
     """The killed master's create_work outlives it, and creates jobs with the old slave.
 

@@ -65,7 +65,6 @@ def test_commands_find_project_without_environment_variable(
     assert workdir.cli("cancel").code == 0
 
 
-@pytest.mark.unmeasured
 def test_commands_show_local_state_if_project_is_missing(workdir: WorkdirWithoutSettings) -> None:
     root = workdir.project.root
     away = root.rename(root.with_name("away"))
@@ -81,7 +80,6 @@ def test_commands_show_local_state_if_project_is_missing(workdir: WorkdirWithout
     assert "Retries are not shown" in runs[1].stdout
 
 
-@pytest.mark.unmeasured
 def test_master_finds_project_but_requires_explicit_backend(
     workdir: WorkdirWithoutSettings,
 ) -> None:
@@ -91,7 +89,6 @@ def test_master_finds_project_but_requires_explicit_backend(
     assert workdir.run("--backend=boinc").code == 0
 
 
-@pytest.mark.unmeasured
 def test_fresh_finds_project_of_abandoned_batch(workdir: WorkdirWithoutSettings) -> None:
     """``--fresh`` starts a new batch, and must cancel the old one at its project.
 
@@ -101,7 +98,6 @@ def test_fresh_finds_project_of_abandoned_batch(workdir: WorkdirWithoutSettings)
     assert run.code == 0 and "not cancelled" not in run.stderr, run
 
 
-@pytest.mark.unmeasured
 def test_ctrl_c_says_that_the_jobs_continue(tmp_path: Path) -> None:
     mariadb.require()
     with closing(StandIn(tmp_path / "project")) as project:

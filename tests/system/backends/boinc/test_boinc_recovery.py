@@ -31,8 +31,6 @@ from masters import crash
 from protocol_steps import steps_in_row
 from source import ROOT
 
-pytestmark = pytest.mark.unmeasured
-
 EVERY_STEP = os.environ.get("PYBOINC_TEST_EVERY_STEP", "") not in ("", "0")
 
 

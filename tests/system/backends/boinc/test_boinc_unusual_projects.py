@@ -18,8 +18,6 @@ from boinc_project.place import PASSWORD, StandIn
 from boinc_project.recovery import EXPECTED, FILES
 from boinc_project.world import World
 
-pytestmark = pytest.mark.unmeasured
-
 TABLES = ("workunit", "result", "batch", "user", "app", "host")
 
 

@@ -25,7 +25,6 @@ def project(tmp_path):
         yield stand_in
 
 
-@pytest.mark.unmeasured
 def test_run_stops_before_the_first_job_and_prints_the_include_that_works(project, tmp_path):
     source = SCRIPT.format(body=DOUBLES_ITS_FILE, settings="", arguments="range(3)")
     workdir = BoincWorkdir(tmp_path / "job", project, {"fit.py": source})

@@ -72,7 +72,6 @@ def active_versions(project: StandIn) -> list[int]:
     ]
 
 
-@pytest.mark.unmeasured
 def test_fresh_project_is_ready_for_a_master(project: StandIn, tmp_path: Path) -> None:
     result = run_setup(project)
     assert result.exit_code == 0, result.output

@@ -158,7 +158,6 @@ def test_public_project_stays_open(project: StandIn, tmp_path: Path) -> None:
     assert are_accounts_open(project)
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("app", ["pyboinc", "ours"])
 def test_commands_that_doctor_advises_for_a_new_version_work_when_copied(
     project: StandIn, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, app: str

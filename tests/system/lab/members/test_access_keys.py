@@ -66,7 +66,6 @@ def is_office_password(lab: LabSite, password: str) -> bool:
     return "<signing_key>" in OfficeComputer(lab.address, password, 2).ask_lab()
 
 
-@pytest.mark.unmeasured
 def test_secrets_are_printed_once_or_on_request(lab: LabSite) -> None:
     first = stop(lab)
     lab.start()
@@ -113,7 +112,6 @@ def test_replaced_secrets_take_effect_in_a_running_lab(lab: LabSite, tmp_path: P
     assert [secret for secret in secrets if secret in log] == []
 
 
-@pytest.mark.unmeasured
 def test_wrong_passwords_do_not_lock_out_the_office(lab: LabSite) -> None:
     """There are more pending guesses than the lab has connections, all from the same address."""
     lab.address.get("")
@@ -160,7 +158,6 @@ def assert_cancelled(client: FakeClient) -> None:
     assert "<workunit>" not in reply
 
 
-@pytest.mark.unmeasured
 def test_withdraw_cancels_only_that_persons_jobs(lab: LabSite, tmp_path: Path) -> None:
     anns_client, bobs_client = (
         client_with_tasks(lab, tmp_path, person) for person in ("ann", "bob")
@@ -172,7 +169,6 @@ def test_withdraw_cancels_only_that_persons_jobs(lab: LabSite, tmp_path: Path) -
     assert "<result_abort>" not in bobs_client.ask()
 
 
-@pytest.mark.unmeasured
 def test_withdraw_cancels_jobs_when_a_stopped_lab_starts(lab: LabSite, tmp_path: Path) -> None:
     """Both people lose their jobs when the lab starts again.
 

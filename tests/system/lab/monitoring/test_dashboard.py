@@ -10,8 +10,6 @@ import pytest
 from browsers import chromium, click, text, until
 from lab_site import LabSite, OfficeComputer, kill, make_program, start_master
 
-pytestmark = pytest.mark.unmeasured
-
 MARKUP = "<u>" + "long" * 14
 """A directory name that must be shown as text, and is long enough to need wrapping."""
 

@@ -94,7 +94,6 @@ def test_master_warns_of_mixed_hosts_before_first_job(
     assert run.stderr.rindex("Windows" if expected else "new batch") < run.stderr.index("1 of 1")
 
 
-@pytest.mark.unmeasured
 def test_platform_warning_appears_only_for_served_project(tmp_path: Path) -> None:
     workdir = create_workdir(tmp_path / "job")
     add_app_versions(workdir, WINDOWS, LINUX)

@@ -26,8 +26,6 @@ from pyboinc.server.batch_database.records import InstanceExecution
 from pyboinc.server.web.page_overview import Overview
 from pyboinc.server.web.web_server import WebServer
 
-pytestmark = pytest.mark.unmeasured
-
 HOSTILE = "<script>document.title = 'taken over'</script>\x1b[31m"
 """Text from a volunteer's computer that would do harm if it were interpreted."""
 

@@ -264,7 +264,6 @@ def test_a_traceback_shows_the_slaves_frames_only(volunteer: Volunteer) -> None:
     assert (volunteer.slot / "boinc_finish_called").exists()
 
 
-@pytest.mark.unmeasured
 def test_app_version_runs_without_client(any_form: BuiltVersion, tmp_path: Path) -> None:
     for path in any_form.directory.iterdir():
         shutil.copy(path, tmp_path)
@@ -467,7 +466,6 @@ def test_host_python_settings_do_not_affect_job(python3_form: BuiltVersion, tmp_
     volunteer.close()
 
 
-@pytest.mark.unmeasured
 def test_a_mac_without_python_shows_no_dialog(python3_form: BuiltVersion, tmp_path: Path) -> None:
     """Without the developer tools, macOS's python3 is a stub that offers to install them."""
     stub = tmp_path / "python3"

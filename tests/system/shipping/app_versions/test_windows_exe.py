@@ -90,7 +90,6 @@ def test_invalid_runtime_is_rejected(public_key: str, missing: str) -> None:
         windows_exe.build_exe(runtime, {}, public_key)
 
 
-@pytest.mark.unmeasured
 @pytest.mark.skipif(shutil.which(COMPILER) is None, reason=f"there is no {COMPILER}")
 def test_shipped_launcher_matches_its_source(tmp_path: Path) -> None:
     """The compiler's version and command line are taken from a comment in launcher.c."""

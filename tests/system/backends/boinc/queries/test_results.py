@@ -137,7 +137,6 @@ def test_signal_mentioned_in_stderr_is_not_taken_for_crash() -> None:
 
 
 @pytest.mark.parametrize(("is_optional", "outcome", "status"), [(True, 6, 1), (False, 3, 0)])
-@pytest.mark.unmeasured
 def test_slave_failure_is_not_recorded_as_client_error(
     tmp_path: Path, is_optional: bool, outcome: int, status: int
 ) -> None:

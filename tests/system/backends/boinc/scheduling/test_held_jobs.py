@@ -87,7 +87,6 @@ def test_jobs_are_held_until_a_version_has_the_package(
     assert count_instances(harness) == 2
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize("unfinished", ["registration", "feeder"])
 def test_jobs_stay_held_while_the_new_versions_are_being_installed(
     submit_batch: SubmitBatch, monkeypatch: pytest.MonkeyPatch, unfinished: str
@@ -135,7 +134,6 @@ def test_jobs_are_released_without_waiting_for_the_end_of_a_long_trial(
     ]
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     ("exit_status", "stderr", "is_released"),
     [
@@ -204,7 +202,6 @@ def test_restarted_master_still_reports_the_imports_of_jobs_that_are_not_held(
     assert capsys.readouterr().err.count("imports polars") == 1
 
 
-@pytest.mark.unmeasured
 @pytest.mark.parametrize(
     "slave",
     [
@@ -229,7 +226,6 @@ def test_import_in_a_module_of_the_slave_holds_the_jobs(submit_batch: SubmitBatc
     assert count_instances(harness) == 0
 
 
-@pytest.mark.unmeasured
 def test_new_quorum_leaves_jobs_held_and_cancel_ends_them(submit_batch: SubmitBatch) -> None:
     harness = submit_two_jobs(submit_batch)
     harness.project.set_up(validator="bitwise")
