@@ -15,13 +15,16 @@ INDEX = $(shell .venv/bin/python -m pip config list 2>/dev/null | sed -n "s/^[^=
 
 TOX = UV_SYSTEM_CERTS=true $(INDEX:%=UV_DEFAULT_INDEX="%") .venv/bin/python -m tox
 
-# What the second tier takes from conda-forge, each into a directory of its own.  A name without
+# Runs one of the tools in tests/support.
+SUPPORT = PYTHONPATH=tests/support:tests/support/codec_cases .venv/bin/python
+
+# What `make test-all` takes from conda-forge, each into a directory of its own.  A name without
 # a version gets the newest.
 CONDA = .tox/.conda
 FROM_CONDA ?= python-3.14 python actionlint-1.7
 
 # pyenv keeps its interpreters out of PATH.  What is missing altogether, tox skips, and says so.
-# The newest Python stays out of PATH, or its numbered environment would run as well as `newest`.
+# The newest Python stays out of PATH, where it could hide one with a number.
 PYTHONS = $(shell printf ':%s' /usr/bin $(wildcard $(or $(PYENV_ROOT),$(HOME)/.pyenv)/versions/3.*/bin) \
 	$(patsubst %,"$(CURDIR)"/$(CONDA)/%/bin,$(filter-out python,$(FROM_CONDA))))
 
@@ -35,40 +38,40 @@ NEEDED = strace:strace mariadb-install-db:mariadb-server-core my_print_defaults:
 	/usr/sbin/slurmctld:slurmctld /usr/sbin/slurmd:slurmd sbatch:slurm-client /usr/sbin/munged:munge \
 	wine:wine wine:wine64 x86_64-w64-mingw32-gcc:gcc-mingw-w64-x86-64
 
-# The environments of tox.ini's env_list, with the second tier in place of those that measure.
-UNMEASURED = slow,$$($(TOX) list -d --no-desc | grep -v cov | paste -s -d , -)
-
-.PHONY: demo test test-all test-rest test-part test-macos tiers quick docs needed compiled sweep flakes mutants clean
+.PHONY: demo test test-all test-rest test-macos quick docs needed compiled sweep flakes mutants clean
 
 demo: .venv/installed                  ## sum of squares on emulated volunteers, three instances in ten failing
 	@rm -rf .venv/demo && cp -R examples/sum_of_squares .venv/demo
 	.venv/bin/python .venv/demo/app_master.py --seed 7 --failure-rate 0.3 --latency exponential:1
 
-test: .venv/bin/tox                    ## lint, types and the first tier of tests.  COVERAGE=1 measures
+test: .venv/bin/tox                    ## lint, types and tests/unit
 	@mkdir -p .venv/tmp # uv leaves lock files in TMPDIR
-	TMPDIR="$(CURDIR)/.venv/tmp" $(TOX) run-parallel --parallel-live -e lint,types,fast$(if $(COVERAGE),-cov)
+	TMPDIR="$(CURDIR)/.venv/tmp" $(TOX) run-parallel --parallel-live -e lint,unit
 
 # Root installs what is missing; the tests themselves run as an ordinary user.
-test-all: needed                       ## `make test`, then `make test-rest`, both with coverage
+test-all: needed                       ## `make test`, then `make test-rest`
 ifeq ($(shell id -u),0)
 	tests/as_a_user.sh make test-all
 else
-	$(MAKE) test COVERAGE=1
-	$(MAKE) test-rest COVERAGE=1
+	$(MAKE) test
+	$(MAKE) test-rest
 endif
 
-test-rest: .venv/bin/tox $(FROM_CONDA:%=$(CONDA)/%) ## after `make test`: the second tier, other Pythons, docs.  COVERAGE=1 measures
+test-rest: .venv/bin/tox $(FROM_CONDA:%=$(CONDA)/%) ## every other test, coverage, other Pythons, docs
 	@# tox stumbles over what it has left of an environment whose Python was missing.
 	@for each in .tox/*; do test -e $$each/bin/python || rm -rf $$each; done
-	export PATH="$$PATH$(PYTHONS)"; \
-		$(TOX) run-parallel --parallel-live $(if $(COVERAGE),,-e $(UNMEASURED)) \
-		--skip-env 'lint|types|fast-cov$(if $(WITHOUT_CONDA),|workflow|newest)'
+	export PATH="$$PATH$(PYTHONS)"; $(if $(WITHOUT_CONDA),,actionlint .github/workflows/ci.yml &&) \
+		$(TOX) run-parallel --parallel-live --skip-env 'lint|unit$(if $(WITHOUT_CONDA),|newest)'
 
-test-part: .venv/bin/tox $(FROM_CONDA:%=$(CONDA)/%) ## some environments of tox.ini, as in PART=lint,docs
-	export PATH="$$PATH$(PYTHONS)"; $(TOX) run-parallel --parallel-live -e $(PART)
-
-test-macos: .venv/bin/tox              ## what CI runs on a Mac; on Linux, most of that under an imitation.
-	$(TOX) run -e macos$(if $(filter Darwin,$(shell uname -s)),,-imitation)
+# Once the imitation is installed, uv would take the environment for a Mac's.  So it has a place of
+# its own, and is made anew.
+test-macos: .venv/bin/tox              ## what CI runs on a Mac; on Linux, tests/unit or TESTS under an imitation
+ifeq ($(shell uname -s),Darwin)
+	$(TOX) run -e unit -- tests/unit tests/programs/macos tests/programs/e2e/test_readme.py
+else
+	$(TOX) run -e unit --workdir .tox/.macos --recreate \
+		--override "testenv:unit.commands_pre+=python tests/support/macos/install_imitation.py" -- $(TESTS)
+endif
 
 # Without micromamba, what it would install is left out; under CI that fails the run.
 WITHOUT_CONDA = $(if $(CI)$(shell command -v micromamba),,yes)
@@ -80,11 +83,9 @@ else
 	@echo "micromamba is missing: $* is not installed"
 endif
 
-tiers: .venv/bin/tox                   ## measures the tests, and moves the costly ones to the second tier
-	$(TOX) run -e tiers
-
-quick: .venv/bin/tox                   ## lint, types, and a minute of the tests that belong to what has changed
-	$(TOX) run-parallel --parallel-no-spinner -e lint,types,quick
+quick: .venv/bin/tox .venv/bin/pytest  ## lint, types, and a minute of the tests that belong to what has changed
+	$(TOX) run -e lint
+	$(SUPPORT) -m tooling.quick
 
 docs: .venv/bin/tox                    ## the documentation site
 	$(TOX) run -e docs
@@ -98,21 +99,24 @@ needed:                                ## what tests need beside Python, if it m
 compiled: .venv/installed              # accepted as in earlier versions; there is nothing to compile
 	.venv/bin/python -m pyboinc_simulator.compiled
 
-sweep: .venv/installed                 ## every fault that can be enumerated; hours.  PARTS="fuzz" runs some
-	.venv/bin/python -m pip install --quiet --editable ".[dev,examples,simulate]"
-	PYTHONPATH=tests/support .venv/bin/python -m sweep --record $(PARTS)
+sweep: .venv/bin/pytest                ## every fault that can be enumerated; hours.  PARTS="fuzz" runs some
+	$(SUPPORT) -m sweep --record $(PARTS)
 
-flakes: .venv/installed                ## the tests of recovery, a hundred times under load; hours.  RUNS=10 SEED=1
-	.venv/bin/python -m pip install --quiet --editable ".[dev,examples,simulate]"
-	.venv/bin/python tests/support/flakes.py $(RUNS:%=--runs %) $(SEED:%=--seed %) $(TESTS)
+flakes: .venv/bin/pytest               ## the tests of recovery, a hundred times under load; hours.  RUNS=10 SEED=1
+	$(SUPPORT) -m tooling.flakes $(RUNS:%=--runs %) $(SEED:%=--seed %) $(TESTS)
 
-mutants: .venv/installed               ## does a test notice a change?  Hours.  ONLY="project" SAMPLE=300 SEED=1
-	.venv/bin/python -m pip install --quiet --editable ".[dev,examples,simulate,mutants]"
-	PYTHONPATH=tests/support .venv/bin/python -m mutants --record $(SAMPLE:%=--sample %) $(SEED:%=--seed %) $(ONLY)
+mutants: .venv/bin/pytest              ## does a test notice a change?  Hours.  ONLY="project" SAMPLE=300 SEED=1
+	.venv/bin/python -m pip install --quiet --editable ".[mutants]"
+	$(SUPPORT) -m mutants --record $(SAMPLE:%=--sample %) $(SEED:%=--seed %) $(ONLY)
 
 .venv/installed: pyproject.toml
 	@$(call NEW_VENV,tests/install.sh)
 	.venv/bin/python -m pip install --quiet --editable .
+	touch $@
+
+# For running tests by hand, on the sources as they are edited.
+.venv/bin/pytest: .venv/installed
+	.venv/bin/python -m pip install --quiet --editable ".[dev,examples,simulate]"
 	touch $@
 
 # tox installs PyBOINC by itself, once for each part of the tests.

@@ -39,7 +39,7 @@ from pyboinc.config.faults.distributions import Distribution, constant, exponent
 
 sys.path.append(str(Path(__file__).resolve().parent.parent / "tests/support"))
 
-from scenarios import never_run_out
+from simulations.scenarios import never_run_out
 
 FLOPS = 7.56e12
 MEAN_SPEED = 5.767

@@ -34,7 +34,7 @@ from measuring import PROGRAMS, environment, median, verdict
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "support"))
 
-from fake_client import FakeClient, element_text
+from job_hosts.fake_client import FakeClient, element_text
 
 from pyboinc import codec
 from pyboinc.server.scheduler.task_statuses import MAX_INTERVAL_SECONDS

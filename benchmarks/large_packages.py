@@ -48,7 +48,7 @@ def run_batch(office: Office, name: str) -> None:
 
 def main() -> None:
     sys.path.append(str(ROOT / "tests/support"))
-    from fake_cuda import fake_gpus
+    from job_hosts.fake_cuda import fake_gpus
 
     parser = argparse.ArgumentParser()
     parser.add_argument("--python", default=sys.executable)

@@ -39,7 +39,7 @@ def run_steady(hosts: int, hours: float) -> dict[str, float]:
     from pyboinc_simulator.volunteers.population import HostGroup, Population
     from pyboinc_simulator.world.policies import JobTemplate, Policies
     from pyboinc_simulator.world.world import World
-    from scenarios import never_run_out
+    from simulations.scenarios import never_run_out
 
     from pyboinc.config.faults.distributions import constant, exponential
 

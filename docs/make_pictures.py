@@ -113,7 +113,7 @@ def finding(browser: webdriver.Chrome, directory: Path) -> None:
 def lab(browser: webdriver.Chrome, directory: Path) -> None:
     """A lab's dashboard after a day's work, on a desktop and on a phone."""
     sys.path.append(str(DOCS.parent / "tests" / "support"))
-    from lab_day import dashboard_after_a_day
+    from servers.lab_day import dashboard_after_a_day
 
     browser.get(dashboard_after_a_day(directory).as_uri())
     save(browser, "lab-phone", height=844, width=390)

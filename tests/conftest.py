@@ -23,21 +23,19 @@ from contextlib import ExitStack, suppress
 from importlib.util import find_spec
 from pathlib import Path
 
-from source import ROOT, TESTS
+from source import ROOT
 
 # pytest would recompile all of PyBOINC in each process, as it does for a package with a plugin.
 for finder in sys.meta_path:
     getattr(finder, "_must_rewrite", set()).difference_update({"pyboinc", "pyboinc_simulator"})
 
 import hypothesis
-import masters
-import measuring
-import program_state
 import pytest
-import quick_keys
-import starter
-import tiers
+from fakes import program_state, quick_keys
+from launching import starter
+from runs import masters
 from sweep.shared import memory
+from tooling import measuring
 
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import start_recording
@@ -108,9 +106,6 @@ SLOW_MODULES = {
 }
 """Modules with a test that takes ten seconds or more while others run."""
 
-COSTLY = tiers.load_costly()
-SWEEP_ONLY = tiers.load_sweep_only()
-
 # Garbage collection would take half of pytest's collection time, so pause it until that ends.
 gc.disable()
 
@@ -120,21 +115,6 @@ def pytest_configure(config: pytest.Config) -> None:
     until_exit.enter_context(measuring.subprocesses())
     until_exit.callback(starter.close)
     config.add_cleanup(until_exit.close)
-
-
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption(
-        "--record-costs", action="store_true", help="rewrite tests/costly.txt after a passing run"
-    )
-
-
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int) -> None:
-    config = terminalreporter.config
-    is_worker = hasattr(config, "workerinput")  # it has seen only a part of the tests
-    if config.getoption("--record-costs") and exitstatus == pytest.ExitCode.OK and not is_worker:
-        # pytest files the reports of a passing test's setup and teardown under "".
-        reports = [*terminalreporter.getreports("passed"), *terminalreporter.getreports("")]
-        tiers.save_costly(tiers.find_costly((each.nodeid, each.duration) for each in reports))
 
 
 def pytest_report_header() -> list[str]:
@@ -171,16 +151,6 @@ def _can_run_here(item: pytest.Item) -> bool:
     if sys.platform != "linux" and item.get_closest_marker("linux"):
         return False
     return all(sys.version_info >= mark.args for mark in item.iter_markers("python"))
-
-
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark every system test as slow, and mark the tests of the first tier and of the sweep."""
-    if tiers.is_listed(item.nodeid, SWEEP_ONLY):
-        item.add_marker("sweep")
-    if item.path.is_relative_to(TESTS / "system"):
-        item.add_marker("slow")
-    if tiers.is_in_first_tier(item.nodeid, {mark.name for mark in item.iter_markers()}, COSTLY):
-        item.add_marker("first_tier")
 
 
 def pytest_collection_finish() -> None:

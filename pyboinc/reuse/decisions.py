@@ -14,8 +14,9 @@ input, or becomes a new job.
 *Recorded* calls are those that the previous run used; *earlier* jobs and results may come from any
 run.
 
-To add a case, insert its row above those that it overrides.  In ``tests/reuse/test_decisions.py``
-add a program that reaches the row, and update protocol.md as the test file describes.
+To add a case, insert its row above those that it overrides.  In
+``tests/programs/reuse/test_decisions.py`` add a program that reaches the row, and update
+protocol.md as the test file describes.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-import released_data
+from released import released_data
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")

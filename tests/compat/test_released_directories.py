@@ -23,8 +23,7 @@ from pathlib import Path
 from subprocess import CompletedProcess
 
 import pytest
-from masters import Workdir
-from released_data import (
+from released.released_data import (
     BEFORE_FILES,
     COMMITS,
     FIRST,
@@ -33,10 +32,9 @@ from released_data import (
     WITH_LABS,
     WITH_THREE_POOLS,
 )
-from released_directory import Released
-from served_masters import serve, stop
-
-pytestmark = pytest.mark.slow
+from released.released_directory import Released
+from runs.masters import Workdir
+from servers.served_masters import serve, stop
 
 SQUARES = "The answer is 506\n"
 

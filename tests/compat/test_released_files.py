@@ -20,17 +20,14 @@ import sys
 from pathlib import Path
 
 import pytest
+from released.released_data import WITH_FILES, unpack
+from released.released_directory import Released
 from released.slots import fill_slot
-from released_data import WITH_FILES, unpack
-from released_directory import Released
 
 from pyboinc import load_results
 from pyboinc.codec.output_files import split
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.parametrize("commit", WITH_FILES),
-]
+pytestmark = pytest.mark.parametrize("commit", WITH_FILES)
 
 COLOURS = ("red", "green", "blue")
 FILES = [

@@ -20,11 +20,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_apps import python, run_cli
 from click.core import ParameterSource
 from pyboinc_simulator.checks.registry import read_names
 from released.read_interface import PLAN, simulated_keys, structure
-from released_data import (
+from released.released_data import (
     COMMITS,
     FIRST,
     WITH_FILES,
@@ -34,6 +33,7 @@ from released_data import (
     recorded,
     unpack,
 )
+from runs.cli_apps import python, run_cli
 from source import ROOT, SUPPORT
 
 from pyboinc import config, errors, load_results
@@ -190,7 +190,6 @@ def check_settings(actual: Mapping[str, Any], origins: Mapping[str, str]) -> Non
     assert {name: actual[name] for name in origins} == expected
 
 
-@pytest.mark.slow
 def test_master_flags_are_accepted(settings: Any, tmp_path: Path) -> None:
     job_directory = ThirdPartyJobDirectory(tmp_path / "job")
     flags = [
@@ -201,7 +200,6 @@ def test_master_flags_are_accepted(settings: Any, tmp_path: Path) -> None:
     check_settings(job_directory.settings(*flags), origins)
 
 
-@pytest.mark.slow
 def test_master_arguments_are_accepted(settings: Any, tmp_path: Path) -> None:
     job_directory = ThirdPartyJobDirectory(tmp_path / "job")
     arguments = json.dumps({name: SETTINGS[name] for name in settings})
@@ -209,7 +207,6 @@ def test_master_arguments_are_accepted(settings: Any, tmp_path: Path) -> None:
     check_settings(actual, dict.fromkeys(settings, "argument"))
 
 
-@pytest.mark.slow
 def test_environment_variables_are_accepted(settings: Any, tmp_path: Path) -> None:
     job_directory = ThirdPartyJobDirectory(tmp_path / "job")
     # A setting may have two variables; test the first and the last.
@@ -221,7 +218,6 @@ def test_environment_variables_are_accepted(settings: Any, tmp_path: Path) -> No
         check_settings(actual, origins)
 
 
-@pytest.mark.slow
 def test_config_file_keys_are_accepted(settings: Any, tmp_path: Path) -> None:
     job_directory = ThirdPartyJobDirectory(tmp_path / "job")
     names = [name for name, item in settings.items() if item["in_file"]]
@@ -310,7 +306,6 @@ def test_json_output_keeps_keys_and_types(commit: str, tmp_path: Path) -> None:
         ), name
 
 
-@pytest.mark.slow
 def test_simulate_keeps_its_checks_and_json_keys(tmp_path: Path) -> None:
     keys = simulated_keys(tmp_path)
     for commit in WITH_FILES:
@@ -444,7 +439,6 @@ def test_members(pyboinc_project, pyboinc_simulate):
 """
 
 
-@pytest.mark.slow
 def test_pytest_plugin_runs_a_released_test(tmp_path: Path) -> None:
     plugins = [recorded(commit, "interface.json")["pytest"] for commit in WITH_LABS]
     for plugin in plugins:

@@ -9,15 +9,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from cli_apps import python
-from fake_cuda import fake_gpus
-from released_data import WITH_GPUS
-from released_directory import Released
+from job_hosts.fake_cuda import fake_gpus
+from released.released_data import WITH_GPUS
+from released.released_directory import Released
+from runs.cli_apps import python
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.parametrize("commit", WITH_GPUS),
-]
+pytestmark = pytest.mark.parametrize("commit", WITH_GPUS)
 
 
 def test_killed_batch_resumes_with_its_gpu_jobs(commit: str, tmp_path: Path) -> None:

@@ -27,16 +27,14 @@ from typing import Any
 from zipfile import ZipFile
 
 import pytest
-import pythons
-from cli_apps import python, run_process
-from fake_client import FakeClient, Report, Task
-from hostile_outputs import output_with
-from lab_site import REQUEST, LabSite, OfficeComputer, key_of
-from masters import TIMEOUT, Workdir
+from job_hosts import pythons
+from job_hosts.fake_client import FakeClient, Report, Task
+from launching.starter import Process
+from pools.hostile_outputs import output_with
 from released.conda_tool import publish_tool
 from released.http_answers import answer_to, client_values, file_values, lab_values, send
 from released.read_interface import structure
-from released_data import (
+from released.released_data import (
     WITH_FILES,
     WITH_GPUS,
     WITH_LABS,
@@ -46,7 +44,10 @@ from released_data import (
     recorded,
     unpack,
 )
-from served_masters import (
+from runs.cli_apps import python, run_process
+from runs.masters import TIMEOUT, Workdir
+from servers.lab_site import REQUEST, LabSite, OfficeComputer, key_of
+from servers.served_masters import (
     Address,
     address_of,
     install_keys,
@@ -56,12 +57,9 @@ from served_masters import (
     wait_briefly,
 )
 from source import SUPPORT
-from starter import Process
 
 from pyboinc import codec
 from pyboinc.slave.seal import Seal
-
-pytestmark = pytest.mark.slow
 
 ANSWER = "The answer is 506\n"
 

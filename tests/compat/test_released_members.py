@@ -20,15 +20,13 @@ from pathlib import Path
 from urllib.parse import urljoin
 
 import pytest
-from fake_client import FakeClient
-from lab_site import LabSite, OfficeComputer
-from masters import TIMEOUT, Run, Workdir, finish
+from job_hosts.fake_client import FakeClient
+from launching.starter import Process
 from released.http_answers import send
-from released_data import WITH_FILES, WITH_LABS, install
-from served_masters import wait_briefly
-from starter import Process
-
-pytestmark = pytest.mark.slow
+from released.released_data import WITH_FILES, WITH_LABS, install
+from runs.masters import TIMEOUT, Run, Workdir, finish
+from servers.lab_site import LabSite, OfficeComputer
+from servers.served_masters import wait_briefly
 
 SLAVE = """
 from pyboinc import pyboinc_get_input, pyboinc_return_output

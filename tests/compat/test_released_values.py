@@ -11,13 +11,10 @@ import sys
 from pathlib import Path
 
 import pytest
-from released_data import WITH_VALUES, unpack
-from released_directory import Released
+from released.released_data import WITH_VALUES, unpack
+from released.released_directory import Released
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.parametrize("commit", WITH_VALUES),
-]
+pytestmark = pytest.mark.parametrize("commit", WITH_VALUES)
 
 
 def lines_of(released: Released, *flags: str) -> list[str]:

@@ -39,7 +39,7 @@ def main() -> None:
     """Run every interpreter and put together what they wrote."""
     kept: dict[tuple[str, str], str] = {}
     for python in sys.argv[1:]:
-        command = [python, "-c", WRITER, str(HERE.parent / "support")]
+        command = [python, "-c", WRITER, str(HERE.parent / "support/codec_cases")]
         output = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
         for line in output.splitlines():
             source, name, data = json.loads(line)

@@ -28,7 +28,7 @@ for name, value in codec_tables.values().items():
 def main() -> None:
     """Run every interpreter and put together what they wrote."""
     kept: dict[tuple[str, str], str] = {}
-    path = os.pathsep.join([str(HERE.parent / "support"), str(HERE.parents[1])])
+    path = os.pathsep.join([str(HERE.parent / "support/codec_cases"), str(HERE.parents[1])])
     for python in sys.argv[1:]:
         command = [python, "-W", "ignore", "-c", WRITER]
         environment = {**os.environ, "PYTHONPATH": path}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import functools
+import os
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,6 +12,10 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 TESTS = ROOT / "tests"
 SUPPORT = TESTS / "support"
+CODEC_CASES = SUPPORT / "codec_cases"
+"""On the import path itself, because recorded pickles name its modules."""
+IMPORT_PATH = os.pathsep.join([str(SUPPORT), str(CODEC_CASES)])
+"""The ``PYTHONPATH`` of a process that imports the tests' helpers."""
 DATA = TESTS / "data"
 PACKAGE = ROOT / "pyboinc"
 SIMULATOR = ROOT / "simulator" / "pyboinc_simulator"

@@ -14,8 +14,8 @@ import sys
 from pathlib import Path
 
 import pytest
-import pythons
 from boinc_project import mariadb
+from job_hosts import pythons
 from source import ROOT
 
 BENCHMARKS = ROOT / "benchmarks"
@@ -34,7 +34,6 @@ def run(*arguments: str) -> str:
     return done.stdout
 
 
-@pytest.mark.sweep
 def test_emulator_benchmark_compares_with_python_pool() -> None:
     printed = run("share_of_cores.py", "--rounds", "1", "--work", "0.1")
     for name in ("10 ms", "100 ms", "1 s"):
@@ -42,7 +41,6 @@ def test_emulator_benchmark_compares_with_python_pool() -> None:
         assert re.search(row, printed, re.MULTILINE), printed
 
 
-@pytest.mark.sweep
 def test_the_volunteers_benchmark_compares_with_a_bare_interpreter(tmp_path: Path) -> None:
     mirror = str(pythons.mirror(tmp_path / "mirror"))
     printed = run("volunteer_start.py", "--rounds", "1", "--mirror", mirror)
@@ -52,7 +50,6 @@ def test_the_volunteers_benchmark_compares_with_a_bare_interpreter(tmp_path: Pat
         )
 
 
-@pytest.mark.sweep
 def test_the_start_benchmark_compares_with_a_bare_interpreter() -> None:
     printed = run("startup.py", "--rounds", "1")
     for name in ("python -c pass", "import pyboinc", "ten jobs"):
@@ -63,7 +60,6 @@ def test_the_start_benchmark_compares_with_a_bare_interpreter() -> None:
     assert re.search(r"^(met   |MISSED)  ten jobs, start to end: ", printed, re.MULTILINE)
 
 
-@pytest.mark.slow
 @pytest.mark.linux
 def test_simulation_benchmark_compares_with_a_plain_run() -> None:
     printed = run("simulation_cost.py", "--rounds", "1")
@@ -71,7 +67,6 @@ def test_simulation_benchmark_compares_with_a_plain_run() -> None:
     assert re.search(r"cpu_seconds: [0-9.]+ x a plain run", printed), printed
 
 
-@pytest.mark.sweep
 def test_pool_benchmark_compares_with_python_pool() -> None:
     printed = run("pool_rounds.py", "--rounds", "1", "--work", "0.1", "--calls", "100")
     rounds = "first round of 40 tiny calls", "later round of 40 tiny calls"
@@ -79,7 +74,6 @@ def test_pool_benchmark_compares_with_python_pool() -> None:
         assert re.search(rf"^{name} +[0-9.]+ +[0-9.]+  [0-9.]+ x$", printed, re.MULTILINE), printed
 
 
-@pytest.mark.sweep
 @pytest.mark.skipif(not shutil.which("boinc"), reason="needs BOINC's client")
 def test_dask_benchmark_draws_a_timeline() -> None:
     printed = run("against_dask.py", "--on", "served", "--sleep", "2x1")
@@ -103,7 +97,6 @@ def test_the_replay_benchmark_takes_a_batch_that_is_submitted_in_parts(tmp_path:
     assert b'"jobs": 5' in subprocess.check_output(command, cwd=program.parent, timeout=60)
 
 
-@pytest.mark.sweep
 def test_the_replay_benchmark_compares_a_restart_with_plain_loops() -> None:
     printed = run("replay.py", "--results", "40", "--rounds", "1", "--jobs", "4")
     for name in ("restart", "plain loop", "recomputation"):
@@ -114,7 +107,6 @@ def test_the_replay_benchmark_compares_a_restart_with_plain_loops() -> None:
     assert re.search(r"^(met   |MISSED)  growth for each result: ", printed, re.MULTILINE)
 
 
-@pytest.mark.sweep
 def test_the_campaign_benchmark_compares_the_simulator_with_the_emulator() -> None:
     printed = run("campaign.py", "--rounds", "1", "--jobs", "10", "--seeds", "1")
     for name in ("100 jobs on 50 hosts", "each of many more seeds", "the local emulator"):
@@ -130,7 +122,6 @@ def test_the_assimilation_benchmark_compares_with_an_interpreter_for_each_result
     assert re.search(r"^(met   |MISSED)  results a second: ", printed, re.MULTILINE)
 
 
-@pytest.mark.sweep
 def test_served_project_benchmark_loses_no_reports() -> None:
     printed = run("serve.py", "--hosts", "40", "--connections", "8")
 
@@ -144,7 +135,6 @@ def test_served_project_benchmark_loses_no_reports() -> None:
     assert re.search("^met .*lost hosts", printed, re.MULTILINE), printed
 
 
-@pytest.mark.sweep
 def test_submission_benchmark_compares_with_manual_submission() -> None:
     mariadb.require()
     printed = run("boinc_submit.py", "--jobs", "30", "--rounds", "1")
@@ -154,7 +144,6 @@ def test_submission_benchmark_compares_with_manual_submission() -> None:
     assert re.search(r"^(met   |MISSED)  peak memory of the master: ", printed, re.MULTILINE)
 
 
-@pytest.mark.sweep
 def test_query_benchmark_prints_rows_for_each_command() -> None:
     mariadb.require()
     printed = run("boinc_queries.py", "--jobs", "8", "--history", "20")
@@ -162,7 +151,6 @@ def test_query_benchmark_prints_rows_for_each_command() -> None:
         assert re.search(rf"^{name} +[\d,]+ +[\d,]+$", printed, re.MULTILINE), printed
 
 
-@pytest.mark.sweep
 def test_port_benchmark_variants_print_same_output() -> None:
     printed = run("port.py", "--temperatures", "3", "--rounds", "1")
     assert "-    results = [measure(temperature) for temperature in temperatures]" in printed

@@ -5,10 +5,10 @@ always segfaults.  One gets a wrong output that two other hosts outvote.  One is
 deadline, when another host has done it.  One is cancelled while it runs.  Real clients run a
 further job, which finishes in time but is reported late because its client is offline.
 
-The expected rows are those of a real server (see ``tests/jobs/project/test_project_replay.py``).
-``lab`` here is a ``ServedRun``, the test helper that controls a master and its clients; it is not a
-shared server.  As in BOINC, a *result* or *task* is an instance, and its *outcome* says how it
-ended.
+The expected rows are those of a real server (see
+``tests/unit/jobs/project/test_project_replay.py``).  ``lab`` here is a ``ServedRun``, the test
+helper that controls a master and its clients; it is not a shared server.  As in BOINC, a *result*
+or *task* is an instance, and its *outcome* says how it ended.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from collections.abc import Iterator, Mapping
 from itertools import count
 from pathlib import Path
 
-from boinc_lab import BOINC, ServedRun, command, wait_for_success
-from masters import Workdir
-from served_masters import install_keys
-from simulated_states import simulate_states
+from job_hosts.boinc_lab import BOINC, ServedRun, command, wait_for_success
+from runs.masters import Workdir
+from servers.served_masters import install_keys
+from simulations.simulated_states import simulate_states
 
 from pyboinc.config.faults import FaultKind, FaultPlan
 

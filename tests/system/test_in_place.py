@@ -10,9 +10,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
-from clients import until
-from masters import Workdir, finish
-from ssh_hosts import HOST_NAME, SSH_HOST, SshHost
+from job_hosts.clients import until
+from job_hosts.ssh_hosts import HOST_NAME, SSH_HOST, SshHost
+from runs.masters import Workdir, finish, processes_of
 
 pytestmark = SSH_HOST
 
@@ -68,14 +68,16 @@ def host(shared_with_trials: Path) -> Iterator[SshHost]:
 
 
 @pytest.fixture
-def environ(shared_with_trials: Path, host: SshHost) -> dict[str, str]:
-    return {
+def environ(shared_with_trials: Path, host: SshHost) -> Iterator[dict[str, str]]:
+    yield {
         "PATH": f"{host.bin}:{os.environ['PATH']}",
         "XDG_CACHE_HOME": str(shared_with_trials / "cache"),
         "PYBOINC_SSH": "ws1",
         "PYBOINC_SSH_CORES": "1",
         "COLOUR": "it's blue",
     }
+    # The run's server ends a moment after the script, and logs that in the cache.
+    until(lambda: not any(processes_of(str(shared_with_trials / "study"))))
 
 
 def test_calls_in_place_resume_after_a_kill_and_ignore_an_edit(shared_with_trials, environ):

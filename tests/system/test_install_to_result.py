@@ -6,10 +6,10 @@ import os
 import subprocess
 from pathlib import Path
 
-import distributions
 import pytest
-import pythons
-from boinc_lab import BOINC
+from job_hosts import pythons
+from job_hosts.boinc_lab import BOINC
+from runs import distributions
 
 from pyboinc.shipping import app_versions as versions
 

@@ -17,7 +17,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from source import SUPPORT
+from source import IMPORT_PATH
 from sweep.power_cut import Recording, Tree, states
 from sweep.recorder import Place
 from sweep.trace import CALLS, NotUnderstood, Trace, record
@@ -164,7 +164,7 @@ def test_program_recovers_from_any_power_cut_state(seed: int) -> None:
     assert shutil.which("strace"), "install strace, as CI does"
     run = subprocess.run(
         [sys.executable, "-m", "sweep.disk_states", str(seed)],
-        env={**os.environ, "PYTHONPATH": str(SUPPORT)},
+        env={**os.environ, "PYTHONPATH": IMPORT_PATH},
         capture_output=True,
         text=True,
         check=False,

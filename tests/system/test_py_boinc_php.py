@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from project_directory import make_project, put_program, snapshot_tree
+from boinc_project.project_directory import make_project, put_program, snapshot_tree
 from source import ROOT
 
 PHP = shutil.which("php")

@@ -22,12 +22,12 @@ from pathlib import Path
 import pytest
 from boinc_project import mariadb
 from boinc_project.place import StandIn
-from cli_apps import run_cli
-from contract import BoincHarness
-from masters import Workdir
-from project_directory import make_project, snapshot_tree, start_project
-from released_data import COMMITS, FIRST, LATER, MADE_WITH, unpack
-from served_masters import install_keys
+from boinc_project.project_directory import make_project, snapshot_tree, start_project
+from released.released_data import COMMITS, FIRST, LATER, MADE_WITH, unpack
+from runs.cli_apps import run_cli
+from runs.masters import Workdir
+from servers.contract import BoincHarness
+from servers.served_masters import install_keys
 
 from pyboinc import codec
 from pyboinc.backends.boinc import scripts

@@ -11,15 +11,14 @@ import signal
 import sys
 from pathlib import Path
 
-import mac
-import pythons
 import simpy
-from bare_hosts import BARE_HOST, HOST_NAME, BareHost
-from doc_sessions import blocks, run_cells, section
-from lab_site import LabSite
-from masters import Workdir
-from package_site import write
-from served_masters import serve, stop
+from job_hosts import mac, pythons
+from job_hosts.bare_hosts import BARE_HOST, HOST_NAME, BareHost
+from runs.doc_sessions import blocks, run_cells, section
+from runs.masters import Workdir
+from servers.lab_site import LabSite
+from servers.package_site import write
+from servers.served_masters import serve, stop
 from source import ROOT
 
 import pyboinc

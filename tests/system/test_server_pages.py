@@ -22,12 +22,12 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-import other_processes
 import pytest
-import pythons
-from clients import until
-from computers import TIMEOUT
-from doc_sessions import (
+from job_hosts import pythons
+from job_hosts.clients import until
+from job_hosts.computers import TIMEOUT
+from runs import other_processes
+from runs.doc_sessions import (
     blocks,
     environment_with_tools,
     masked,
@@ -39,8 +39,6 @@ from doc_sessions import (
 from source import ROOT
 
 from pyboinc.server.serve.client_supervisor import Client
-
-pytestmark = pytest.mark.slow
 
 Pages = dict[tuple[str, str], tuple[str, int]]
 """The guides to follow in this order: each a page and a heading, or "" for the whole page, with its
@@ -276,7 +274,6 @@ def test_guides_print_what_they_show(pages: Pages, left_out: int, on_disk: Path)
     assert check(pages, on_disk) == left_out
 
 
-@pytest.mark.sweep
 @pytest.mark.xdist_group("boinc")
 @pytest.mark.parametrize("pages", [SERVE, LAB], ids=["serve", "lab"])
 def test_guides_work_on_real_clients(pages: Pages, on_disk: Path) -> None:

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from clients import until
-from lab_site import LabSite
-from masters import Workdir, finish
-from slurm_cluster import SLURM, SlurmCluster
+from job_hosts.clients import until
+from job_hosts.slurm_cluster import SLURM, SlurmCluster
+from runs.masters import Workdir, finish
+from servers.lab_site import LabSite
 
 pytestmark = SLURM
 

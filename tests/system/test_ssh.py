@@ -10,12 +10,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import pythons
-from clients import until
-from fake_cuda import fake_gpus
-from lab_site import LabSite
-from masters import Workdir, finish
-from ssh_hosts import HOST_NAME, SSH_HOST, SshHost
+from job_hosts import pythons
+from job_hosts.clients import until
+from job_hosts.fake_cuda import fake_gpus
+from job_hosts.ssh_hosts import HOST_NAME, SSH_HOST, SshHost
+from runs.masters import Workdir, finish
+from servers.lab_site import LabSite
 
 pytestmark = SSH_HOST
 

@@ -17,12 +17,11 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 import pytest
-from masters import Run
-from source import SUPPORT
+from runs.masters import Run
+from source import IMPORT_PATH
 from sweep.stages import Point, Stage
 from sweep.syscalls import Trial, check_message
 from sweep.tracing import ROLES, STRACE, Call, Fault, Tracer
-from variants import sweep_only_except
 
 pytestmark = [
     pytest.mark.skipif(STRACE is None, reason="needs strace: apt-get install strace"),
@@ -53,7 +52,7 @@ def test_syscall_faults_are_survived_or_reported(stage: Stage, seed: int) -> Non
 PAST_FINDINGS = {
     "a look that failed was told as a traceback": (
         "master",
-        "newfstatat JOB JOB/.pyboinc",
+        "newfstatat JOB JOB/.pyboinc | stat JOB/.pyboinc",
         "EIO, ever after",
     ),
     "a close that failed was fatal, and a traceback": (
@@ -79,7 +78,7 @@ PAST_FINDINGS = {
     "a server that could not be waited for was a traceback": ("master", "wait4", "EIO"),
     "a lock that could not be looked at was taken again and again": (
         "master",
-        "newfstatat JOB/.pyboinc/lock",
+        "newfstatat JOB/.pyboinc/lock | fstat JOB/.pyboinc/lock",
         "EIO, ever after",
     ),
     "a fork server that could not fork was a traceback": (
@@ -107,17 +106,13 @@ PAST_FINDINGS = {
 """For each bug that the sweep has found, the role, system call and fault that expose it.
 
 In the descriptions, a *look* is a ``stat`` call.  In the calls, JOB is the job directory, N a
-number and DIGEST a hash.
+number and DIGEST a hash.  A bar separates the calls that different builds of Python make.
 """
 
 
 @pytest.mark.parametrize(
     "finding",
-    sweep_only_except(
-        PAST_FINDINGS,
-        "a keeper whose disk fails made jobs fail",
-        "a command that could not be written to the server was waited for",
-    ),
+    PAST_FINDINGS,
 )
 def test_past_findings_stay_fixed(stage: Stage, finding: str) -> None:
     role, call, kind = PAST_FINDINGS[finding]
@@ -128,7 +123,8 @@ def test_past_findings_stay_fixed(stage: Stage, finding: str) -> None:
 def find_point(points: list[Point], call: str, kind: str) -> Point:
     """Return the first point whose call matches the glob *call* and whose fault is *kind*."""
     for point in points:
-        if fnmatchcase(point.call, call) and point.kind == f"injection points: {kind}":
+        matches = any(fnmatchcase(point.call, each) for each in call.split(" | "))
+        if matches and point.kind == f"injection points: {kind}":
             return point
     raise AssertionError(f"no {kind} at {call}: {sorted({point.call for point in points})}")
 
@@ -188,7 +184,7 @@ def test_unclear_error_message_fails_check(run: Run, complaint: str) -> None:
 def test_missing_strace_is_reported(tmp_path: Path) -> None:
     run = subprocess.run(
         [sys.executable, "-m", "sweep", "syscalls"],
-        env={"PATH": str(tmp_path), "PYTHONPATH": str(SUPPORT)},
+        env={"PATH": str(tmp_path), "PYTHONPATH": IMPORT_PATH},
         capture_output=True,
         text=True,
     )

@@ -16,11 +16,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-import pythons
 from boinc_project import mariadb
 from boinc_project.place import StandIn
 from boinc_project.world import World
-from doc_sessions import blocks, environment_with_tools, masked, run_session, shortened
+from job_hosts import pythons
+from runs.doc_sessions import blocks, environment_with_tools, masked, run_session, shortened
 from source import ROOT
 
 PAGES = {"volunteers.md": 3, "public_project.md": 6}

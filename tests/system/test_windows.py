@@ -21,15 +21,15 @@ from typing import Any
 from urllib.request import urlopen
 
 import pytest
-import wine
-from clients import Client, until
-from fake_client import FakeClient
-from master_programs import PROGRAMS
-from masters import processes_of
-from other_processes import cpu_seconds
-from served_masters import Crowd, hold_emulated_hosts, make_workdir
+from job_hosts import wine
+from job_hosts.clients import Client, until
+from job_hosts.fake_client import FakeClient
+from job_hosts.wine import WindowsClient, Wine
+from runs.master_programs import PROGRAMS
+from runs.masters import processes_of
+from runs.other_processes import cpu_seconds
+from servers.served_masters import Crowd, hold_emulated_hosts, make_workdir
 from source import ROOT, TESTS
-from wine import WindowsClient, Wine
 
 from pyboinc import close_to, codec
 from pyboinc.shipping import app_versions as versions
@@ -228,7 +228,7 @@ def test_slave_exception_shows_traceback(client: WindowsClient) -> None:
             "ctypes.windll.kernel32.TerminateProcess(ctypes.c_void_p(-1), 0xC0000005)",
             "ended by Windows: exception 0xc0000005",
         ),
-        pytest.param("os._exit(3)", "pyboinc: exit status 3", marks=pytest.mark.sweep),
+        ("os._exit(3)", "pyboinc: exit status 3"),
     ],
 )
 def test_crash_is_not_reported_as_client_error(client: WindowsClient, crash: str, end: str) -> None:
@@ -370,14 +370,22 @@ def test_emulated_and_windows_hosts_agree(system: Wine, tmp_path: Path) -> None:
 
 
 def test_codec_and_slave_tests_pass_on_windows(system: Wine, tmp_path: Path) -> None:
-    chosen = ("codec/test_codec.py", "slave/test_slave.py", "slave38")
-    for pattern in (*chosen, "support/*.py", "slave38/*.py", "data/*"):
+    chosen = (
+        "unit/codec/test_codec.py",
+        "programs/codec/test_codec_runs.py",
+        "unit/slave/test_slave.py",
+        "programs/slave/test_slave_runs.py",
+        "unit/slave38",
+    )
+    for pattern in (*chosen, "support/**/*.py", "unit/slave38/*.py", "data/*"):
         for path in TESTS.glob(pattern):
             copy = tmp_path / path.relative_to(ROOT)
             copy.parent.mkdir(parents=True, exist_ok=True)
             if path.is_file():
                 copy.write_bytes(path.read_bytes())
-    (tmp_path / "tests/pytest.ini").write_text("[pytest]\npythonpath = support\n")
+    (tmp_path / "tests/pytest.ini").write_text(
+        "[pytest]\npythonpath = support support/codec_cases\n"
+    )
     # Left out: encode()'s local error messages, long doubles (which Windows lacks), and tests that
     # start a process for behaviour that the tests above cover with the launcher.
     other = "what_to_send or reported_with_path or encode_rejects or tampered_archive"

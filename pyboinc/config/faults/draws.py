@@ -14,8 +14,8 @@ generator.  Instead, every draw is a hash::
     uniforms               = the upper 53 bits of each integer, divided by 2**53: in [0, 1)
 
 The result is the same on every machine and Python version.  The layout must never change, or
-recorded seeds would change their meaning; ``tests/config/faults/test_draws.py`` holds reference
-values.
+recorded seeds would change their meaning; ``tests/unit/config/faults/test_draws.py`` holds
+reference values.
 """
 
 from __future__ import annotations

@@ -19,8 +19,8 @@ from types import FrameType
 from typing import Any, NamedTuple
 
 import pytest
-from cli_apps import run_cli
-from contract import BoincHarness
+from runs.cli_apps import run_cli
+from servers.contract import BoincHarness
 
 from boinc_project.history import History
 from boinc_project.pauses import shorten_pauses

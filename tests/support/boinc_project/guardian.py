@@ -19,7 +19,7 @@ import sys
 import time
 from pathlib import Path
 
-from pidfds import open_pidfd
+from runs.pidfds import open_pidfd
 
 _SERVER_OPTIONS = (
     "--innodb-buffer-pool-size=64M",

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-import starter
-from masters import PROGRAM, Workdir
+from launching import starter
+from runs.masters import PROGRAM, Workdir
 
 from boinc_project.place import StandIn
 

@@ -22,10 +22,15 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pymysql
-from project_directory import boinc_host_name, copy_contents, make_project, snapshot_tree
 from sweep.shared import memory
 
 from boinc_project import mariadb, schema, tools
+from boinc_project.project_directory import (
+    boinc_host_name,
+    copy_contents,
+    make_project,
+    snapshot_tree,
+)
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.setup_planner import SetupPlanner, SetupRequest

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from types import ModuleType
 
-from masters import TYPES
+from runs.masters import TYPES
 
 from boinc_project.masters import BoincWorkdir
 from boinc_project.world import World

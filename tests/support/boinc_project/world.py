@@ -28,11 +28,11 @@ from typing import Any
 from xml.etree import ElementTree
 
 import pymysql
-import starter
-from forks import HOOKS
-from project_directory import start_project
+from launching import starter
+from launching.forks import HOOKS
 
 from boinc_project.place import FANOUT, StandIn, input_files
+from boinc_project.project_directory import start_project
 from boinc_project.schema import NEVER, RESULT
 from boinc_project.tools import hierarchy, read_config
 from pyboinc.jobs import project as rules

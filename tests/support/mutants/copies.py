@@ -46,7 +46,7 @@ def pytest(copy: Path, *arguments: str, **environ: str) -> subprocess.Popen[str]
     return subprocess.Popen(
         [*command, *arguments],
         cwd=copy,
-        env={**clean, "CI": "1", "PYTHONPATH": f"{copy}:{copy / 'tests/support'}", **environ},
+        env={**clean, "CI": "1", "PYTHONPATH": f"{copy}:{copy}/tests/support", **environ},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

@@ -26,7 +26,7 @@ import coverage
 import hypothesis
 import pytest
 from _pytest.runner import runtestprotocol
-from pidfds import open_pidfd
+from runs.pidfds import open_pidfd
 from sweep.shared import memory
 
 from mutants import KILLED

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from local_channel import PLACEHOLDER, publish
+from runs.local_channel import PLACEHOLDER, publish
 
 
 def publish_tool(channel: Path) -> str:

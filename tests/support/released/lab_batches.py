@@ -27,9 +27,9 @@ from labs import HERE, MASTER, PYBOINC, WORK, python, running, running_lab, wait
 
 # isort: split
 # `labs` has put the release's own test helpers on the path.
-import pythons
-from lab_site import OfficeComputer
+from job_hosts import pythons
 from make import has_gpus
+from servers.lab_site import OfficeComputer
 
 PLACE = WORK / "lab_batches"
 LAB = PLACE / "lab"

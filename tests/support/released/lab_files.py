@@ -23,14 +23,14 @@ from labs import HERE, MASTER, PYBOINC, WORK, python, running, running_lab, wait
 
 # isort: split
 # `labs` has put the release's own test helpers on the path.
-from fake_client import FakeClient, Task
-from hostile_outputs import output_with
-from masters import Workdir
-from released.http_answers import file_values, send
-from served_masters import address_of
+from job_hosts.fake_client import FakeClient, Task
+from pools.hostile_outputs import output_with
+from runs.masters import Workdir
+from servers.served_masters import address_of
 
 from pyboinc import codec
 from pyboinc.slave.seal import Seal
+from released.http_answers import file_values, send
 
 PLACE = WORK / "lab_files"
 

@@ -33,11 +33,11 @@ HERE = Path(__file__).resolve().parent
 TESTS, WORK = map(Path, sys.argv[1:])
 sys.path[:0] = [str(TESTS)]
 
-from fake_client import FakeClient  # noqa: E402  the release's own
-from lab_site import REQUEST, OfficeComputer  # noqa: E402
+from job_hosts.fake_client import FakeClient  # noqa: E402  the release's own
 from make import sends_environment  # noqa: E402
-from masters import Workdir  # noqa: E402
-from served_masters import Address, address_of, square  # noqa: E402
+from runs.masters import Workdir  # noqa: E402
+from servers.lab_site import REQUEST, OfficeComputer  # noqa: E402
+from servers.served_masters import Address, address_of, square  # noqa: E402
 
 sys.path[:0] = [str(HERE.parent)]
 

@@ -38,7 +38,7 @@ socket.gethostname = lambda: "server"
 os.umask(0o002)
 from pathlib import Path
 sys.path.insert(0, sys.argv[1])
-import project_directory
+from boinc_project import project_directory
 place = Path(sys.argv[2])
 project_directory.make_project(place)
 if hasattr(project_directory, "start_project"):  # what make_project does itself at 320ff60

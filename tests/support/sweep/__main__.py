@@ -34,7 +34,6 @@ PARTS = {
     "served": "the process of a served project killed before each of its steps",
     "simulated": "a simulated master killed before each of its steps",
     "soak": "many jobs, with kills all the while",
-    "tests": "tests that take long for what they tell",
 }
 """The parts, in their order, and what each tries."""
 

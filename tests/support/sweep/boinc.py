@@ -12,12 +12,12 @@ import shutil
 import tempfile
 from pathlib import Path
 
-import starter
 from boinc_project.masters import BoincWorkdir
 from boinc_project.place import StandIn
 from boinc_project.recovery import EXPECTED, FILES, check_recovery, compute
 from boinc_project.world import World
-from masters import crash
+from launching import starter
+from runs.masters import crash
 
 from sweep import Part
 from sweep.shared import memory

@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-from masters import SLAVE, Workdir, crash
+from runs.masters import SLAVE, Workdir, crash
 
 from sweep import Part
 from sweep.shared import is_meant, memory

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from masters import Run, Workdir, crash
+from runs.masters import Run, Workdir, crash
 
 from sweep import Part, warm
 from sweep.distant import TRUTH, DistantPlace

@@ -17,7 +17,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from masters import Run, Workdir
+from runs.masters import Run, Workdir
 
 from pyboinc import codec
 from pyboinc.backends import Attempt, Counts, finding

@@ -14,7 +14,7 @@ import sys
 from collections import Counter
 
 from codec_fuzzing import judged
-from source import SUPPORT
+from source import IMPORT_PATH
 
 from sweep import Part
 
@@ -60,7 +60,7 @@ def sweep(seed: int, only: str) -> Part:
 
 def _start(seed: int, first: int, last: int) -> subprocess.Popen[str]:
     command = [sys.executable, "-m", "sweep.fuzz", str(seed), str(first), str(last)]
-    environment = {**os.environ, "PYTHONPATH": str(SUPPORT)}
+    environment = {**os.environ, "PYTHONPATH": IMPORT_PATH}
     return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True)
 
 

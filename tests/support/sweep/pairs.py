@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from masters import Run, Workdir, crash
+from runs.masters import Run, Workdir, crash
 
 from sweep import Part, warm
 from sweep.shared import add, attempt, is_meant, main, memory, share

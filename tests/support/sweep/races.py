@@ -8,10 +8,10 @@ import sys
 import tempfile
 from pathlib import Path
 
-from backups import Moments, mixtures, run_mixture, unused_path
-from crowds import MASTER, run_concurrently
-from masters import MASTER as SUM
-from masters import PROGRAM, Workdir, finish
+from runs.backups import Moments, mixtures, run_mixture, unused_path
+from runs.crowds import MASTER, run_concurrently
+from runs.masters import MASTER as SUM
+from runs.masters import PROGRAM, Workdir, finish
 
 from sweep import Part
 

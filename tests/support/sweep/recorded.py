@@ -14,8 +14,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from masters import Run
-from source import SUPPORT
+from runs.masters import Run
+from source import IMPORT_PATH
 
 from sweep import distant, trace, warm  # noqa: F401 # distant is a backend
 from sweep.power_cut import Recording
@@ -45,7 +45,7 @@ def record(tasks: Sequence[Task], directory: Path) -> list[tuple[Recording, Run]
         [sys.executable, "-m", "sweep.recorded", json.dumps([asdict(task) for task in tasks])],
         [*places, *others],
         directory,
-        {**os.environ, "PYTHONPATH": str(SUPPORT), "PYTHONDONTWRITEBYTECODE": "1"},
+        {**os.environ, "PYTHONPATH": IMPORT_PATH, "PYTHONDONTWRITEBYTECODE": "1"},
         directory / "trace",
     )
     assert run.returncode == 0, run

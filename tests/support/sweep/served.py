@@ -22,9 +22,9 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-import starter
-from masters import Run, Workdir, crash
-from served_masters import Crowd, listens, make_workdir, stop, wait_briefly
+from launching import starter
+from runs.masters import Run, Workdir, crash
+from servers.served_masters import Crowd, listens, make_workdir, stop, wait_briefly
 
 from sweep import Part
 from sweep.shared import attempt, is_meant, memory, share

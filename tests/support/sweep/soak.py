@@ -21,8 +21,8 @@ from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 
-from masters import TIMEOUT, Run, Workdir, crash, finish
-from pidfds import open_pidfd
+from runs.masters import TIMEOUT, Run, Workdir, crash, finish
+from runs.pidfds import open_pidfd
 
 from pyboinc.worker.forkserver import LIFELINE
 from sweep import Part

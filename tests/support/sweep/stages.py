@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from masters import Run, Workdir, crash
+from runs.masters import Run, Workdir, crash
 from source import ROOT
 
 from sweep import warm

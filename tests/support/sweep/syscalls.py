@@ -28,7 +28,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
-from masters import Run
+from runs.masters import Run
 
 from pyboinc.errors import PyboincError
 from sweep import Part, warm

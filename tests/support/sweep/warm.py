@@ -13,10 +13,10 @@ import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-import forks
-import masters
-from masters import Run
-from pidfds import open_pidfd
+from launching import forks
+from runs import masters
+from runs.masters import Run
+from runs.pidfds import open_pidfd
 
 from pyboinc.system.descriptors import open_anonymous_file
 from pyboinc.system.process_table import children

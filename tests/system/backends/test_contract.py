@@ -4,10 +4,11 @@ The first part tests the required methods.  The second tests the optional method
 :data:`KEEPS_DEFAULT` lists the backends that lack one, and a test marked with :func:`covers` runs
 on all others.
 
-A *harness* (``tests/support/contract.py``) takes the place of the master, and owns a job directory,
-a backend and its hosts.  ``open()`` creates a backend as a new master would, ``kill()`` abandons it
-as a killed master would, and ``finish()`` lets the hosts work until every job has an outcome.  The
-slave returns the square of its input, except for the inputs RAISES, HANGS and SENDS_TRICKLE.
+A *harness* (``tests/support/servers/contract.py``) takes the place of the master, and owns a job
+directory, a backend and its hosts.  ``open()`` creates a backend as a new master would, ``kill()``
+abandons it as a killed master would, and ``finish()`` lets the hosts work until every job has an
+outcome.  The slave returns the square of its input, except for the inputs RAISES, HANGS and
+SENDS_TRICKLE.
 """
 
 from __future__ import annotations
@@ -26,8 +27,10 @@ import pytest
 from boinc_project import mariadb
 from boinc_project.pauses import shorten_pauses
 from boinc_project.place import StandIn
-from cli_apps import run_cli
-from contract import (
+from launching.starter import fork_servers
+from runs.cli_apps import run_cli
+from runs.masters import TIMEOUT, Workdir
+from servers.contract import (
     HANGS,
     LINUX,
     RAISES,
@@ -41,9 +44,7 @@ from contract import (
     SharedLab,
     SimulatedHarness,
 )
-from masters import TIMEOUT, Workdir
-from served_masters import ServerForker, serve, stop
-from starter import fork_servers
+from servers.served_masters import ServerForker, serve, stop
 
 from pyboinc import config
 from pyboinc.backends import Backend, Counts, Failure

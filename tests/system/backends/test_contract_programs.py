@@ -13,8 +13,7 @@ from boinc_project import mariadb
 from boinc_project.masters import BoincWorkdir
 from boinc_project.place import PASSWORD, StandIn
 from boinc_project.world import World
-from masters import Run, Workdir, crash
-from variants import sweep_only
+from runs.masters import Run, Workdir, crash
 
 SLAVE = """
 from app_types import Output
@@ -123,7 +122,6 @@ def program(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Program]
         yield program
 
 
-@pytest.mark.smoke
 def test_search_with_failures_and_phases_runs_and_replays(program: Program) -> None:
     run = program.run(SEARCH_MASTER)
     if program.name == "simulated":
@@ -135,9 +133,7 @@ def test_search_with_failures_and_phases_runs_and_replays(program: Program) -> N
     assert "resume: 9 of 9 handled" in again.stderr
 
 
-@pytest.mark.parametrize(
-    "program", [sweep_only("local"), sweep_only("simulated"), "boinc"], indirect=True
-)
+@pytest.mark.parametrize("program", ["local", "simulated", "boinc"], indirect=True)
 def test_unhandled_failures_are_reported_once_and_can_be_rerun(program: Program) -> None:
     run = program.run(MASTER_WITHOUT_ERROR_HANDLER)
     if program.name == "simulated":
@@ -168,7 +164,7 @@ BROKEN_SLAVE = SLAVE.replace("if number == 13:", "if number < 100:").replace(
 """A slave that raises for every input."""
 
 
-# For the emulator, see tests/master/reporting/test_first_jobs.py.
+# For the emulator, see tests/programs/master/reporting/test_first_jobs.py.
 @pytest.mark.parametrize("program", ["boinc"], indirect=True)
 def test_identical_early_failures_stop_batch_until_fixed(program: Program) -> None:
     (program.workdir / "app_slave.py").write_text(BROKEN_SLAVE)
@@ -209,7 +205,7 @@ def test_rerun_job_uses_new_limits(program: Program) -> None:
 
 
 # The simulator is left out, because it leaves no batch behind that could be cancelled.
-@pytest.mark.parametrize("program", [sweep_only("local"), "boinc"], indirect=True)
+@pytest.mark.parametrize("program", ["local", "boinc"], indirect=True)
 def test_cancel_and_clean_leave_no_jobs_or_files(program: Program) -> None:
     if program.world is not None:
         program.world.stop()

@@ -10,8 +10,7 @@ of the old slave arrive at the worst moments around that switch.
 The steps used here are "publish" (a file gets its final name), "begin batch" and "make jobs" (the
 master contacts the backend), "retire" (an outcome moves to old/) and "set aside" (an outcome moves
 to .pyboinc/previous/).  A master publishes ``pyboinc_checkpoint`` once all its jobs exist, and
-records a switch by publishing ``run.json``.  Cases marked ``sweep_only`` run only in
-``make sweep``.
+records a switch by publishing ``run.json``.
 """
 
 from __future__ import annotations
@@ -28,11 +27,10 @@ from boinc_project import mariadb
 from boinc_project.masters import BoincWorkdir
 from boinc_project.place import StandIn
 from boinc_project.world import World
-from lab_site import LabSite, OfficeComputer, start_master
-from masters import Workdir, crash, finish
-from served_masters import MASTER_COMMAND, PYBOINC, serve, stop, until, wait_briefly
-from starter import Process
-from variants import sweep_only
+from launching.starter import Process
+from runs.masters import Workdir, crash, finish
+from servers.lab_site import LabSite, OfficeComputer, start_master
+from servers.served_masters import MASTER_COMMAND, PYBOINC, serve, stop, until, wait_briefly
 
 from pyboinc import codec
 
@@ -95,8 +93,8 @@ def add_gate(slave: str, gate: Path) -> str:
     [
         pytest.param(OLD_SLAVE, True, id="killed-outputs"),
         pytest.param(BROKEN_SLAVE, False, id="paused-failures"),
-        sweep_only(OLD_SLAVE, False, id="paused-outputs"),
-        sweep_only(BROKEN_SLAVE, True, id="killed-failures"),
+        pytest.param(OLD_SLAVE, False, id="paused-outputs"),
+        pytest.param(BROKEN_SLAVE, True, id="killed-failures"),
     ],
 )
 def test_stale_results_from_served_project_are_discarded(
@@ -290,7 +288,7 @@ def test_stale_outputs_awaiting_assimilator_are_discarded(workdir: Workdir, worl
     assert_all_new(workdir.start())
 
 
-@pytest.mark.parametrize("program", [sweep_only("cp"), "mv"])
+@pytest.mark.parametrize("program", ["cp", "mv"])
 def test_stale_output_being_assimilated_is_discarded(
     workdir: Workdir, world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str
 ) -> None:
@@ -330,9 +328,7 @@ def test_cancel_does_not_admit_stale_results(workdir: Workdir, world: World) -> 
 # A lab.
 
 
-@pytest.mark.parametrize(
-    "flags", [(), sweep_only(("--accept-changes",))], ids=["edited", "accepted"]
-)
+@pytest.mark.parametrize("flags", [(), ("--accept-changes",)], ids=["edited", "accepted"])
 def test_stale_results_at_lab_are_used_only_on_request(
     tmp_path: Path, flags: tuple[str, ...]
 ) -> None:
@@ -368,7 +364,6 @@ def test_stale_results_at_lab_are_used_only_on_request(
         lab.kill(signal.SIGTERM)
 
 
-@pytest.mark.sweep
 def test_stale_results_at_project_behind_lab_are_discarded(
     tmp_path: Path, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -399,10 +394,10 @@ def test_stale_results_at_project_behind_lab_are_discarded(
     "step",
     [
         None,
-        sweep_only(("publish", ".pyboinc/run.json")),
-        sweep_only(("begin batch",)),
+        ("publish", ".pyboinc/run.json"),
+        ("begin batch",),
         ("set aside", "*.out", 2),
-        sweep_only(("publish", ".pyboinc/run.json", 4)),
+        ("publish", ".pyboinc/run.json", 4),
     ],
     ids=str,
 )

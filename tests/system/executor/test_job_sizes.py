@@ -18,7 +18,7 @@ from boinc_project import mariadb
 from boinc_project.masters import BoincWorkdir
 from boinc_project.place import StandIn
 from boinc_project.world import World
-from cli_apps import run_cli
+from runs.cli_apps import run_cli
 
 from pyboinc import config
 from pyboinc.executor.job_sizes import CallTime, JobSizes, LocalJobSizes

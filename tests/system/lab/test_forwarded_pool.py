@@ -7,8 +7,8 @@ import sys
 from contextlib import closing
 
 from boinc_project.place import StandIn
-from lab_site import LabSite
-from pool_files import script
+from pools.pool_files import script
+from servers.lab_site import LabSite
 
 
 def test_forwarding_lab_gets_no_file_on_a_guess(tmp_path):

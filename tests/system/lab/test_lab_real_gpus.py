@@ -12,14 +12,13 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
-import pytest
-from boinc_lab import BOINC, ServedRun
-from fake_cuda import fake_gpus
-from lab_site import LabSite, start_master
-from masters import Workdir, finish
-from served_site import free_port
+from job_hosts.boinc_lab import BOINC, ServedRun
+from job_hosts.fake_cuda import fake_gpus
+from runs.masters import Workdir, finish
+from servers.lab_site import LabSite, start_master
+from servers.served_site import free_port
 
-pytestmark = [*BOINC, pytest.mark.slow]
+pytestmark = BOINC
 
 CONFIGURATION = """<cc_config><options>
 <allow_multiple_clients>1</allow_multiple_clients>

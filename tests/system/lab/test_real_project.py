@@ -20,8 +20,8 @@ from boinc_project import mariadb
 from boinc_project.place import StandIn
 from boinc_project.recovery import EXPECTED, FILES, compute
 from boinc_project.world import World
-from lab_site import LabSite, OfficeComputer, start_master
-from masters import Workdir, finish
+from runs.masters import Workdir, finish
+from servers.lab_site import LabSite, OfficeComputer, start_master
 
 from pyboinc.backends import Counts
 from pyboinc.backends.boinc.backend import BoincBackend

@@ -16,13 +16,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from boinc_lab import BOINC
-from cli_apps import run_cli
-from clients import until
-from fake_client import FakeClient
-from masters import Workdir, finish
-from reverse_proxy import Proxy, self_made_certificate
-from served_masters import (
+from disks.ticks import keeping_mtime
+from job_hosts.boinc_lab import BOINC
+from job_hosts.clients import until
+from job_hosts.fake_client import FakeClient
+from runs.cli_apps import run_cli
+from runs.masters import Workdir, finish
+from servers.reverse_proxy import Proxy, self_made_certificate
+from servers.served_masters import (
     Address,
     Crowd,
     address_of,
@@ -32,8 +33,7 @@ from served_masters import (
     square,
     stop,
 )
-from served_site import Site, free_port, read_until_closed
-from ticks import keeping_mtime
+from servers.served_site import Site, free_port, read_until_closed
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.server.addresses import Address as ServerAddress

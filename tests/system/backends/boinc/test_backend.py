@@ -1,10 +1,10 @@
 """Tests the backend ``boinc`` against a stand-in project, mostly with failures and interference.
 
-A harness (see ``tests/support/contract.py``) takes the place of the master.  ``harness.project`` is
-the project's directory and database, and ``harness.world`` runs its daemons and hosts.
-``world.fate`` decides what a host does with each instance: for example, "vanish" means that it
-never reports back.  ``world.daemons()`` and ``world.volunteers()`` let the daemons or the hosts act
-once, and ``world.settle()`` lets both act until nothing changes.
+A harness (see ``tests/support/servers/contract.py``) takes the place of the master.
+``harness.project`` is the project's directory and database, and ``harness.world`` runs its daemons
+and hosts.  ``world.fate`` decides what a host does with each instance: for example, "vanish" means
+that it never reports back.  ``world.daemons()`` and ``world.volunteers()`` let the daemons or the
+hosts act once, and ``world.settle()`` lets both act until nothing changes.
 
 The slave squares its input, and raises for 13.  Job 0 of batch 1 has the workunit ``pyb_1_0``, or
 ``pyb_1_0_1`` once it has been reissued.  BOINC *purges* a finished job by deleting its rows.
@@ -40,8 +40,8 @@ from boinc_project.masters import BoincWorkdir
 from boinc_project.pauses import shorten_pauses
 from boinc_project.place import PASSWORD, StandIn
 from boinc_project.world import World
-from cli_apps import run_cli
-from contract import BoincHarness
+from runs.cli_apps import run_cli
+from servers.contract import BoincHarness
 
 from pyboinc import config
 from pyboinc.backends import Counts, Failure

@@ -14,7 +14,7 @@ import pytest
 from boinc_project import mariadb
 from boinc_project.pauses import shorten_pauses
 from boinc_project.place import StandIn
-from contract import BoincHarness
+from servers.contract import BoincHarness
 
 from pyboinc.backends.boinc import job_maker
 from pyboinc.shipping.archive import signing

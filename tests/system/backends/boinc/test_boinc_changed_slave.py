@@ -11,9 +11,9 @@ from boinc_project import mariadb
 from boinc_project.masters import BoincWorkdir
 from boinc_project.place import StandIn
 from boinc_project.world import World
-from changing_programs import PHASES, WITH_CENTRE
-from clients import until
-from masters import finish, waits_for_a_lock
+from job_hosts.clients import until
+from runs.changing_programs import PHASES, WITH_CENTRE
+from runs.masters import finish, waits_for_a_lock
 
 SLAVE = """
 from app_types import Output

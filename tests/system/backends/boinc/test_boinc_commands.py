@@ -19,7 +19,7 @@ from boinc_project.masters import BoincWorkdir
 from boinc_project.place import StandIn
 from boinc_project.recovery import FILES, compute
 from boinc_project.world import World
-from masters import Run
+from runs.masters import Run
 
 from pyboinc.backends.boinc.batch_rows import BatchState
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 from boinc_project.place import StandIn
-from cli_apps import run_cli
 from click.testing import Result
-from contract import BoincHarness
+from runs.cli_apps import run_cli
+from servers.contract import BoincHarness
 
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.setup_planner import SetupPlanner, SetupRequest

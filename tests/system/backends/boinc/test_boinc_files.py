@@ -17,8 +17,8 @@ from types import SimpleNamespace
 
 import pytest
 from boinc_project.masters import BoincWorkdir
-from cli_apps import run_cli
-from contract import BoincHarness
+from runs.cli_apps import run_cli
+from servers.contract import BoincHarness
 
 from pyboinc import codec
 from pyboinc.errors import BackendError, ConfigurationError

@@ -10,9 +10,9 @@ from xml.etree import ElementTree
 
 import pytest
 from boinc_project.place import StandIn
-from cli_apps import run_cli
 from click.testing import Result
-from contract import BoincHarness
+from runs.cli_apps import run_cli
+from servers.contract import BoincHarness
 
 from pyboinc.backends.boinc.configuration.daemon_config import identify_validator
 from pyboinc.backends.boinc.project import Project

@@ -19,8 +19,8 @@ from boinc_project import mariadb
 from boinc_project.pauses import shorten_pauses
 from boinc_project.place import StandIn
 from click.testing import CliRunner
-from contract import BoincHarness
-from masters import TIMEOUT
+from runs.masters import TIMEOUT
+from servers.contract import BoincHarness
 
 from pyboinc.backends import failure_from_bytes
 from pyboinc.backends.boinc.batch_rows import BatchState

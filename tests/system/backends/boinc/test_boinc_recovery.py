@@ -27,8 +27,8 @@ from boinc_project.masters import BoincWorkdir
 from boinc_project.place import StandIn
 from boinc_project.recovery import EXPECTED, FILES, check_recovery, compute
 from boinc_project.world import World
-from masters import crash
-from protocol_steps import steps_in_row
+from runs.masters import crash
+from runs.protocol_steps import steps_in_row
 from source import ROOT
 
 EVERY_STEP = os.environ.get("PYBOINC_TEST_EVERY_STEP", "") not in ("", "0")
@@ -64,11 +64,6 @@ KILL_POINTS = [
 A file is written and synced under a temporary name, and then renamed by the step "publish".  A kill
 before any of the three has the same effect, so by default only the last is tested.
 """
-
-SWEEP_ONLY = re.compile(
-    r"insert |publish .*signed|note |stage pyb_slave|sync |template |remove (?!.*/batches/)"
-)
-"""Matches kill points that differ little from a neighbouring one; only `make sweep` tests them."""
 
 
 @pytest.fixture(scope="module")
@@ -146,16 +141,7 @@ FLAGS = {"cancel": ["--fresh"]}
 # The tests.
 
 
-@pytest.mark.parametrize(
-    "kill_point",
-    [
-        pytest.param(kill_point, marks=pytest.mark.sweep)
-        if SWEEP_ONLY.match(str(kill_point))
-        else kill_point
-        for kill_point in KILL_POINTS
-    ],
-    ids=str,
-)
+@pytest.mark.parametrize("kill_point", KILL_POINTS, ids=str)
 def test_master_recovers_from_kill_before_each_step(
     kill_point: KillPoint,
     project: StandIn,
@@ -216,7 +202,6 @@ def test_step_table_covers_all_project_steps(
     assert missing == set()
 
 
-@pytest.mark.sweep
 def test_master_recovers_from_repeated_kills(
     project: StandIn, world: World, tmp_path: Path, seed: int
 ) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from contract import BoincHarness
+from servers.contract import BoincHarness
 
 from pyboinc.errors import CheckpointMismatch
 

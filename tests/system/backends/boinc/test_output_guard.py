@@ -11,8 +11,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from cli_apps import run_cli
-from project_directory import make_project
+from boinc_project.project_directory import make_project
+from runs.cli_apps import run_cli
 
 from pyboinc.backends.boinc.setup.change_list import SetupPlan
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject

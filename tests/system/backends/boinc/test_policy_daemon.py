@@ -26,8 +26,8 @@ import pytest
 from boinc_project import mariadb
 from boinc_project.pauses import shorten_pauses
 from boinc_project.place import StandIn
-from cli_apps import run_cli
-from contract import BoincHarness
+from runs.cli_apps import run_cli
+from servers.contract import BoincHarness
 
 from pyboinc import codec
 from pyboinc.backends import WITHDRAWN, Counts

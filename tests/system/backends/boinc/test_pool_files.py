@@ -12,7 +12,7 @@ from boinc_project import mariadb
 from boinc_project.masters import BoincWorkdir
 from boinc_project.place import StandIn
 from boinc_project.world import World
-from pool_files import SCRIPT
+from pools.pool_files import SCRIPT
 
 DOUBLES_ITS_FILE = """__import__("time").sleep(2.1 * (argument == 0))  # one more call is tried
     Path(f"{argument}.out").write_text(2 * Path(f"data/set{argument}.csv").read_text())"""

@@ -6,8 +6,8 @@ from contextlib import closing
 import pytest
 from boinc_project import mariadb
 from boinc_project.place import StandIn
-from contract import BoincHarness
-from masters import Workdir
+from runs.masters import Workdir
+from servers.contract import BoincHarness
 
 SCRIPT = """
 import os, signal

@@ -17,7 +17,7 @@ from boinc_project import mariadb
 from boinc_project.costs import Meter, measure_costs
 from boinc_project.pauses import shorten_pauses
 from boinc_project.place import StandIn
-from contract import BoincHarness
+from servers.contract import BoincHarness
 
 import pyboinc
 

@@ -14,16 +14,16 @@ from hashlib import md5
 from pathlib import Path
 
 import pytest
-import pythons
 from boinc_project import mariadb
 from boinc_project.masters import BoincWorkdir
 from boinc_project.place import StandIn, private_key
+from boinc_project.project_directory import cached_key, make_versions, snapshot_tree
 from boinc_project.world import World
-from cli_apps import run_cli
 from click.testing import Result
-from contract import BoincHarness
-from masters import Workdir
-from project_directory import cached_key, make_versions, snapshot_tree
+from job_hosts import pythons
+from runs.cli_apps import run_cli
+from runs.masters import Workdir
+from servers.contract import BoincHarness
 
 from pyboinc.backends.boinc.files.archives import NotSigned
 from pyboinc.backends.boinc.project import Project

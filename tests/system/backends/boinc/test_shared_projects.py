@@ -18,8 +18,8 @@ import pytest
 from boinc_project import mariadb
 from boinc_project.history import History
 from boinc_project.place import StandIn, private_key
-from cli_apps import run_cli
-from project_directory import cached_key, snapshot_tree
+from boinc_project.project_directory import cached_key, snapshot_tree
+from runs.cli_apps import run_cli
 
 from pyboinc.backends.boinc.project import Project
 from pyboinc.shipping import app_versions

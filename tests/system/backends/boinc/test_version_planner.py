@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 from boinc_project import mariadb
 from boinc_project.place import StandIn
-from cli_apps import run_cli
+from boinc_project.project_directory import cached_key
 from click.testing import Result
-from project_directory import cached_key
+from runs.cli_apps import run_cli
 
 from pyboinc.backends.boinc.project import Project
 from pyboinc.server.scheduler.files import keys

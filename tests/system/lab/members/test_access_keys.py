@@ -22,10 +22,10 @@ from urllib.parse import urlsplit
 import pytest
 from boinc_project import mariadb
 from boinc_project.place import StandIn
-from cli_apps import run_cli
-from fake_client import FakeClient
-from lab_site import REQUEST, LabSite, OfficeComputer, kill, make_program, start_master
-from served_masters import square, wait_briefly
+from job_hosts.fake_client import FakeClient
+from runs.cli_apps import run_cli
+from servers.lab_site import REQUEST, LabSite, OfficeComputer, kill, make_program, start_master
+from servers.served_masters import square, wait_briefly
 
 from pyboinc.jobs.project import ErrorMask
 from pyboinc.lab.members.access_keys import AccessKeys

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from browsers import chromium, click, text, until
-from lab_site import LabSite, OfficeComputer, kill, make_program, start_master
+from servers.browsers import chromium, click, text, until
+from servers.lab_site import LabSite, OfficeComputer, kill, make_program, start_master
 
 MARKUP = "<u>" + "long" * 14
 """A directory name that must be shown as text, and is long enough to need wrapping."""

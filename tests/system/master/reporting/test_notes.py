@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 from boinc_project.place import private_key
-from contract import BoincHarness
-from masters import Workdir
-from quorum_harness import harness
-from served_masters import install_keys, serve, stop
+from boinc_project.quorum_harness import harness
+from runs.masters import Workdir
+from servers.contract import BoincHarness
+from servers.served_masters import install_keys, serve, stop
 
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.master.calls import CallRegistrar
@@ -76,7 +76,7 @@ QUORUM_WARNING = "all come from hosts with one system (Linux or Windows)"
             "from pyboinc import close_to\ncompare = close_to()",
             [FILE_NAME_WARNING],
         ),
-        pytest.param([LINUX, "aarch64-unknown-linux-gnu"], "", [], marks=pytest.mark.sweep),
+        ([LINUX, "aarch64-unknown-linux-gnu"], "", []),
     ],
 )
 def test_master_warns_of_mixed_hosts_before_first_job(

@@ -5,10 +5,10 @@ import signal
 import subprocess
 import sys
 
-from boinc_lab import BOINC
-from clients import until
-from masters import Workdir, finish
-from served_masters import install_keys
+from job_hosts.boinc_lab import BOINC
+from job_hosts.clients import until
+from runs.masters import Workdir, finish
+from servers.served_masters import install_keys
 
 pytestmark = BOINC
 

@@ -16,12 +16,11 @@ import signal
 import time
 from pathlib import Path
 
-import pytest
-import pythons
-from boinc_lab import BOINC, ServedRun, command, wait_for_success
-from masters import Workdir, finish
-from served_masters import install_keys, make_workdir
-from starter import WITHOUT_FORKING
+from job_hosts import pythons
+from job_hosts.boinc_lab import BOINC, ServedRun, command, wait_for_success
+from launching.starter import WITHOUT_FORKING
+from runs.masters import Workdir, finish
+from servers.served_masters import install_keys, make_workdir
 
 from pyboinc.jobs.project import Outcome
 from pyboinc.shipping import app_versions as build
@@ -109,7 +108,6 @@ print("The answer is", total, sorted(failed))
 """
 
 
-@pytest.mark.sweep
 def test_four_clients_complete_twenty_jobs(tmp_path: Path) -> None:
     """The clients run an app version from ``pyboinc build``.
 

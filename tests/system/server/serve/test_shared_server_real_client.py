@@ -11,11 +11,10 @@ import sys
 import time
 from pathlib import Path
 
-import pytest
-from boinc_lab import BOINC, ServedRun
-from served_masters import make_workdir, serve, stop
+from job_hosts.boinc_lab import BOINC, ServedRun
+from servers.served_masters import make_workdir, serve, stop
 
-pytestmark = [*BOINC, pytest.mark.sweep]
+pytestmark = BOINC
 
 MASTER_COMMAND = (sys.executable, "app_master.py")
 

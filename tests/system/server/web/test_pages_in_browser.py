@@ -17,8 +17,8 @@ from typing import Any
 
 import numpy as np
 import pytest
-from browsers import chromium, click, text, until
-from served_bench import CallsAtOnce, ServedBench, output
+from servers.browsers import chromium, click, text, until
+from servers.served_bench import CallsAtOnce, ServedBench, output
 
 from pyboinc import codec
 from pyboinc.server.addresses import listen_at

@@ -23,13 +23,12 @@ from hashlib import sha256
 from pathlib import Path
 
 import pytest
-from clients import PROJECT, Client
-from computers import Fifo
 from cryptography.hazmat.primitives.asymmetric import rsa
-from layers import MODULES, SLAVE_HALF, package_of
-from pythons import THIS_PLATFORM, mirror
+from job_hosts.clients import PROJECT, Client
+from job_hosts.computers import Fifo
+from job_hosts.pythons import THIS_PLATFORM, mirror
 from source import PACKAGE
-from variants import sweep_only
+from tooling.layers import MODULES, SLAVE_HALF, package_of
 
 from pyboinc import codec
 from pyboinc.errors import ConfigurationError, RejectedArchive
@@ -408,7 +407,7 @@ def test_another_python_version_runs_from_source(
     volunteer.close()
 
 
-@pytest.mark.parametrize("shell", ["dash", "zsh", sweep_only("bash")])
+@pytest.mark.parametrize("shell", ["dash", "zsh", "bash"])
 def test_launcher_runs_in_every_shell(any_form: BuiltVersion, tmp_path: Path, shell: str) -> None:
     """/bin/sh is dash on Debian, bash on Fedora, and may be zsh on macOS."""
     program = shutil.which(shell)

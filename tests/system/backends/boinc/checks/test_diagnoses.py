@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 from boinc_project.place import StandIn
-from contract import BoincHarness
-from masters import TIMEOUT
+from runs.masters import TIMEOUT
+from servers.contract import BoincHarness
 
 from pyboinc.backends.boinc import database
 from pyboinc.backends.boinc.checks import diagnoses

@@ -16,8 +16,8 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from contract import BoincHarness
-from quorum_harness import harness
+from boinc_project.quorum_harness import harness
+from servers.contract import BoincHarness
 
 from pyboinc import codec
 from pyboinc.backends.boinc.checks import quorum_check

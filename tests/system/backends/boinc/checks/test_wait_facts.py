@@ -13,10 +13,10 @@ import re
 from collections.abc import Callable
 
 import pytest
-from cli_apps import run_cli, run_process
-from contract import BoincHarness
-from project_directory import boinc_host_name
-from wait_views import agreed_reasons, announced
+from boinc_project.project_directory import boinc_host_name
+from runs.cli_apps import run_cli, run_process
+from runs.wait_views import agreed_reasons, announced
+from servers.contract import BoincHarness
 
 from pyboinc.backends.boinc import watch
 from pyboinc.backends.boinc.batch_rows import BatchState

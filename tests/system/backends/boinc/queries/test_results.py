@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from boinc_project import mariadb
 from boinc_project.place import StandIn
-from contract import BoincHarness
+from servers.contract import BoincHarness
 
 from pyboinc.backends.boinc.queries.results import ResultRow, describe_error_mask, make_attempt
 from pyboinc.errors import ConfigurationError

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from contract import BoincHarness
+from servers.contract import BoincHarness
 
 from pyboinc import codec
 from pyboinc.backends.boinc.batch_registration import BatchRegistration

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 
 import pytest
-from contract import BoincHarness
+from servers.contract import BoincHarness
 
 from pyboinc.backends.boinc import policy_daemon
 from pyboinc.backends.boinc.database import Database

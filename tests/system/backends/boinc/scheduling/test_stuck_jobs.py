@@ -18,9 +18,9 @@ from contextlib import closing
 from typing import Any
 
 import pytest
+from boinc_project.project_directory import boinc_host_name
 from boinc_project.world import Feeder
-from contract import BoincHarness
-from project_directory import boinc_host_name
+from servers.contract import BoincHarness
 
 from pyboinc.backends.boinc.checks import diagnoses
 from pyboinc.backends.boinc.database import Database

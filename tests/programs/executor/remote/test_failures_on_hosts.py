@@ -1,0 +1,41 @@
+"""Tests whose failure it is when a pool's call raises on a host, and when the script sees it."""
+
+from __future__ import annotations
+
+import pytest
+from pools.served_pools import run
+from runs.masters import Workdir
+
+SCRIPT = """
+import errno, os, sys
+from pyboinc import Executor
+
+def fit(x):
+    {body}
+    return x
+
+if __name__ == "__main__":
+    with Executor(max_errors=1) as pool:
+        assert pool.submit(fit, 0).result() == 0
+        print(type(pool.submit(fit, 1).exception()).__name__)
+"""
+
+
+@pytest.mark.parametrize(
+    ("number", "exception", "attempts"),
+    [("ENOSPC", "JobsFailed", 2), ("ENOENT", "FileNotFoundError", 1)],
+)
+def test_full_disk_fails_the_instance_so_that_the_job_is_retried(
+    tmp_path, number, exception, attempts
+):
+    body = f"if x: raise OSError(errno.{number}, os.strerror(errno.{number}))"
+    workdir = Workdir(tmp_path, {"fit.py": SCRIPT.format(body=body)})
+    assert run(workdir, "fit.py").stdout == f"{exception}\n"
+    assert workdir.select("select count(*) from result") == [(1 + attempts,)]
+
+
+def test_trial_with_a_large_random_result_passes(tmp_path):
+    """Searching all of its ``repr`` for secrets would exceed the time limit for tests."""
+    source = SCRIPT.format(body="x = os.urandom(30_000_000)").replace(" == 0", "")
+    workdir = Workdir(tmp_path, {"fit.py": source})
+    assert run(workdir, "fit.py").stdout == "NoneType\n"

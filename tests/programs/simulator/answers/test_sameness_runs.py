@@ -1,0 +1,47 @@
+"""The user can define which answers count as the same, by a tolerance or by a function.
+
+The quick tests are in ``test_sameness.py``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from simulations.planted_bugs import make_program, simulate, write_program
+from simulations.quick_simulations import quick_simulations
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _share_processes() -> Iterator[None]:
+    """Let the simulations in this module share their helper processes, to save time."""
+    with quick_simulations():
+        yield
+
+
+RESEEDS_WHEN_RESUMED = """\
+values = pyboinc_load_checkpoint() or []
+rng = random.Random(f"{number} {len(values)}")
+while len(values) < 2:
+    values.append(sum(rng.random() for _ in range(2000)) / 1000)
+    pyboinc_save_checkpoint(values)
+output = sum(values) / 2"""
+
+
+@pytest.mark.parametrize(("saved", "passes"), [("values", True), ("[0.6] * len(values)", False)])
+def test_tolerance_accepts_other_random_numbers_but_not_a_systematic_error(
+    tmp_path: Path, saved: str, passes: bool
+) -> None:
+    slave = RESEEDS_WHEN_RESUMED.replace("checkpoint(values)", f"checkpoint({saved})")
+    files = make_program(slave, jobs=6, end="print(sum(results.values()) / 6)")
+    files["pyboinc.toml"] = "[simulate]\ntolerance = 0.1"
+    report = simulate(write_program(tmp_path, files), "--select=checkpoint", "--strict")
+    assert report["passed"] == passes
+
+
+def test_function_is_loaded_from_the_programs_directory(tmp_path: Path) -> None:
+    files = make_program(jobs=3, end="print('any', next(iter(results)))")
+    files["pyboinc.toml"] = 'simulate.same_answer = "answers.py:same"'
+    files["answers.py"] = "def same(expected, actual):\n    return 1 <= actual.numbers[0] <= 3"
+    assert simulate(write_program(tmp_path, files), "--select=order", "--strict")["passed"]

@@ -1,0 +1,56 @@
+"""The parts of ``pyboinc simulate`` that run no program.
+
+The quick tests are in ``test_scenario.py``.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import Mock
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
+from pyboinc_simulator.checks.running.shrink import MAX_EVENTS, shrink
+from pyboinc_simulator.probes.probe import Trait
+
+few_examples = settings(max_examples=50)
+
+
+# ---------------------------------------------------------------- scenarios
+
+NAMES_IN_EVENTS: dict[Kind, list[str]] = {
+    Kind.FAULT: ["crash", "lost_upload", "restart"],
+    Kind.RESUMED_BEFORE: ["checkpoint", "write"],
+    Kind.RESUMED_AFTER: ["checkpoint", "write"],
+    Kind.HOST: list(Trait),
+}
+PATHS = ["output", "output.fit[2]", "output['a, b']", "output[(1, 2)]"]
+
+
+@st.composite
+def events(draw: st.DrawFn) -> Event:
+    kind = draw(st.sampled_from(Kind))
+    fields = {
+        "job": st.integers(0, 99),
+        "number": st.integers(1, 99),
+        "name": st.sampled_from(NAMES_IN_EVENTS.get(kind, PATHS)),
+    }
+    used: dict[str, Any] = {key: draw(fields[key]) for key in fields if f"{{{key}}}" in kind.value}
+    return Event(kind, **used)
+
+
+@few_examples
+@given(st.lists(events(), min_size=1, max_size=4))
+def test_scenario_is_read_back_from_its_text(chosen: list[Event]) -> None:
+    scenario = Scenario.of(*chosen)
+    assert Scenario.parse(str(scenario)) == scenario
+
+
+@few_examples
+@given(st.sets(st.integers(0, 255), min_size=1, max_size=MAX_EVENTS + 2))
+def test_shrink_finds_the_needed_events_in_few_runs(needed: set[int]) -> None:
+    fails = Mock(side_effect=needed.issubset)
+    assert shrink(range(256), fails) == (sorted(needed) if len(needed) <= MAX_EVENTS else None)
+    # For each needed event: a binary search among 256 events, and one run to see if that is enough.
+    assert fails.call_count <= len(needed) * (8 + 1)

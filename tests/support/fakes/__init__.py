@@ -1,0 +1,1 @@
+"""Stand-ins for a master's backend, its terminal and its program, in the test's process."""

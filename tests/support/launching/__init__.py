@@ -1,0 +1,1 @@
+"""Starts the tests' processes as forks, which is cheaper than starting Python."""

@@ -1,0 +1,1 @@
+"""Scripts with pools, and the parts of a pool's jobs."""

@@ -1,0 +1,1 @@
+"""Programs and shortcuts for the tests of the simulator."""

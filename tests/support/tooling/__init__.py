@@ -1,0 +1,1 @@
+"""The tools behind ``make quick``, ``make flakes`` and the measurement of coverage."""

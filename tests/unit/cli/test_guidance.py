@@ -1,0 +1,275 @@
+"""Tests that the command line does not mislead, and that its superseded spellings keep working."""
+
+import inspect
+
+import pytest
+from runs.cli_apps import run_cli
+
+import pyboinc
+from pyboinc import cli, config
+from pyboinc.cli.lab import actions as lab_actions
+
+SMALL_PLAN = "--jobs=3", "--hosts=3", "--seeds=1", "--processes=1"
+
+
+def test_simulate_without_a_program_says_so_first_and_last():
+    first, *_, last = run_cli("simulate", *SMALL_PLAN).output.splitlines()
+    assert "no program is tested" in first
+    assert "no program was tested" in last
+
+
+def test_office_hours_are_explained_not_to_be_a_preset_of_hosts():
+    assert 'availability = "office"' in run_cli("plan", "--hosts=office:20").stderr
+
+
+@pytest.mark.parametrize(
+    ("command", "superseded"),
+    [
+        ("simulate", "--jobs"),
+        ("run", "--accept-changes"),
+        ("run", "--keep-results"),
+        ("setup", "--no-compiler"),
+    ],
+)
+def test_help_has_everyday_options_first_and_no_superseded_ones(command, superseded):
+    text = run_cli(command, "--help").stdout
+    assert text.index("Everyday options:") < text.index("Other options:")
+    assert superseded not in text
+
+
+def test_serve_accepts_the_settings_that_its_help_leaves_out():
+    text = run_cli("serve", "--batch-user=7", "--help").stdout
+    assert "--tls-key" in text
+    assert "--batch-user" not in text
+    assert "--lab" not in text
+
+
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        ("--port 9000", "no option --port; give the address as --serve HOST:PORT"),
+        (". --port=9000", "no option --port; give the address as --serve HOST:PORT"),
+        ("127.0.0.1:9000", "use --serve 127.0.0.1:9000"),
+        (". 9000", "use --serve 127.0.0.1:9000"),
+        ("--wokrers 2", "--workers"),
+        ("missing.py", "there is no program"),
+    ],
+)
+def test_serve_says_how_to_give_an_address(words, advice, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    result = run_cli("serve", *words.split())
+    assert result.exit_code == 2
+    assert advice in result.stderr
+
+
+@pytest.mark.parametrize("action", ["serve", "systemd"])
+def test_lab_says_how_to_give_an_address(action, tmp_path):
+    result = run_cli("lab", action, tmp_path, "--port", "80")
+    assert result.exit_code == 2
+    assert "no option --port; give the address as --serve HOST:PORT" in result.stderr
+
+
+@pytest.mark.parametrize("command", [(), ("init",)])
+def test_help_says_what_init_creates_with_and_without_pool(command):
+    text = " ".join(run_cli(*command, "--help").stdout.split())
+    assert text.index("--pool") < text.index("a process pool") < text.index("a master")
+
+
+def test_help_lists_each_command_under_its_task():
+    sections = run_cli("--help").stdout.split("\n\n")
+    for task, names in cli.COMMANDS_BY_TASK.items():
+        (section,) = (text for text in sections if text.startswith(f"{task}:"))
+        assert tuple(line.split()[0] for line in section.splitlines()[1:]) == names
+
+
+@pytest.fixture
+def actions(monkeypatch, tmp_path):
+    """Replace the actions of a lab, and return the list of those that are asked for."""
+    asked = []
+    for name in [
+        "serve",
+        "invite",
+        "perform",
+        "withdraw",
+        "manage_keys",
+        "back_up",
+        "write_systemd_unit",
+    ]:
+        monkeypatch.setattr(lab_actions, name, lambda *args, name=name: asked.append((name, args)))
+    monkeypatch.chdir(tmp_path)
+    return asked
+
+
+@pytest.mark.parametrize(
+    ("subcommand", "superseded"),
+    [
+        ("serve d --hours 19-7", "d --hours 19-7"),
+        ("serve -hours 19-7 d", "--hours 19-7 d"),
+        ("systemd d --while-in-use", "d --systemd --while-in-use"),
+        ("invite d ada", "d --invite ada"),
+        ("withdraw d ada", "d --withdraw ada"),
+        ("cancel d ada/fit", "d --cancel ada/fit"),
+        ("delete d ada/fit", "d --delete ada/fit"),
+        ("remove d pc1", "d --remove pc1"),
+        ("readmit d pc1", "d --readmit pc1"),
+        ("clean d --older-than 2", "d --clean --older-than 2"),
+        ("backup d copy", "d --backup copy"),
+        ("keys d", "d --show-keys"),
+        ("keys d --new-admin-key", "d --new-admin-key"),
+        ("invite backup ada", "backup --invite ada"),  # a lab in a directory named like a command
+    ],
+)
+def test_subcommand_of_a_lab_does_what_its_flag_does(actions, subcommand, superseded):
+    for words in (subcommand, superseded):
+        assert run_cli("lab", *words.split()).exit_code == 0
+    assert len(actions) == 2
+    assert actions[0] == actions[1]
+
+
+def test_subcommand_without_a_directory_is_pointed_out(actions):
+    assert "run: pyboinc lab status DIR" in run_cli("lab", "status").stderr
+
+
+def test_mistyped_subcommand_of_a_lab_gets_a_suggestion(actions):
+    result = run_cli("lab", "stauts", "d")
+    assert (result.exit_code, "Did you mean: pyboinc lab status" in result.stderr) == (2, True)
+
+
+def test_subcommand_has_its_own_help():
+    assert "--invite" not in run_cli("lab", "some_directory", "--help").stdout
+    assert "lab serve [OPTIONS] DIR" in run_cli("lab", "serve", "--help").stdout
+
+
+@pytest.mark.parametrize(
+    ("flag", "settings"),
+    [
+        ("--keep-results", {"wants_new_calls"}),
+        ("--accept-changes", {"wants_old_results", "wants_old_calls"}),
+    ],
+)
+def test_superseded_choice_switches_its_successors_on(tmp_path, flag, settings):
+    loaded = config.load(tmp_path, argv=[flag], environ={})
+    names = "wants_new_calls", "wants_old_results", "wants_old_calls"
+    assert {name for name in names if getattr(loaded, name)} == settings
+
+
+def test_call_with_several_inputs_is_told_to_combine_them():
+    with pytest.raises(TypeError, match="takes one input, not 2; put them into a tuple"):
+        pyboinc.pyboinc_call("app_slave.py", 1, 2)
+
+
+def test_signature_of_a_pool_names_its_parameters():
+    assert "max_workers" in inspect.signature(pyboinc.Executor).parameters
+
+
+def test_docs_lists_and_shows_the_pages():
+    assert "command_line" in run_cli("docs").stdout
+    assert run_cli("docs", "docs/exit_codes.md").stdout.startswith("## Exit codes")
+    assert run_cli("docs", "command_line.md#exit-codes").stdout.startswith("## Exit codes")
+    assert "exit_codes" in run_cli("docs", "exit_code").stderr
+
+
+def test_docs_offers_only_current_pages():
+    pages = [line.split()[0] for line in run_cli("docs").stdout.splitlines()]
+    assert run_cli("docs", "zzz").stderr.endswith(f"choose from {', '.join(pages)}\n")
+
+
+@pytest.mark.parametrize(
+    ("page", "last_heading"),
+    [
+        ("exit_codes", "### Exit codes of your program"),
+        ("command_line#exit-codes-of-your-program", "### Exit codes of your program"),
+        ("command_line#doctor", "### doctor"),
+        ("secrets", "### What the scan detects"),
+        ("server_security", "### Code and packages"),
+    ],
+)
+def test_docs_stops_at_the_end_of_a_section(page, last_heading):
+    lines = run_cli("docs", page).stdout.splitlines()
+    assert [line for line in lines if line.startswith("##")][-1] == last_heading
+
+
+@pytest.mark.parametrize(
+    ("words", "heading"),
+    [
+        ("timeout", "Give up on a slow call"),
+        ("retry", "Retries"),
+        ("retries", "Retries"),
+        ("log", "The log"),
+        ("logs", "The log"),
+        ("logging", "Printed output and log records"),
+        ("cancel", "Cancel calls"),
+        ("conda", "Packages from conda or your system"),
+        ("pip", "Packages in a lab"),
+        ("proxy", "Use a proxy or HTTPS"),
+        ("memory", "How much memory does a job use?"),
+        ("OOM", "How much memory does a job use?"),
+        ("threads", "Use several cores"),
+        ("progress", "Progress and messages"),
+        ("GPU", "GPUs"),
+        ("slurm", "Run under Slurm"),
+        ("slurm GPUs", "Run under Slurm"),
+        ("sbatch", "Run under Slurm"),
+        ("hang", "Jobs that hang"),
+        ("BrokenProcessPool", "Errors"),
+        ("pickle", "Arguments"),
+        ("seed", "Random numbers"),
+        ("cache", "Cached results of a pool"),
+        ("resume", "Recovery after a crash"),
+        ("environment variable", "Environment variables"),
+        ("optuna", "SciPy, emcee, Optuna and joblib"),
+        ("route", "Which route is mine?"),
+    ],
+)
+def test_docs_finds_a_topic_by_the_words_of_other_tools(words, heading):
+    shown = run_cli("docs", *words.split()).stdout
+    assert shown.partition("\n")[0].lstrip("# ") == heading
+    assert "<!--" not in shown
+
+
+def test_docs_finds_a_word_that_is_only_in_the_text():
+    assert "buffersize" in run_cli("docs", "buffersize").stdout
+
+
+def test_docs_lists_further_topics_as_commands():
+    _, _, further = run_cli("docs", "memory").stdout.partition("See also:\n")
+    assert "  pyboinc docs limits#memory-and-disk\n" in further
+    for line in further.splitlines():
+        assert "memory" in run_cli(*line.split()[1:]).stdout.partition("\n")[0].lower()
+
+
+@pytest.mark.parametrize("words", ["", "?", "primes.py"])
+def test_docs_finds_no_topic_without_a_word_of_a_heading(words):
+    assert "the manual has no page" in run_cli("docs", words).stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        ("simulate --failure-rate .2", "name yours (squares.py)"),
+        ("simulate --select faults -- 2", "there is no program app_master.py"),
+        ("simulate --select faults -- --size 2", "there is no program app_master.py"),
+        ("simulate --select faults -- square.py", "did you mean squares.py?"),
+        ("plan squares.py", "pyboinc plan --like"),
+        ("rerun --all", "--fresh"),
+        ("config workers 2", "pyboinc.toml"),
+        ("config max-errors=2", "pyboinc.toml"),
+    ],
+)
+def test_wrong_guess_is_answered_with_the_right_way(tmp_path, monkeypatch, words, advice):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "squares.py").touch()
+    result = run_cli(*words.split())
+    assert result.exit_code == 2
+    assert advice in result.stderr
+
+
+def test_directory_may_have_the_name_of_a_setting(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "app").mkdir()
+    assert run_cli("config", "app").exit_code == 0
+
+
+@pytest.mark.parametrize("jobs", ["3-5", "3,4"])
+def test_rerun_says_how_to_list_jobs(jobs):
+    assert "list the jobs with spaces" in run_cli("rerun", jobs).stderr

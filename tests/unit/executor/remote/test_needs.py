@@ -1,0 +1,94 @@
+"""Tests each way in which a file can come to be sent, against each kind of host."""
+
+from __future__ import annotations
+
+import pytest
+from pools.pool_files import needs_of
+
+from pyboinc.backends import Backend
+from pyboinc.backends.lab import hosts_of_lab
+from pyboinc.jobs.backend_api import hosts
+from pyboinc.shipping.analysis.missed_files import find_missed_files
+from pyboinc.shipping.analysis.send_policy import RequestedBy, SendRules, reason_not_to_send
+
+PRIVATE = {
+    "served project": hosts.OWN_COMPUTERS,
+    "lab": hosts_of_lab({"forwards": False}),
+    "earlier lab": hosts_of_lab({}),
+}
+PUBLIC = {
+    "BOINC project": hosts.VOLUNTEERS,
+    "forwarding lab": hosts_of_lab({"forwards": True}),
+    "earlier forwarding lab": hosts_of_lab({"after_adding": ""}),
+    "third party's backend": Backend.describe_hosts(None),
+}
+RECEIVERS = {"all": [*PRIVATE, *PUBLIC], "private": [*PRIVATE], "none": []}
+
+TABLE = """
+                NAME  CALL  PATTERN  SOURCE  RELATED  GUESS
+pyboinc.toml    none  none  none     none    none     none
+passwords.txt   all   none  none     none    none     none
+.ssh/config     all   none  none     none    none     none
+.data/a.csv     all   all   none     none    private  private
+token.json      all   all   all      none    private  none
+server.pem      all   all   all      none    private  none
+run.log         all   all   all      none    private  private
+a.csv           all   all   all      all     private  private
+"""
+REQUESTS, *ROWS = map(str.split, TABLE.strip().splitlines())
+CELLS = [(name, *cell) for name, *row in ROWS for cell in zip(REQUESTS, row, strict=True)]
+
+
+@pytest.mark.parametrize(("name", "requested_by", "receivers"), CELLS)
+def test_which_hosts_get_a_file(tmp_path, name, requested_by, receivers):
+    path = tmp_path / name
+    path.parent.mkdir(exist_ok=True)
+    path.touch()
+    request = name, path, RequestedBy[requested_by]
+    assert [
+        kind
+        for kind, its_hosts in (PRIVATE | PUBLIC).items()
+        if not reason_not_to_send(*request, rules=SendRules.of(its_hosts.are_private))
+    ] == RECEIVERS[receivers]
+
+
+@pytest.mark.parametrize(
+    ("are_private", "in_advance", "on_request"),
+    [(True, ["1.csv", "2.csv", "3.csv"], ["1_addresses.csv"]), (False, ["1.csv", "2.csv"], [])],
+)
+def test_file_without_a_recorded_reason_is_a_guess(tmp_path, are_private, in_advance, on_request):
+    names = ["1.csv", "2.csv", "3.csv", "1_addresses.csv", "1_token.csv"]
+    for name in names:
+        (tmp_path / name).touch()
+    read = {str(tmp_path / "1.csv"): RequestedBy.CALL}
+    needs = needs_of(
+        tmp_path,
+        are_private,
+        [str(tmp_path / "2.csv")],
+        file_reasons=read,
+        input_patterns={"[0-9]*.csv"},
+    )
+    assert needs.inputs_for_every_host() == in_advance
+    assert list(filter(needs.may_be_input, names)) == in_advance + on_request
+
+
+@pytest.mark.parametrize(("pattern", "sent"), [("tokens_*.txt", ["tokens_a.txt"]), ("*.txt", [])])
+def test_wildcard_never_stands_for_the_word_token(tmp_path, pattern, sent):
+    (tmp_path / "tokens_a.txt").touch()
+    assert needs_of(tmp_path, True, input_patterns={pattern}).inputs_for_every_host() == sent
+
+
+@pytest.mark.parametrize("prefix", ["city_", "tokens_"])
+def test_input_with_a_dot_in_its_name_is_sent_like_those_without(tmp_path, prefix):
+    names = [f"{prefix}boston", f"{prefix}st.louis"]
+    for name in names:
+        (tmp_path / name).touch()
+    needs = needs_of(tmp_path, True, input_patterns={f"{prefix}*"})
+    assert needs.inputs_for_every_host() == names
+    assert list(needs.select(names).sent) == names
+
+
+def test_hosts_pattern_that_is_longer_than_any_name_is_not_searched(tmp_path):
+    (tmp_path / "a.csv").touch()
+    assert find_missed_files([str(tmp_path)], ["*" * 255], (), bool) == ["a.csv"]
+    assert find_missed_files([str(tmp_path)], ["*" * 256], (), bool) == []

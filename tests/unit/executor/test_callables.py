@@ -1,0 +1,133 @@
+"""Tests that every kind of callable behaves in a pool as it does in a plain loop.
+
+Each one is used as a call's function, as its argument, and as its result.  A *sentinel* is a marker
+object that is compared by identity, such as ``FAST = object()``.
+"""
+
+from __future__ import annotations
+
+import functools
+import marshal
+import pickle
+import re
+import threading
+from collections.abc import Callable
+
+import pytest
+
+from pyboinc.executor import pickles
+
+UNITS = """
+import functools
+
+SCALE = 1000
+METRIC = object()
+
+def in_millimetres(function):
+    @functools.wraps(function)
+    def wrapper(x):
+        return SCALE * function(x)
+    return wrapper
+"""
+
+
+class Finalized:
+    """An object with a finalizer, which would also run when a copy of it is discarded."""
+
+    def __del__(self) -> None:
+        """A real finalizer might remove a directory that the function still needs."""
+
+
+class Unloadable:
+    """Can be pickled, but raises an exception when it is unpickled."""
+
+    def __reduce__(self) -> tuple:
+        return int, ("not a number",)
+
+
+def test_function_with_globals_of_its_own_is_refused() -> None:
+    function = eval("lambda: UNITS", {"__name__": __name__, "UNITS": "others"})
+    with pytest.raises(pickle.PicklingError, match="belong to no imported module"):
+        pickles.dumps(function)
+
+
+def test_attribute_that_cannot_be_copied_is_left_out_with_a_warning(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    def function() -> int:
+        return 1
+
+    function.lock = threading.Lock()
+    function.error = Unloadable()
+    function.workspace = Finalized()
+    function.__wrapped__ = Unloadable()
+    function.factor = 5
+    assert vars(pickles.loads(pickles.dumps(function))) == {"factor": 5}
+    pickles.dumps(function)
+    warned = re.findall(r"warning: the attribute (\w+)", capsys.readouterr().err)
+    assert warned == ["lock", "error", "workspace"]
+
+
+def test_annotation_that_cannot_be_copied_becomes_text() -> None:
+    def function() -> None:
+        pass
+
+    unloadable = Unloadable()
+    lock = threading.Lock()
+    function.__annotations__ = {"a": unloadable, "b": lock, "c": int}
+    copy = pickles.loads(pickles.dumps(function))
+    assert copy.__annotations__ == {"a": repr(unloadable), "b": repr(lock), "c": int}
+
+
+SENTINEL = object()
+
+
+class Marker:
+    def describe(self) -> str:
+        return "a marker"
+
+
+class SpecialMarker(Marker):
+    def describe(self) -> str:
+        return "a special marker"
+
+
+def counter() -> Callable[[], int]:
+    """Return a closure that shares a ``nonlocal`` variable with another function."""
+    count = 0
+
+    def increment() -> None:
+        nonlocal count
+        count += 1
+
+    return lambda: increment() or count
+
+
+@pytest.mark.parametrize(
+    ("value", "was_wrong"),
+    [
+        (functools.wraps(abs)(lambda: UNITS), True),
+        (lambda mode=SENTINEL: mode, True),
+        ([SENTINEL], True),
+        (counter(), True),
+        (lambda mode=object(): mode, False),  # noqa: B008  # no variable names this sentinel
+        (counter().__closure__[1].cell_contents, False),  # `increment` alone shares no variable
+        (Marker(), False),
+        (super(SpecialMarker, SpecialMarker()).describe, True),
+        (SpecialMarker().describe, False),
+        ({}.get, False),
+    ],
+)
+def test_only_what_releases_pickled_wrongly_gets_a_new_key(value: object, was_wrong: bool) -> None:
+    """Old releases copied some functions and sentinels wrongly, so their cached results for those
+    must not be reused.  All other results must stay valid."""
+    assert pickles.was_pickled_wrongly(value) == was_wrong
+
+
+def test_stored_wrapper_gets_the_globals_of_the_module_that_defines_it() -> None:
+    """Old releases pickled a wrapper with the module of the wrapped function, here ``math``.
+
+    When such a pickle is loaded, the wrapper must still find ``UNITS`` in its real module.
+    """
+    code = marshal.dumps((lambda: UNITS).__code__)
+    assert pickles._rebuild_function(code, "math", "floor", None, None, None)() == UNITS

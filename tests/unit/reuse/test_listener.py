@@ -1,0 +1,168 @@
+"""Tests that PyBOINC notices what a master program reads, in whatever way the program does that.
+
+``LISTENER`` observes the reads, and passes them to a recorder.  It learns of reads by Python code
+through hooks, and of reads by C code from the kernel (inotify).  A `HandlerLog` stores which files
+the master's handlers read and change, in ``.pyboinc/changed_by_handlers``.
+"""
+
+from __future__ import annotations
+
+import pickle
+import shutil
+import sqlite3
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import closing
+from hashlib import file_digest, sha256
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from pyboinc.executor.local.recording.call_recorder import _ReportingArgv
+from pyboinc.reuse.databases import committed_rows
+from pyboinc.reuse.handler_log import HandlerLog
+from pyboinc.reuse.listener import LISTENER, Listener
+from pyboinc.reuse.program_reads import ProgramReads
+from pyboinc.shipping.analysis import content_key, file_digests
+
+
+def test_files_are_read_once_for_change_detection(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A file's digest is cached, unless the file was modified a moment ago.
+
+    So the file is hashed twice while it counts as just modified, and once more after that.
+    """
+    hashed_files = []
+
+    def digest(file: Any, name: str) -> Any:
+        hashed_files.append(file.name)
+        return file_digest(file, name)
+
+    monkeypatch.setattr(content_key, "file_digest", digest)
+    monkeypatch.setattr(file_digests, "_used", {})
+    monkeypatch.setattr(file_digests, "_saved", {})
+    path = tmp_path / "data"
+    path.write_text("1")
+    keys = [file_digests.file_fingerprint(str(path)) for _ in range(2)]
+    monkeypatch.setattr(file_digests, "_RECENT_NANOSECONDS", 0)
+    keys += [file_digests.file_fingerprint(str(path)) for _ in range(3)]
+    assert (len(set(keys)), len(hashed_files)) == (1, 3)
+    path.write_text("12")
+    assert file_digests.file_fingerprint(str(path)) != keys[0]
+
+
+def test_recently_modified_file_is_read_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It may have changed during the first read without getting a new timestamp."""
+    hashed_files = []
+
+    def digest(file: Any, name: str) -> Any:
+        hashed_files.append(file.name)
+        # Pretend that hashing took so long that the file's change is no longer recent.
+        monkeypatch.setattr(file_digests, "_RECENT_NANOSECONDS", 0)
+        return file_digest(file, name)
+
+    monkeypatch.setattr(content_key, "file_digest", digest)
+    monkeypatch.setattr(file_digests, "_used", {})
+    monkeypatch.setattr(file_digests, "_saved", {})
+    path = tmp_path / "data"
+    path.write_text("1")
+    assert len({file_digests.file_fingerprint(str(path)) for _ in range(3)}) == 1
+    assert len(hashed_files) == 2
+
+
+def test_recording_a_just_modified_database_waits_for_the_clock(tmp_path: Path) -> None:
+    """Recording waits until the clock has passed the file's timestamp.
+
+    A handler's write could otherwise get the same timestamp, and go unnoticed.
+    """
+    path = tmp_path / "done.db"
+    (tmp_path / ".pyboinc").mkdir()
+    log = HandlerLog(tmp_path, 0)
+    path.touch()
+    log.record_database(str(path))
+    assert time.time() - path.stat().st_mtime >= 0.01
+    log.close()
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_writes_after_directory_move_are_not_recorded(tmp_path: Path, is_replaced: bool) -> None:
+    """Another batch may now be at the old path, and its log must not get these lines."""
+    batch = tmp_path / "batch"
+    (batch / ".pyboinc").mkdir(parents=True)
+    log = HandlerLog(batch, 0)
+    batch.rename(tmp_path / "moved")
+    if is_replaced:
+        (batch / ".pyboinc").mkdir(parents=True)
+    log.record_change_between_phases(str(tmp_path / "answer"))
+    log.close()
+    assert [*tmp_path.rglob("changed_by_handlers")] == []
+
+
+def test_tracking_database_does_not_release_its_lock(tmp_path: Path) -> None:
+    path = tmp_path / "done.db"
+    with closing(sqlite3.connect(path, isolation_level=None)) as database:
+        database.execute("create table done (number)")
+        database.execute("insert into done values (1)")
+        database.execute("begin immediate")
+        database.execute("insert into done values (2)")
+        assert (
+            file_digests.file_fingerprint(str(path)) == sha256(read_in_subprocess(path)).hexdigest()
+        )
+        assert committed_rows(str(path))["done"].total() == 1
+        connect = "import sqlite3; sqlite3.connect('done.db', timeout=0)"
+        write = f"{connect}.execute('insert into done values (1)')"
+        other = subprocess.run([sys.executable, "-c", write], cwd=tmp_path, capture_output=True)
+        assert b"database is locked" in other.stderr
+        database.execute("commit")
+
+
+def read_in_subprocess(path: Path) -> bytes:
+    """Read a file in a subprocess, because closing it here would release this process's lock."""
+    return subprocess.run(["cat", path], capture_output=True, check=True).stdout
+
+
+def test_rmtree_is_recorded_with_correct_paths(tmp_path: Path) -> None:
+    """``shutil.rmtree`` names each file relative to its directory, not the working directory."""
+    (tmp_path / "scratch").mkdir()
+    (tmp_path / "scratch/data.csv").touch()
+    recorder = ProgramReads()
+    with LISTENER.reporting_to(recorder):
+        shutil.rmtree(tmp_path / "scratch")
+    assert recorder.written == {str(tmp_path / "scratch"), str(tmp_path / "scratch/data.csv")}
+
+
+@pytest.mark.parametrize(
+    ("use", "is_read"),
+    [
+        (len, True),
+        (lambda argv: "-v" in argv, True),
+        (pickle.dumps, True),
+        (lambda argv: argv and argv[0], False),
+    ],
+)
+def test_counting_or_searching_argv_is_tracked(
+    use: Callable[[list[str]], object], is_read: bool
+) -> None:
+    reports: list[bool] = []
+    use(_ReportingArgv(["program.py"], lambda: reports.append(True)))
+    assert bool(reports) == is_read
+
+
+@pytest.mark.linux
+def test_discarded_kernel_events_reach_no_recorder(tmp_path: Path) -> None:
+    listener = Listener()
+    listener.recorder = recorder = Mock()
+    listener.watch_folder(str(tmp_path))
+    (tmp_path / "earlier").touch()
+    listener.discard_kernel_events()
+    (tmp_path / "later").touch()
+    with listener.paused():
+        ((events,), _) = recorder.on_kernel_events.call_args
+    assert {path for path, _ in events} == {str(tmp_path / "later")}
