@@ -405,7 +405,11 @@ BUGS = {
     ),
     "processes that are forked": portability_bug(
         "Windows",
-        "import multiprocessing\nprocess = multiprocessing.Process(target=lambda: 1)\n"
+        "import multiprocessing\n"
+        # Python 3.14 no longer forks by default.
+        "if multiprocessing.get_start_method() == 'forkserver':\n"
+        "    multiprocessing.set_start_method('fork', force=True)\n"
+        "process = multiprocessing.Process(target=lambda: 1)\n"
         "process.start(), process.join()\noutput = 1",
         ("process.start(), process.join()", ""),
         "process.start",

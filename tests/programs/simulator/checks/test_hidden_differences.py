@@ -474,6 +474,8 @@ from pyboinc import pyboinc_return_output
 def size(path):
     return len(open(path, "rb").read())
 if __name__ == "__main__":
+    if multiprocessing.get_start_method() == "forkserver":  # the default since Python 3.14
+        multiprocessing.set_start_method("fork", force=True)
     with multiprocessing.Pool(1) as pool:
         pyboinc_return_output(pool.apply(size, [{path!r}]))"""
 

@@ -90,10 +90,8 @@ def test_sandbox_runs_beside_the_local_trial(
 
 
 def test_call_that_fails_only_in_the_sandbox_is_still_refused(tmp_path):
-    secret = tmp_path / "elsewhere.txt"
-    secret.write_text("only here")
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        after = f"open({str(secret)!r}).close()"
+        after = "import sys; assert 'pyboinc.master' in sys.modules"
         source = SCRIPT.format(before=0, after=after, port=Barrier(listener).port)
         ended = run(Workdir(tmp_path / "job", {"fit.py": source}), "fit.py", code=2)
     assert "nothing was sent" in ended.stderr
