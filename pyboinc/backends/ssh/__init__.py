@@ -130,7 +130,7 @@ class SshBackend(LabBackend):
         return False
 
     def _show_note(self, text: str) -> None:
-        log.info("%s", text)  # a lab's advice is about its administrator
+        log.info("%s", reword(text))  # the user has nothing to do about it
 
     def counts(self) -> Counts:
         counts = super().counts()

@@ -12,8 +12,10 @@ _REPLACEMENTS = {
     ),
     r"run this program with the lab's Python \S+, or tell its administrator": "the cause",
     r"; tell its administrator|ask its administrator to ": "",
+    r"; its administrator gets the command .* DIR": "",
     r" \(pyboinc docs lab_members#large-packages\)": "",
     # Names.
+    r"no computer is attached to the lab": "no host is working yet",
     r"no computer of the lab": "none of your computers",
     r"\b(the lab's|its) computers": "your computers",
     r"the lab is fetching": "fetching",

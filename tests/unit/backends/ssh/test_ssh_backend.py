@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,6 +14,8 @@ from pyboinc.errors import BackendError
 from pyboinc.jobs.backend_api import NOTE, Counts, Failure, failure_to_bytes
 from pyboinc.jobs.backend_api.hosts import LACKING_PATH_ADVICE
 from pyboinc.jobs.jobdir import JobDirectory
+from pyboinc.lab.members.master_api import _NO_COMPUTERS_NOTE
+from pyboinc.utils.messages.log import log
 
 CRASH = "1_0_0: ModuleNotFoundError: No module named 'model'"
 
@@ -50,3 +53,16 @@ def test_command_that_only_reads_starts_no_server(tmp_path):
     with pytest.raises(BackendError, match="has ended"):
         backend.platforms()
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("note", "logged"),
+    [
+        (_NO_COMPUTERS_NOTE, "no host is working yet, so jobs wait"),
+        ("the lab no longer has this batch", "this run's server no longer has this batch"),
+    ],
+)
+def test_log_does_not_speak_of_a_lab(backend, monkeypatch, note, logged):
+    monkeypatch.setattr(log, "info", Mock())
+    backend._show_note(note)
+    log.info.assert_called_once_with("%s", logged)
