@@ -20,6 +20,7 @@ from pyboinc.jobs.backend_api import Counts, WaitReason
 from pyboinc.jobs.backend_api.attempts import Phase
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.jobs.project.policy import DEFAULT_MAX_BACKUPS
+from pyboinc.lab.hosts.computers import RESTING_REQUEST_SECONDS
 from pyboinc.lab.lab_project import LabProject
 from pyboinc.lab.output_comparison import OutputComparer, Verdicts
 from pyboinc.lab.packages.software import BatchCatalogue
@@ -274,6 +275,7 @@ class HostedBatch(DatabaseBackend):
         The lab asks the master to compare the outputs that it can't compare itself.
         """
         self.dispatcher.explainer.advice = self._lab.wait_advice
+        self.dispatcher.explainer.silent_seconds = 2 * RESTING_REQUEST_SECONDS
         with self.transaction():
             self.dispatcher.review()
             self.instances = self.project.held_results.instances()

@@ -189,6 +189,7 @@ class PrivateLab:
         link_batch(self._path, self._lab.project.name, self._paths, token)
         self._lab.packages.describe_transfer = self._describe_transfer
         self._list_caches: Callable[[], list[HostCache]] = list
+        self._sbatch_error: Callable[[], str] = str
         self._announced_files: set[str] = set()
         self._building = asyncio.Lock()
         self._unanswered: list[LabWish] = []
@@ -373,6 +374,7 @@ class PrivateLab:
         allocations = await asyncio.to_thread(
             Allocations, self._paths, order.slurm, for_nodes, script, _report
         )
+        self._sbatch_error = lambda: allocations.sbatch_error
         await run(self._dismiss_others, allocations.keeping)
         self._fulfilled.update(LabWish)
         try:
@@ -391,6 +393,7 @@ class PrivateLab:
         batches = self._lab.batches.hosted().values()
         for batch in batches:  # Slurm's own reasons are shown instead
             batch.dispatcher.explainer.expects_absence = bool(self._order.slurm)
+            batch.dispatcher.explainer.sbatch_error = self._sbatch_error
         counts = [batch.counts() for batch in batches]
         unfinished = sum(each.queued + each.running for each in counts)
         is_wanted = self._released_at == math.inf

@@ -114,6 +114,8 @@ class Allocations:
         self._earlier: set[str] = set()  # the allocations of earlier rounds
         self._refusals: list[str] = []  # the errors of sbatch since it last worked
         self._is_in_doubt = False  # whether the last of those has submitted something
+        self.sbatch_error = ""
+        """Why the next round is not submitted yet.  Other threads read it during a review."""
         self._may_have_strays = False
         self._query_count = self._failed_queries = self._ended_count = 0
         self._next_query_at = 0.0
@@ -218,10 +220,12 @@ class Allocations:
 
     def _submit(self, workload: Workload) -> None:
         self._finished_before = workload.finished
+        options = slurm.excluding(self._bad_nodes, self._options)
         try:
-            number = slurm.submit(self._script, slurm.excluding(self._bad_nodes, self._options))
+            number = slurm.submit(self._script, options, self._note_delay)
         except BackendError as error:
             log.info("%s", error)
+            self.sbatch_error = str(error)
             self._refusals.append(str(error))
             self._is_in_doubt = self._may_have_strays = True
             self._bad_nodes.clear()  # they may be the only ones that fit
@@ -232,7 +236,12 @@ class Allocations:
         if len(self._refusals) < _MAX_REFUSALS or not self._earlier:
             self._query_soon()
 
+    def _note_delay(self, words: str) -> None:
+        self.sbatch_error = words
+        self._show_once(f"{words}; waiting for it", is_trouble=True)
+
     def _note_submission(self) -> None:
+        self.sbatch_error = ""
         self._refusals.clear()
         numbers = ", ".join(sorted({entry.submission for entry in self._entries.values()}))
         again = ", since the earlier allocations have ended" if self._earlier else ""
@@ -355,21 +364,23 @@ class Allocations:
             elif entry.state == "FAILED" or (entry.state == slurm.FORGOTTEN and not reports):
                 node = entry.node or f"allocation {entry.name}"
                 if node not in failures:
-                    failures[node] = self._explain_log(number, has_started=report is not None)
+                    failures[node] = self._explain_failure(entry, has_reported=report is not None)
         return failures
 
-    def _explain_log(self, allocation: str, has_started: bool) -> str:
-        path = self._directory / f"{allocation}.log"
+    def _explain_failure(self, entry: SlurmEntry, has_reported: bool) -> str:
+        path = self._directory / f"{entry.id}.log"
         try:
             lines = path.read_text(errors="replace").strip().splitlines()
         except OSError:
             lines = None
-        if lines is None and not has_started:
+        if lines is None and not has_reported:
+            if not entry.node:
+                return _explain_unstarted(entry)
             return (
                 f"it wrote no log, so it may lack the job directory {self._job_directory}; work on "
                 "a disk that the nodes share"
             )
-        if has_started or not lines:
+        if has_reported or not lines:
             return f"its allocation has failed; see {path}"
         return (
             f"your Python, {_describe_python()}, does not start there ({excerpt_line(lines[-1])}); "
@@ -399,6 +410,12 @@ class Allocations:
                 raise BackendError(explain_no_progress(reports.values(), states))
         self._earlier.update(reports, self._entries)
         self._entries = {}
+
+
+def _explain_unstarted(entry: SlurmEntry) -> str:
+    if entry.state == slurm.FORGOTTEN:
+        return "Slurm no longer lists it, and it was not seen to start; it may have been cancelled"
+    return f"Slurm lists it as {entry.state} ({entry.reason}), and it was not seen to start"
 
 
 def _describe_python() -> str:

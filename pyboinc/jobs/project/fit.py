@@ -74,8 +74,10 @@ def queue_key(needs: Resources, sorted_by: str = "") -> Hashable:
     return tuple(needs.get(name) for name in REQUIREMENTS if name != sorted_by)
 
 
-def find_shortage(job_count: int, comparisons: Collection[HostComparison]) -> Shortage | None:
-    """Say why some jobs fit no host; None if they fit one.
+def find_shortage(
+    job_count: int, comparisons: Collection[HostComparison], noun: str = "host"
+) -> Shortage | None:
+    """Say why some jobs fit no host; None if they fit one.  The text calls a host *noun*.
 
     The needs in the *comparisons* can differ, because a host may have downloaded some files.
 
@@ -90,7 +92,7 @@ def find_shortage(job_count: int, comparisons: Collection[HostComparison]) -> Sh
         if not sufficient:
             jobs = pluralize(job_count, "job needs", "jobs need")
             describe = _describe_programs if name == "programs" else _describe_amounts
-            need = describe(name, candidates, which)
+            need = describe(name, candidates, noun, which)
             return Shortage(name, f"{jobs} {need}", REQUIREMENTS[name].remedy)
         if len(sufficient) < len(candidates):
             which = " with a GPU" if name == "gpus" else f" with enough {name}"
@@ -98,23 +100,23 @@ def find_shortage(job_count: int, comparisons: Collection[HostComparison]) -> Sh
     return None
 
 
-def _describe_amounts(name: str, hosts: Collection[HostComparison], which: str) -> str:
+def _describe_amounts(name: str, hosts: Collection[HostComparison], noun: str, which: str) -> str:
     requirement = REQUIREMENTS[name]
     format_amount = format_size if requirement.is_size else "{:,.0f}".format
     largest = max(hosts, key=lambda each: each.offer[name])
-    host = "the only host" if len(hosts) == 1 else f"the largest of {len(hosts):,} hosts"
+    host = f"the only {noun}" if len(hosts) == 1 else f"the largest of {len(hosts):,} {noun}s"
     return (
         f"{format_amount(largest.needs[name])} {requirement.unit}; "
         f"{host}{which} has {format_amount(largest.offer[name])}"
     )
 
 
-def _describe_programs(name: str, hosts: Collection[HostComparison], which: str) -> str:
+def _describe_programs(name: str, hosts: Collection[HostComparison], noun: str, which: str) -> str:
     missing = {
         host: [program.name for program in needs[name] - offer[name]]
         for host, needs, offer in hosts
     }
-    return f"{REQUIREMENTS[name].unit} that no host{which} has: {describe_missing(missing)}"
+    return f"{REQUIREMENTS[name].unit} that no {noun}{which} has: {describe_missing(missing)}"
 
 
 def describe_missing(programs_by_host: Mapping[str, Iterable[str]]) -> str:

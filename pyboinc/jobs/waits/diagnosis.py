@@ -26,6 +26,8 @@ _LONG_JOB_RATIO = 10
 _MIN_ABSENCE_SECONDS = 60.0
 """While other hosts work, a shorter silence is not worth a message."""
 
+_UNSTARTED_CAUSES = WaitCause.DOWNLOADING, WaitCause.NOT_STARTED
+
 
 def diagnose(facts: WaitFacts) -> list[WaitReason]:
     """Return why the jobs wait, beginning with the most fundamental reason."""
@@ -56,8 +58,8 @@ def _explain_hosts(facts: WaitFacts) -> list[WaitReason]:
     count = facts.unfinished
     present = [host for host in facts.hosts if host.is_present]
     if facts.awaits_allocations and not present:
-        text = "no node is working yet; squeue --me shows the allocations"
-        return [explain(WaitCause.ALLOCATION, count, text)]
+        detail = facts.sbatch_error or "squeue --me shows the allocations"
+        return [explain(WaitCause.ALLOCATION, count, "no node is working yet", detail)]
     if not facts.hosts:
         return [explain(WaitCause.NO_HOSTS, count, "no host is attached", advice.no_hosts)]
     if not present:
@@ -65,10 +67,12 @@ def _explain_hosts(facts: WaitFacts) -> list[WaitReason]:
         text = f"{_all_hosts(facts.hosts)} silent ({silence}): {advice.absent}"
         reasons = [explain(WaitCause.OFF, count, text)]
     elif all(host.is_suspended for host in present):  # so the jobs that they hold wait too
-        reasons = [_suspended(count, _all_hosts(present), advice)]
+        reasons = [_suspended(count, _all_hosts(present, _host_noun(facts)), advice)]
     else:
         of_queues = [reason for queue in facts.queues if (reason := _explain_queue(queue, facts))]
-        reasons = _add_gpu_jobs(of_queues, present, advice) or _explain_unstarted(present, advice)
+        reasons = _add_gpu_jobs(of_queues, present, advice)
+        if not reasons or any(reason.cause in _UNSTARTED_CAUSES for reason in reasons):
+            reasons = _explain_unstarted(present, advice) + reasons
         if not facts.awaits_allocations:  # which end all the time
             reasons += _explain_absent_holders(facts.hosts)
     note = "" if facts.are_all_hosts else " (only the newest and busiest hosts were examined)"
@@ -92,7 +96,7 @@ def _explain_queue(queue: Queue, facts: WaitFacts) -> WaitReason | None:
 
     def all_hosts() -> str:
         which = "" if len(left) == len(queue.candidates) else " that could run them"
-        return _all_hosts([each.host for each in left], which)
+        return _all_hosts([each.host for each in left], _host_noun(facts), which)
 
     if leaves_none(lambda each: not each.missing_software):
         return explain(WaitCause.SOFTWARE, count, left[0].missing_software)
@@ -116,6 +120,8 @@ def _explain_queue(queue: Queue, facts: WaitFacts) -> WaitReason | None:
         return explain(WaitCause.HOST_FAULT, count, f"{all_hosts()} unable to upload")
     processor = "GPU" if queue.needs_gpu else "core"
     if not leaves_none(lambda each: each.is_occupied):
+        if leaves_none(lambda each: not each.is_idle_with_jobs):
+            return _behind_unstarted(count, [each.host for each in left])
         text = f"{_jobs_wait(count)} for a free {processor} on {pluralize(len(left), 'host')}"
         return WaitReason(WaitCause.BUSY, count, text)
     if leaves_none(lambda each: each.has_asked):
@@ -124,8 +130,15 @@ def _explain_queue(queue: Queue, facts: WaitFacts) -> WaitReason | None:
     return explain(WaitCause.NOT_ASKING, count, f"{all_hosts()} taking no {work}", advice.idle)
 
 
+def _behind_unstarted(count: int, hosts: Sequence[HostState]) -> WaitReason:
+    are_downloading = all(host.is_downloading for host in hosts)
+    cause = WaitCause.DOWNLOADING if are_downloading else WaitCause.NOT_STARTED
+    text = f"{_jobs_wait(count)} behind the unstarted jobs at {_names(hosts)}"
+    return WaitReason(cause, count, text)
+
+
 def _explain_shortage(queue: Queue, left: Sequence[Candidate], facts: WaitFacts) -> WaitReason:
-    shortage = fit.find_shortage(queue.jobs, [each.comparison for each in left])
+    shortage = fit.find_shortage(queue.jobs, [each.comparison for each in left], _host_noun(facts))
     assert shortage is not None, "the jobs fit none of these hosts"
     text = shortage.description
     others = [each.host.name for each in left if each.host.has_other_gpu]
@@ -184,14 +197,17 @@ def _add_gpu_jobs(
 
 def _explain_unstarted(present: Sequence[HostState], advice: Advice) -> list[WaitReason]:
     reasons = []
-    for cause, explanation in (
-        (WaitCause.DOWNLOADING, "has not downloaded their files yet"),
-        (WaitCause.NOT_STARTED, f"has not started any; {advice.idle}"),
-    ):
+    for cause in _UNSTARTED_CAUSES:
         is_downloading = cause is WaitCause.DOWNLOADING
         hosts = [h for h in present if h.unstarted_jobs and h.is_downloading == is_downloading]
         if count := sum(host.unstarted_jobs for host in hosts):
-            text = f"{_jobs_wait(count)} at {_names(hosts)}, where BOINC {explanation}"
+            text = f"{_jobs_wait(count)} at {_names(hosts)}, where BOINC "
+            if is_downloading:
+                text += "has not downloaded their files yet"
+            elif all(host.has_other_projects for host in hosts):
+                text += f"has not started any; it also has another project; {advice.idle}"
+            else:
+                text += f"has not started any; {advice.idle}"
             reasons.append(WaitReason(cause, count, text))
     return reasons
 
@@ -265,11 +281,16 @@ def _names(hosts: Sequence[HostState]) -> str:
     return shorten_list([host.name for host in hosts])
 
 
-def _all_hosts(hosts: Sequence[HostState], which: str = "") -> str:
+def _host_noun(facts: WaitFacts) -> str:
+    """Return the word for a host that is present, which sets it apart if others are absent."""
+    return "connected host" if _name_absent(facts) else "host"
+
+
+def _all_hosts(hosts: Sequence[HostState], noun: str = "host", which: str = "") -> str:
     """Return a subject with its verb, such as "all 3 hosts are"."""
     if len(hosts) == 1:
-        return f"the only host{which}, {hosts[0].name}, is"
-    return f"all {len(hosts):,} hosts{which} are"
+        return f"the only {noun}{which}, {hosts[0].name}, is"
+    return f"all {len(hosts):,} {noun}s{which} are"
 
 
 def _describe_silence(hosts: Sequence[HostState]) -> str:

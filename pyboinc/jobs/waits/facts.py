@@ -16,8 +16,9 @@ class Advice:
 
     no_hosts: str = ""
     absent: str = (
-        "switched off, offline, in use, or pausing after a failed job or while the server was "
-        "down; to end a pause, run there: boinccmd --project URL update"
+        'switched off, offline, in use, set to "no new tasks", working for other projects, or '
+        "pausing after a failed job or while the server was down; to end a pause, run there: "
+        "boinccmd --project URL update"
     )
     idle: str = "see BOINC's event log there"
     suspended: str = (
@@ -72,6 +73,7 @@ class HostState:
     unstarted_jobs: int = 0
     """How many jobs it holds, if it should have started one and runs none."""
     is_downloading: bool = False
+    has_other_projects: bool = False
     has_other_gpu: bool = False
 
 
@@ -88,6 +90,8 @@ class Candidate(NamedTuple):
     """Whether GPU jobs leave it enough cores."""
     can_upload: bool = True
     is_occupied: bool = False
+    is_idle_with_jobs: bool = False
+    """Whether it should have started one of the jobs that occupy it, and runs none."""
     has_asked: bool = True
     """Whether it has made a request since the jobs are on offer."""
 
@@ -149,6 +153,8 @@ class WaitFacts:
     are_all_hosts: bool = True
     """False if *hosts* are a sample of a large project's."""
     awaits_allocations: bool = False
+    sbatch_error: str = ""
+    """Why none is submitted, in the words of sbatch."""
     queues: Sequence[Queue] = ()
     missing_software: Sequence[WaitReason] = ()
     """The jobs that are known to need a package or a program that is missing."""

@@ -12,16 +12,17 @@ import shlex
 import socket
 import subprocess
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.errors import BackendError, ConfigurationError
-from pyboinc.utils.messages.formatting import excerpt_line
+from pyboinc.utils.messages.formatting import excerpt_line, span_text
 from pyboinc.worker import host_variables
 
 _TIMEOUT_SECONDS = 120.0
+_DELAY_SECONDS = 3.0  # after this time, what a running command has said is passed on
 _RETRY_SECONDS = 3.0
 _MAX_NODES_TRIED = 20
 
@@ -72,7 +73,7 @@ class SlurmEntry(NamedTuple):
         return self.state == "FAILED" and not self.node
 
 
-def _run(*command: str) -> str:
+def _run(*command: str, on_delay: Callable[[str], None] | None = None) -> str:
     # Within another allocation, its variables would pass for options.
     environment = host_variables.of_user(os.environ)
     if command[0] != "sbatch":
@@ -82,26 +83,50 @@ def _run(*command: str) -> str:
             if not name.startswith(("SQUEUE_", "SCANCEL_"))
         }
     try:
-        done = subprocess.run(
+        with subprocess.Popen(
             command,
             stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            errors="replace",
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
             env=environment,
-            timeout=_TIMEOUT_SECONDS,
-        )
+        ) as process:
+            try:
+                return _await_output(command[0], process, on_delay)
+            finally:
+                process.kill()
     except FileNotFoundError:
         raise ConfigurationError(
             f"Slurm's {command[0]} is not on the PATH; run this on the cluster's login node"
         ) from None
-    except (OSError, subprocess.TimeoutExpired) as error:
+    except OSError as error:
         raise BackendError(f"{command[0]} has failed: {error}") from None
-    if done.returncode:
-        lines = [line.removeprefix(f"{command[0]}: ") for line in done.stderr.splitlines()]
-        causes = "; ".join(line.removeprefix("error: ") for line in lines[:3] if line)
-        raise BackendError(f"{command[0]} says: {excerpt_line(causes)}")
-    return done.stdout
+
+
+def _await_output(
+    name: str, process: subprocess.Popen[bytes], on_delay: Callable[[str], None] | None
+) -> str:
+    deadline = time.monotonic() + _TIMEOUT_SECONDS
+    stderr = b""
+    while time.monotonic() < deadline:
+        try:
+            stdout, stderr = process.communicate(timeout=_DELAY_SECONDS)
+        except subprocess.TimeoutExpired as delay:
+            stderr = delay.stderr or stderr
+            if stderr and on_delay:
+                on_delay(_quote(name, stderr))
+            continue
+        if process.returncode:
+            raise BackendError(_quote(name, stderr))
+        return stdout.decode(errors="replace")
+    subject = f"{_quote(name, stderr)}; it" if stderr else name
+    raise BackendError(f"{subject} has not finished within {span_text(_TIMEOUT_SECONDS)}")
+
+
+def _quote(name: str, stderr: bytes) -> str:
+    text = stderr.decode(errors="replace")
+    lines = [line.removeprefix(f"{name}: ") for line in text.splitlines()]
+    causes = "; ".join(line.removeprefix("error: ") for line in lines[:3] if line)
+    return f"{name} says: {excerpt_line(causes)}"
 
 
 def _run_with_retry(*command: str) -> str:
@@ -121,14 +146,15 @@ def excluding(nodes: Collection[str], options: str) -> str:
     return f"--exclude={names} {options}"
 
 
-def submit(script: Path, options: str) -> str:
+def submit(script: Path, options: str, on_delay: Callable[[str], None]) -> str:
     """Submit *script* with the user's *options*, and return the ID.  The logs go beside it.
 
+    While the controller is full, sbatch keeps trying, and *on_delay* gets its words repeatedly.
     After a ``BackendError``, the controller may have accepted it all the same.
     """
     log = f"{str(script.parent).replace('%', '%%')}/%j.log"
     defaults = "--parsable", "--job-name=pyboinc", f"--output={log}"
-    answer = _run("sbatch", *defaults, *shlex.split(options), str(script))
+    answer = _run("sbatch", *defaults, *shlex.split(options), str(script), on_delay=on_delay)
     match = re.search(r"^([0-9]+)(?:;(.+))?$", answer, re.MULTILINE)
     if match is None:
         raise ConfigurationError(f"sbatch has submitted nothing; check its options: {options}")

@@ -8,12 +8,13 @@ from __future__ import annotations
 import math
 import time
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from pyboinc.errors import RejectedArchive
 from pyboinc.jobs.backend_api.attempts import Phase
 from pyboinc.jobs.backend_api.waiting import WaitCause, WaitReason
 from pyboinc.jobs.project import quorum_hosts
+from pyboinc.jobs.project.policy import GRACE_SECONDS, request_interval
 from pyboinc.jobs.waits.announcer import WaitAnnouncer
 from pyboinc.jobs.waits.diagnosis import diagnose
 from pyboinc.jobs.waits.facts import Advice, Candidate, HostState, Queue, WaitFacts
@@ -36,8 +37,8 @@ _REVIEW_SECONDS = 2.0
 _MAX_BUSY_SHARE = 0.02
 """With many hosts, the pauses grow so that reviews take at most this fraction of the time."""
 
-_SILENT_SECONDS = 120.0
-"""A host that has not asked this batch for work yet is expected to, if it was seen this lately."""
+_SILENT_SECONDS = request_interval(resource_share=0.5) + GRACE_SECONDS
+"""After this time, even a host that has a second project is overdue."""
 
 _START_SECONDS = 25.0
 """An idle client starts a job within this time, unless it has much to download."""
@@ -59,6 +60,9 @@ class WaitExplainer:
         """In a lab, how many jobs of other members the hosts hold."""
         self.expects_absence = False
         """Whether it is normal that no host is there, as between Slurm's allocations."""
+        self.sbatch_error: Callable[[], str] = str
+        self.silent_seconds = _SILENT_SECONDS
+        """A host that has not asked this batch yet is expected to, if it was seen this lately."""
         self.advice = Advice()
         # The user is told of these two when they arise.
         known = WaitCause.QUORUM, WaitCause.ALLOCATION
@@ -101,6 +105,7 @@ class WaitExplainer:
             unfinished=jobs.tally.unfinished,
             advice=self.advice,
             awaits_allocations=self.expects_absence,
+            sbatch_error=self.sbatch_error(),
             oldest_job=find_oldest_job(jobs.store, jobs.batch, instances, jobs.now()),
             stalled_uploads=self._list_stalled_uploads(),
             refused_uploads=self._project.count_refused_uploads(_UPLOAD_RETRY_SECONDS),
@@ -110,7 +115,7 @@ class WaitExplainer:
         return facts
 
     def _add_hosts_and_queues(self, facts: WaitFacts, instances: Sequence[SentInstance]) -> None:
-        silent_since = self._jobs.now() - _SILENT_SECONDS
+        silent_since = self._jobs.now() - self.silent_seconds
         attached = [host for host in self._project.registry.all_hosts() if not host.is_removed]
         hosts = [h for h in attached if h.name in self._activities or h.last_rpc <= silent_since]
         if len(hosts) < len(attached) and not any(h.name in self._activities for h in hosts):
@@ -140,6 +145,7 @@ class WaitExplainer:
             facts.is_suspended = activity.suspended_since <= now
             facts.is_gpu_suspended = on_gpus.suspended_since <= now
             facts.has_other_gpu = activity.has_other_gpu
+            facts.has_other_projects = activity.is_shared
             facts.gpu_jobs = len(on_gpus.tasks)
             idle = (a for a in (activity, on_gpus) if a.is_idle_with_tasks(now - _START_SECONDS))
             facts.unstarted_jobs = sum(len(each.tasks) for each in idle)
@@ -178,6 +184,7 @@ class WaitExplainer:
             has_cores=host_fit.has_cores_beside_gpus(host, job),
             can_upload=not (activity.cannot_deliver(now) and activity.stalled_uploads(now)),
             is_occupied=activity.is_working(now) or bool(activity.uploads),
+            is_idle_with_jobs=activity.is_idle_with_tasks(now - _START_SECONDS),
         )
 
     def _list_stalled_uploads(self) -> dict[str, list[str]]:

@@ -32,6 +32,7 @@ class Bench:
         self.options = []
         self.query_times = []
         self.errors = {"sbatch": [], "squeue": [], "scancel": []}
+        self.while_submitting = lambda on_delay: None
         self.now = 0.0
         self._numbers = count(1)
         monkeypatch.setenv("XDG_CACHE_HOME", str(path / "cache"))
@@ -55,13 +56,14 @@ class Bench:
                 take_effect()
             raise BackendError(f"{command} says: Socket timed out")
 
-    def _submit(self, script, options):
+    def _submit(self, script, options, on_delay):
         def add():
             number = str(next(self._numbers))
             self.queue[number] = SlurmEntry(*[number] * 3, "PENDING", "", "Priority", str(script))
             return number
 
         self.options.append(options)
+        self.while_submitting(on_delay)
         self._fail_if_planned("sbatch", add)
         return add()
 
@@ -189,6 +191,42 @@ def test_run_ends_only_at_the_third_failure(bench, state, report, log, text):
         fail(3)
     assert " ".join([*bench.shown, str(error.value)]).count(text) == 1
     assert list(bench.queue) == ["1", "2", "3"]
+
+
+@pytest.mark.parametrize(
+    ("state", "node", "text"),
+    [
+        ("PENDING", "", "allocation 1: not used: Slurm no longer lists it, and it was not seen to"),
+        ("FAILED", "", "allocation 1: not used: Slurm lists it as FAILED (Priority), and it was"),
+        ("RUNNING", "node1", "node1: not used: it wrote no log"),
+    ],
+)
+def test_disk_is_blamed_only_if_the_allocation_was_seen_to_start(bench, state, node, text):
+    bench.review()
+    bench.queue["1"] = bench.queue["1"]._replace(state=state, node=node)
+    bench.review()
+    bench.queue.clear()
+    bench.review()
+    bench.review()
+    (line,) = [line for line in bench.shown if "not used" in line]
+    assert line.startswith(text)
+
+
+def test_words_of_a_waiting_sbatch_are_shown_once_and_hold_until_it_succeeds(bench):
+    errors = []
+
+    def complain(on_delay):
+        on_delay("sbatch says: retrying")
+        errors.append(bench.allocations.sbatch_error)
+
+    bench.while_submitting = complain
+    bench.errors["sbatch"] = [False]
+    for _ in range(3):
+        bench.review()
+        errors.append(bench.allocations.sbatch_error)
+    waiting, failed = "sbatch says: retrying", "sbatch says: Socket timed out"
+    assert errors == [waiting, failed, failed, waiting, ""]
+    assert bench.shown == [f"{waiting}; waiting for it", "submitted to Slurm as 1"]
 
 
 def test_bad_node_is_avoided_unless_slurm_refuses_that(bench):

@@ -24,6 +24,7 @@ from pyboinc.jobs.waits.facts import (
 
 FITS = HostComparison("ws1", {}, {})
 LACKS_XTB = HostComparison("ws1", {"programs": {HostProgram("xtb", ())}}, {"programs": set()})
+TOO_SMALL = HostComparison("ws1", {"cores": 2}, {"cores": 1})
 ABSENT = HostState(name="ws2", silence=300, is_present=False, jobs={7})
 
 
@@ -85,6 +86,30 @@ def test_each_cause_has_a_row_and_is_documented():
     assert set(WaitCause) - {cause for cause, _ in ROWS} == {WaitCause.STOPPED}  # needs no facts
     page = (ROOT / "docs/scheduling.md").read_text()
     assert [cause for cause in WaitCause if f"`{cause}`" not in page] == []
+
+
+def with_absent_host(facts):
+    return replace(facts, hosts=[*facts.hosts, replace(ABSENT, jobs=())])
+
+
+@pytest.mark.parametrize(
+    ("facts", "text"),
+    [
+        (with_queue({"comparison": TOO_SMALL}), "; the only host has 1; "),
+        (with_absent_host(with_queue({"comparison": TOO_SMALL})), "only connected host has 1; "),
+        (with_absent_host(with_queue({"comparison": LACKS_XTB})), "that no connected host has"),
+        (with_absent_host(with_queue()), "the only connected host, ws1, is taking no work"),
+        (with_absent_host(with_host(is_suspended=True)), "the only connected host, ws1, is"),
+        (with_host(is_present=False), 'set to "no new tasks"'),
+        (
+            WaitFacts(unfinished=2, hosts=[], awaits_allocations=True, sbatch_error="it is full"),
+            "2 jobs wait: no node is working yet; it is full",
+        ),
+    ],
+)
+def test_reason_says_what_is_known(facts, text):
+    (reason,) = diagnose(facts)
+    assert text in reason.text
 
 
 @pytest.mark.parametrize(

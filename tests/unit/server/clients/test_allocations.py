@@ -113,9 +113,32 @@ def test_allocation_is_lent_although_slurm_does_not_answer(monkeypatch, capsys):
 
 def test_later_commands_ask_the_cluster_that_has_taken_the_submission(monkeypatch, tmp_path):
     monkeypatch.setenv("SLURM_CLUSTERS", "default")
-    monkeypatch.setattr(slurm, "_run", lambda *command: "4711;other\n")
-    assert slurm.submit(tmp_path / "host.sh", "-M other") == "4711"
+    monkeypatch.setattr(slurm, "_run", lambda *command, on_delay: "4711;other\n")
+    assert slurm.submit(tmp_path / "host.sh", "-M other", print) == "4711"
     assert os.environ["SLURM_CLUSTERS"] == "other"
+
+
+@pytest.mark.parametrize(
+    ("script", "early_words", "error"),
+    [
+        (
+            "echo 'sbatch: error: sleeping and retrying' >&2",
+            {"sbatch says: sleeping and retrying"},
+            "sbatch says: sleeping and retrying; it has not finished within 0.5 s",
+        ),
+        ("", set(), "sbatch has not finished within 0.5 s"),
+    ],
+)
+def test_sbatch_that_hangs_is_quoted(monkeypatch, tmp_path, script, early_words, error):
+    (tmp_path / "sbatch").write_text(f"#!/bin/sh\n{script}\nexec sleep 60\n")
+    (tmp_path / "sbatch").chmod(0o700)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setattr(slurm, "_DELAY_SECONDS", 0.05)
+    monkeypatch.setattr(slurm, "_TIMEOUT_SECONDS", 0.5)
+    heard = set()
+    with pytest.raises(BackendError) as raised:
+        slurm.submit(tmp_path / "host.sh", "", heard.add)
+    assert (heard, str(raised.value)) == (early_words, error)
 
 
 def test_requeued_allocation_returns_to_its_seat(hosts):

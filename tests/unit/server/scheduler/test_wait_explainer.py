@@ -97,6 +97,14 @@ def last_one_leaves(bench, clients):
     wait(bench, 300, *clients[:-1])
 
 
+def fall_silent_before_the_master_starts(bench, clients):
+    """A client that is set to "no new tasks", and has none, makes no request."""
+    clients[0].finish("1_0_0", output(1))
+    clients[0].ask(seconds=0)
+    bench.reopen()
+    wait(bench, 50)
+
+
 def first_job_ends(bench, clients):
     clients[0].finish("1_0_0", output(1))
     wait(bench, 700, *clients)
@@ -108,6 +116,7 @@ def first_job_ends(bench, clients):
         ({}, [], None, "no_hosts"),
         ({}, [{}], None, "busy"),
         ({}, [{}], leave, "off"),
+        ({}, [{}], fall_silent_before_the_master_starts, "off"),
         ({}, [{}, {"cpus": 2}], last_one_leaves, "host_off"),
         ({"memory": 32e9}, [{"memory": 8e9}], None, "memory"),
         ({"quorum": 2}, [{}], None, "quorum"),
@@ -293,16 +302,33 @@ def test_host_is_named_if_jobs_go_wrong_only_there(bench, first_host, second_hos
     assert any("have had an error" in note for note in bench.jobs.first_errors) == is_named
 
 
-def test_host_that_does_not_start_its_jobs_is_named(bench):
-    bench.create()
-    client = bench.client()
-    client.ask()
+def report_as_unstarted(bench, client):
     estimate = bench.jobs.store.find_job("1_0").executions[0].estimate
     client.more = (
         "<in_progress_results><ip_result><name>1_0_0</name>"
         f"<report_deadline>{client.tasks['1_0_0'].deadline}</report_deadline>"
         f"<time_remaining>{estimate:.2f}</time_remaining></ip_result></in_progress_results>"
     )
+
+
+def test_host_that_works_for_another_project_is_not_busy_with_this_batch(bench):
+    bench.create(3)
+    client = bench.client(share=0.5)
+    client.ask()
+    report_as_unstarted(bench, client)
+    bench.project.unfetched_files.clear()
+    wait(bench, 50, client)
+    held, unsent = bench.jobs.store.wait_reasons()
+    assert (held.cause, unsent.cause, held.jobs + unsent.jobs) == ("not_started", "not_started", 3)
+    assert "has not started any; it also has another project" in held.text
+    assert announced(bench.jobs.first_errors) == [held.text]
+
+
+def test_host_that_does_not_start_its_jobs_is_named(bench):
+    bench.create()
+    client = bench.client()
+    client.ask()
+    report_as_unstarted(bench, client)
     wait(bench, 20, client)
     assert reasons(bench) == {}
     wait(bench, 10, client)

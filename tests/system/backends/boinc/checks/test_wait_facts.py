@@ -181,7 +181,11 @@ NOT_CALLED_PROJECT = ("busy", "host_off", "long_job", "programs")
         (no_app_version, "software", "the project has no app version"),
         (package_is_missing, "software", "^2 jobs wait: held back for packages"),
         (too_little_disk, "disk", "the largest of 3 hosts has 3 GB; free some space"),
-        (too_few_cores, "cores", r"8 cores; the largest of 2 hosts has 4; .*--cores 4; cyd\S+ was"),
+        (
+            too_few_cores,
+            "cores",
+            r"8 cores; the largest of 2 connected hosts has 4; .*--cores 4; cyd\S+ was",
+        ),
         (program_is_missing, "programs", r"^2 jobs wait: the program xtb is missing on ada"),
         (other_batch_runs, "other_members", "1 job of another batch is ahead"),
         (submit, "not_asking", "all 3 hosts are taking no work; .* pyboinc doctor --project"),
