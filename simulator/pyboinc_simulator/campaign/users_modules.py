@@ -50,8 +50,10 @@ def _location_of(module: ModuleType) -> str:
         namespace = object.__getattribute__(module, "__dict__")
     except AttributeError:
         return ""
+    if isinstance(file := namespace.get("__file__"), str):
+        return file
     directories = namespace.get("__path__")
     # Iterating over a namespace package's directories needs its parent, which may be gone.
     directories = getattr(directories, "_path", directories)
-    paths = namespace.get("__file__"), *(directories if isinstance(directories, list) else ())
+    paths = directories if isinstance(directories, list) else ()
     return next((path for path in paths if isinstance(path, str)), "")
