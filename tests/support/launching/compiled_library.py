@@ -15,7 +15,7 @@ from importlib.machinery import FileFinder, SourceFileLoader
 import pyboinc
 
 LIBRARY = "/.parts/library/pyboinc"
-SENT_DIRECTORIES = ("", "codec", "slave", "slave/calls", "system")
+SENT_PACKAGES = ("codec", "concurrent", "multiprocessing", "slave", "system")
 
 _code_by_source = {}
 
@@ -37,8 +37,10 @@ def _finder_for(directory):
 
 def install():
     """Load the compiled modules, for all forks of this process."""
-    for name in SENT_DIRECTORIES:
-        for entry in os.scandir(os.path.join(os.path.dirname(pyboinc.__file__), name)):
+    top = os.path.dirname(pyboinc.__file__)
+    below = [found[0] for name in SENT_PACKAGES for found in os.walk(os.path.join(top, name))]
+    for directory in top, *below:
+        for entry in os.scandir(directory):
             if entry.name.endswith(".py"):
                 loader = SourceFileLoader("", entry.path)
                 _code_by_source[loader.get_data(entry.path)] = marshal.dumps(loader.get_code(""))

@@ -37,7 +37,13 @@ from fakes import quick_keys
 from source import SUPPORT, TESTS
 
 from launching import forking
-from pyboinc.executor.local.trial_options import BESIDE_LOCAL, HIDDEN_PROGRAM, IMPORT_ONLY
+from pyboinc.executor.local.trial_options import (
+    BESIDE_LOCAL,
+    HIDDEN_PROGRAM,
+    IMPORT_ONLY,
+    READABLE_PATHS,
+    VISIBLE_PATHS,
+)
 
 HOOKS = SUPPORT / "crash_hook"
 KEEPERS = Path(__file__).parent / "keepers.py"
@@ -55,7 +61,7 @@ WARM = (
 SERVERS = ("pyboinc.server.emulated.server", "pyboinc.server.serve.server")
 """The servers that a forked master forks, rather than starts."""
 
-SANDBOX_VARIABLES = (BESIDE_LOCAL, HIDDEN_PROGRAM, IMPORT_ONLY)
+SANDBOX_VARIABLES = (BESIDE_LOCAL, HIDDEN_PROGRAM, IMPORT_ONLY, READABLE_PATHS, VISIBLE_PATHS)
 """Only a trial's fork server reads these, so a keeper with them can still be forked."""
 
 _search_path: list[str] = []
@@ -261,8 +267,11 @@ def _flush() -> bool:
         except OSError as error:
             if stream is sys.stdout:
                 why = "".join(traceback.format_exception_only(error))
-                is_new = sys.version_info >= (3, 13)
-                where = "on flushing sys.stdout:" if is_new else f"in: {stream!r}"
+                where = f"in: {stream!r}"
+                if sys.version_info >= (3, 13):
+                    where = "on flushing sys.stdout:"
+                if sys.version_info >= (3, 14):
+                    where = "while flushing sys.stdout:"
                 sys.stderr.write(f"Exception ignored {where}\n{why}")
             return False
     return True
