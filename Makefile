@@ -21,7 +21,7 @@ SUPPORT = PYTHONPATH=tests/support:tests/support/codec_cases .venv/bin/python
 # What `make test-all` takes from conda-forge, each into a directory of its own.  A name without
 # a version gets the newest.
 CONDA = .tox/.conda
-FROM_CONDA ?= python-3.14 python actionlint-1.7
+FROM_CONDA ?= python-3.12 python-3.14 python actionlint-1.7
 
 # pyenv keeps its interpreters out of PATH.  What is missing altogether, tox skips, and says so.
 # The newest Python stays out of PATH, where it could hide one with a number.
