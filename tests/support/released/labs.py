@@ -27,11 +27,18 @@ from contextlib import contextmanager
 from dataclasses import asdict, replace
 from hashlib import md5
 from pathlib import Path
+from types import ModuleType
 from typing import IO, Any
 
 HERE = Path(__file__).resolve().parent
 TESTS, WORK = map(Path, sys.argv[1:])
 sys.path[:0] = [str(TESTS)]
+
+# Until 924a661a the helpers lay in TESTS itself.  Those that such a release lacks are today's.
+for folder in ("job_hosts", "pools", "runs", "servers"):
+    if not (TESTS / folder).is_dir():
+        sys.modules[folder] = ModuleType(folder)
+        sys.modules[folder].__path__ = [str(TESTS), str(HERE.parent / folder)]
 
 from job_hosts.fake_client import FakeClient  # noqa: E402  the release's own
 from make import sends_environment  # noqa: E402

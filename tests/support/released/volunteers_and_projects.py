@@ -38,7 +38,10 @@ socket.gethostname = lambda: "server"
 os.umask(0o002)
 from pathlib import Path
 sys.path.insert(0, sys.argv[1])
-from boinc_project import project_directory
+try:
+    from boinc_project import project_directory
+except ImportError:  # its place until 924a661a
+    import project_directory
 place = Path(sys.argv[2])
 project_directory.make_project(place)
 if hasattr(project_directory, "start_project"):  # what make_project does itself at 320ff60
