@@ -22,8 +22,11 @@ MIRRORS = {PACKAGE: Path(), SIMULATOR: Path("simulator")}
 
 ALWAYS = [
     "tests/unit/repository/test_layering.py",
+    "tests/programs/repository/test_layering_runs.py",
     "tests/unit/repository/test_documents.py",
+    "tests/programs/repository/test_documents_runs.py",
     "tests/unit/test_public_names.py",
+    "tests/programs/test_public_names_runs.py",
 ]
 SECONDS = 60
 _END = "PYBOINC_TEST_END"
