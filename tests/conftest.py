@@ -98,7 +98,7 @@ SLOW_MODULES = {
     "test_hidden_differences",
     "test_checks_with_libraries",
     "test_pytest_plugin",
-    "test_callables",
+    "test_callables_runs",
     "test_pages",
     "test_slurm",
     "test_ssh",

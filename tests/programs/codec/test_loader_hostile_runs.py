@@ -1,5 +1,8 @@
 """Tests that hostile pickles run no code, change nothing, and take bounded time and memory.
 
+The loader must reject each pickle, or return an *inert* value: plain data, without functions or
+classes.
+
 The quick tests are in ``test_loader_hostile.py``.
 """
 

@@ -191,6 +191,9 @@ def test_the_budget_counts_texts_and_copies() -> None:
     assert same(text, decode(encode(text), CLASSES))
 
 
+# ---- what cannot be sent ---------------------------------------------------------------------
+
+
 def test_pandas_is_imported_only_for_pandas_values() -> None:
     """This also checks that a process with another hash seed writes the same bytes."""
     program = (

@@ -40,13 +40,13 @@ print(pyboinc.__file__)
 
 
 def is_editable() -> bool:
-    """Whether pyboinc was installed with ``--editable``, as in ``tox -e tests``."""
+    """Whether pyboinc was installed with ``--editable``, as in ``make .venv/bin/pytest``."""
     origin = importlib.metadata.distribution("pyboinc").read_text("direct_url.json") or "{}"
     return bool(json.loads(origin).get("dir_info", {}).get("editable"))
 
 
 pytestmark = pytest.mark.skipif(
-    is_editable(), reason="installed as editable; `tox -e suite` tests the wheel"
+    is_editable(), reason="installed as editable; `make test-all` tests the wheel"
 )
 
 

@@ -38,7 +38,7 @@ INAPPLICABLE_TESTS = {
 }
 """The tests that are skipped because they cannot apply to this executor, with the reasons.
 
-``test_executor.py`` tests the same behaviour by other means.
+``test_executor_runs.py`` tests the same behaviour by other means.
 """
 
 SLOW_REDUNDANT_TESTS = {
@@ -53,7 +53,7 @@ SLOW_REDUNDANT_TESTS = {
 }
 """The tests that are skipped because they sleep for seconds, and add no coverage.
 
-They mostly test futures, which are Python's own.  ``test_executor.py`` tests the timeout of
+They mostly test futures, which are Python's own.  ``test_executor_runs.py`` tests the timeout of
 ``map``.
 """
 

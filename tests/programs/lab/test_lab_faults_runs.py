@@ -1,5 +1,8 @@
 """Tests that a lab gives right answers after a restore, a deleted batch or a full disk.
 
+``make_program`` creates a job directory whose master sums squares, and ``start_master`` starts that
+master.
+
 The quick tests are in ``test_lab_faults.py``.
 """
 

@@ -1,5 +1,7 @@
 """Tests of the lab's scheduler, which serves all batches of the lab.
 
+A batch that meets an error is paused, and ``batch.problem`` says why.
+
 The quick tests are in ``test_lab_scheduler.py``.
 """
 

@@ -68,6 +68,9 @@ def must_not_be_called() -> None:
 must_not_be_called.__qualname__ = calls(0).__qualname__
 
 
+# ---------------------------------------------------------------- one run
+
+
 def test_new_directory_is_not_listed_again_for_each_result(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -230,6 +233,9 @@ def test_master_inside_handler_is_rejected(project: Project, directory: Path) ->
     )
 
 
+# ---------------------------------------------------------------- handlers
+
+
 def test_handler_traceback_omits_pyboinc_frames(
     project: Project, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -240,6 +246,9 @@ def test_handler_traceback_omits_pyboinc_frames(
     assert "run(directory, calls(1), lambda output: 1 // output)" in shown
     assert "ZeroDivisionError" in shown and "Fix the handler" in shown
     assert str(Path(master.__file__).parent) not in shown
+
+
+# ---------------------------------------------------------------- replay that differs
 
 
 def test_replay_with_different_input_is_reported(project: Project, directory: Path) -> None:
@@ -316,6 +325,9 @@ def test_replay_compares_inputs_by_value(project: Project, directory: Path) -> N
     )
 
 
+# ---------------------------------------------------------------- outcomes refused, lost, twice
+
+
 def test_max_output_allows_outputs_above_default_limit(project: Project, directory: Path) -> None:
     # The output is a hand-made pickle of 68 million zero bytes.
     project.answer = lambda sequence, value: (
@@ -373,6 +385,9 @@ def test_deleting_failure_file_reruns_job(project: Project, directory: Path) -> 
     outcomes.clear()
     run(directory, must_not_be_called, outcomes.append, print)
     assert outcomes == [0, 1]
+
+
+# ---------------------------------------------------------------- where and how
 
 
 def test_lock_is_released_when_master_fails(project: Project, directory: Path) -> None:

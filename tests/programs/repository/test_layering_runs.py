@@ -1,5 +1,7 @@
 """Checks the imports in the source against the layer diagram in CONTRIBUTING.md.
 
+An import's ``when_used`` is true if it is inside a function.
+
 The quick tests are in ``test_layering.py``.
 """
 

@@ -1,5 +1,8 @@
 """Tests that credentials are recognized, and are neither sent to other computers nor shown.
 
+The imported helper ``run`` runs a program whose jobs go to a served project, because PyBOINC
+refuses credentials only if jobs may leave this computer.
+
 The quick tests are in ``test_credentials.py``.
 """
 

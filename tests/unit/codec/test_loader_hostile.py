@@ -1,7 +1,6 @@
 """Tests that hostile pickles run no code, change nothing, and take bounded time and memory.
 
-Most of the pickles are the `PAYLOADS` of `codec_hostile`.  The loader must reject each one, or
-return an *inert* value: plain data, without functions or classes.
+Most of the pickles are the `PAYLOADS` of `codec_hostile`.
 
 A *trap* is a function or method of `codec_traps` that only records that it was called.  The
 *budget* holds the loader's limits, such as the bytes that it may copy.

@@ -1,8 +1,4 @@
-"""Tests that every kind of callable behaves in a pool as it does in a plain loop.
-
-Each one is used as a call's function, as its argument, and as its result.  A *sentinel* is a marker
-object that is compared by identity, such as ``FAST = object()``.
-"""
+"""Tests how unusual callables are copied for a pool, and which are refused."""
 
 from __future__ import annotations
 

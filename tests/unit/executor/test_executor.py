@@ -1,9 +1,4 @@
-"""Tests ``pyboinc.Executor`` by running complete scripts that use it, as a user would.
-
-The source of each script is a constant above the tests that use it.  An edit outside a function may
-or may not affect its results.  After such an edit, a pool recomputes one cached call as a *spot
-check*, and reuses the other results only if that call returns the same as before.
-"""
+"""Tests the arguments and attributes of ``pyboinc.Executor``."""
 
 from __future__ import annotations
 

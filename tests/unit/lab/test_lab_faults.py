@@ -1,7 +1,6 @@
 """Tests that a lab gives right answers after a restore, a deleted batch or a full disk.
 
-Some tests run real processes: ``make_program`` creates a job directory whose master sums squares,
-and ``start_master`` starts that master.  The others use ``bench``, a lab in this process.
+``bench`` is a lab in this process.
 
 A batch's *revision* counts the commands that have made its outcomes obsolete, such as reruns.  If
 the lab's revision is lower than the master's, the lab was restored from a backup and its outcomes

@@ -3,8 +3,7 @@
 ``bench`` is a lab in this process, whose clock advances only in ``bench.wait()``.  ``client.ask()``
 makes one scheduler request from a fake BOINC client; with ``seconds=0`` it asks for no work.  A
 *task* is an instance that a client holds, and ``client.more`` is extra XML for its requests.
-``bench.submit("ann", 2)`` gives Ann a batch of two jobs.  A batch that meets an error is paused,
-and ``batch.problem`` says why.
+``bench.submit("ann", 2)`` gives Ann a batch of two jobs.
 """
 
 from __future__ import annotations

@@ -202,6 +202,9 @@ def open_read_only(directory: Path) -> JobDirectory:
     return opened
 
 
+# ---------------------------------------------------------------- phases
+
+
 def test_unstarted_phase_begins_after_replay(project: Project, directory: Path) -> None:
     run(directory, calls(2), lambda output: None)
     log: list[int] = []

@@ -1,7 +1,6 @@
 """Checks the imports in the source against the layer diagram in CONTRIBUTING.md.
 
-``LAYERS`` numbers the layers from the top, so a lower layer has a higher number.  An import's
-``when_used`` is true if it is inside a function.
+``LAYERS`` numbers the layers from the top, so a lower layer has a higher number.
 """
 
 from __future__ import annotations

@@ -1,10 +1,9 @@
 """Tests that credentials are recognized, and are neither sent to other computers nor shown.
 
 All credentials here are made up.  Tokens are assembled from parts, so that secret scanners do not
-report this file.  The imported helper ``run`` runs a program whose jobs go to a served project,
-because PyBOINC refuses credentials only if jobs may leave this computer.  In the tests' names, a
-text or value *passes* if no credential is found in it, and a *key* is a private key in the PEM or
-PGP format: lines of base64 between a ``-----BEGIN ...`` and an ``-----END ...`` line.
+report this file.  In the tests' names, a text or value *passes* if no credential is found in it,
+and a *key* is a private key in the PEM or PGP format: lines of base64 between a ``-----BEGIN ...``
+and an ``-----END ...`` line.
 """
 
 from __future__ import annotations

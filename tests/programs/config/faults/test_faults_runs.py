@@ -67,6 +67,9 @@ def test_instance_gets_at_most_one_ending_fault(
     assert set(drawn) <= plan.kinds
 
 
+# ---------------------------------------------------------------- parsing
+
+
 @given(SMALL_PROBABILITIES)
 def test_fault_text_round_trips(faults: dict[FaultKind, float]) -> None:
     assert parse_faults(format_faults(faults)) == faults

@@ -1,4 +1,4 @@
-"""Tests what a pool does about its hosts' reports: as tables of decisions, and in whole runs.
+"""Tests what a pool does about its hosts' reports, in whole runs.
 
 The quick tests are in ``test_job_control.py``.
 """

@@ -1,5 +1,7 @@
 """Tests that the result of a local call is delivered and saved although its job has not ended.
 
+The calls are fast, so the pool puts many into one job.  One call blocks until a file exists.
+
 The quick tests are in ``test_finished_calls.py``.
 """
 

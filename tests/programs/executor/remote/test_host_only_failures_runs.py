@@ -1,5 +1,7 @@
 """Tests that a call which goes wrong only on hosts never passes quietly.
 
+In these scripts, ``ON_HOST`` stands for anything that only hosts lack.  The trial tries the call 0.
+
 The quick tests are in ``test_host_only_failures.py``.
 """
 

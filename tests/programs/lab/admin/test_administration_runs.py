@@ -1,5 +1,8 @@
 """The administrator cancels, deletes and cleans programs, and removes computers.
 
+A *silent* computer has made no request for a long time.  To *fetch* results is to deliver them to
+their master.
+
 The quick tests are in ``test_administration.py``.
 """
 

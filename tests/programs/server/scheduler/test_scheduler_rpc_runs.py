@@ -30,6 +30,9 @@ def bench(tmp_path: Path) -> Iterator[ServedBench]:
 OVER = "OVER"
 
 
+# ---------------------------------------------------------------- a job's life
+
+
 def test_failure_before_cancel_or_slave_change_bars_no_host(bench: ServedBench) -> None:
     bench.create(3, max_errors=1)
     first = bench.client(1, cpus=3)
@@ -122,6 +125,9 @@ def _parse(body: bytes) -> object:
     from pyboinc.server.scheduler.protocol.scheduler_request import parse_request
 
     return parse_request(body)
+
+
+# ---------------------------------------------------------------- hostile clients
 
 
 def test_replayed_requests_lose_and_duplicate_no_job(bench: ServedBench, seed: int) -> None:

@@ -56,6 +56,9 @@ def split_archive(archive: bytes) -> tuple[bytes, bytes, bytes, bytes]:
     return lines[0] + b"\n", lines[1] + b"\n", lines[2] + b"\n", lines[3]
 
 
+# -- valid signatures
+
+
 def test_cryptography_verifies_signature(archive: bytes, key: rsa.RSAPrivateKey) -> None:
     """The library ``cryptography`` serves as an independent verifier."""
     _, _, third, signed = split_archive(archive)

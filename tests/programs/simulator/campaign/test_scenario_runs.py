@@ -1,5 +1,7 @@
 """The parts of ``pyboinc simulate`` that run no program.
 
+To *shrink* a failing scenario is to find the few events that are needed for the failure.
+
 The quick tests are in ``test_scenario.py``.
 """
 

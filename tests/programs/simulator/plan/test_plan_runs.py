@@ -34,6 +34,9 @@ def run() -> PlanRun:
     return simulate(SMALL_PLAN, 7, record_hosts=True)
 
 
+# ---------------------------------------------------------------- one run
+
+
 def test_long_runs_keep_few_samples() -> None:
     plan = Plan(("reference/0.5:2",), jobs=2_000, job_gflop=20_000, days=300)
     samples = simulate(plan, 1).samples

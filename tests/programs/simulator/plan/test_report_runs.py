@@ -40,6 +40,9 @@ def run_simulate(*words: object) -> Result:
     return CliRunner().invoke(cli.main, ["simulate", "--processes", "1", *map(str, words)])
 
 
+# ---------------------------------------------------------------- the page
+
+
 def test_page_shows_every_figure(page: str, summary: Summary) -> None:
     for section in SECTIONS:
         assert f"<h2>{section}</h2>" in page
@@ -226,6 +229,9 @@ def test_slow_hosts_are_noted() -> None:
     assert result.exit_code == 0
 
 
+# ---------------------------------------------------------------- the document
+
+
 EXAMPLE_PATTERN = re.compile(
     r"(?<=```console\n)\$ (pyboinc plan --[^\n|>]*)\n(.*?)(?=```)", re.DOTALL
 )
@@ -236,7 +242,7 @@ def test_documented_examples_match_output() -> None:
     """The example prints the documented lines, apart from the numbers.
 
     To update the example in the document, run ``PYTHONPATH=tests/support python
-    tests/unit/simulator/plan/test_report.py``.
+    tests/programs/simulator/plan/test_report_runs.py``.
     """
     ((command, shown),) = EXAMPLE_PATTERN.findall(DOCUMENT.read_text("utf-8"))
     quick = command.replace("--jobs 500", "--jobs 30")

@@ -168,6 +168,9 @@ def test_plan_with_total_probability_above_one_is_rejected() -> None:
     assert FaultPlan(0.1, {FaultKind.WRONG: 0.7, FaultKind.LATE: 0.2, FaultKind.DUPLICATE: 1}).kinds
 
 
+# ---------------------------------------------------------------- garbage
+
+
 def test_every_variant_of_garbage_occurs() -> None:
     counts = Counter(choose_variant(1, i, 0) for i in range(2_000))
 

@@ -1,7 +1,4 @@
-"""Tests that the result of a local call is delivered and saved although its job has not ended.
-
-The calls are fast, so the pool puts many into one job.  One call blocks until a file exists.
-"""
+"""Tests that the result of a local call is delivered and saved although its job has not ended."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Tests that a call which goes wrong only on hosts never passes quietly.
-
-In these scripts, ``ON_HOST`` stands for anything that only hosts lack.  The trial tries the call 0.
-"""
+"""Tests that a call which goes wrong only on hosts never passes quietly."""
 
 from __future__ import annotations
 

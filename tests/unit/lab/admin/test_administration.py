@@ -4,8 +4,7 @@ A *program* is one user's batch, and a *task* is an instance that a computer hol
 lab in this process, and ``client.ask()`` makes one scheduler request from a fake BOINC client.
 
 The first computer is called "pc1", or "pc1#1" with its host ID.  A *closed* batch is on disk but
-not running, and a *retired* one was closed because it is finished.  A *silent* computer has made no
-request for a long time.  To *fetch* results is to deliver them to their master.
+not running, and a *retired* one was closed because it is finished.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Tests of a served project's limits on connections, memory, accounts, hosts and disk space.
 
 At each limit, the project evicts something idle or tells the client to retry.  ``bench`` is a
-project without HTTP, and ``site`` is one with a web server.  In an upload's reply, status 0 means
-success and 1 "try again later".
+project without HTTP.  In an upload's reply, status 0 means success and 1 "try again later".
 
 A fake client's ``ask()`` makes a scheduler request, which reports its finished tasks (instances)
 and asks for more; with ``seconds=0`` it asks for none.  A ``cpid`` is the ID by which BOINC
@@ -32,6 +31,9 @@ def bench(tmp_path: Path) -> Iterator[ServedBench]:
     yield bench
     bench.check()
     bench.jobs.store.close()
+
+
+# ---------------------------------------------------------------- connections
 
 
 def test_connections_are_limited_to_third_of_descriptors() -> None:

@@ -93,6 +93,9 @@ def test_openssl_verifies_signature(archive: bytes, key: rsa.RSAPrivateKey, tmp_
     subprocess.run(command.split(), cwd=tmp_path, check=True, stdout=subprocess.DEVNULL)
 
 
+# -- tampering and forgeries
+
+
 @pytest.mark.parametrize("suffix", [b"\0", b"\n", b"PK\5\6" + bytes(18)])
 def test_extended_or_truncated_archive_is_rejected(
     archive: bytes, public_key: str, suffix: bytes
@@ -282,6 +285,9 @@ def test_signature_for_another_purpose_is_rejected(
         signature = key.sign(signed, padding.PKCS1v15(), hashes.SHA256())
         with pytest.raises(RejectedArchive, match="what was signed"):
             open_archive(slave_archive.seal(signed, signature, public_key), public_key)
+
+
+# -- keys
 
 
 def pem(key: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey) -> bytes:

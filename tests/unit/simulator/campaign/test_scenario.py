@@ -1,8 +1,7 @@
 """The parts of ``pyboinc simulate`` that run no program.
 
-A scenario is a list of *events*, each of which is written as a phrase such as "job 3 fails".  To
-*shrink* a failing scenario is to find the few events that are needed for the failure.  The tests
-also cover the outputs that the simulator falsifies on purpose, the watchdog that ends a stuck
+A scenario is a list of *events*, each of which is written as a phrase such as "job 3 fails".  The
+tests also cover the outputs that the simulator falsifies on purpose, the watchdog that ends a stuck
 simulation, and the options.
 """
 

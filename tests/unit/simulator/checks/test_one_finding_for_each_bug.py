@@ -9,13 +9,6 @@ import pytest
 from pyboinc_simulator.checks.findings import Finding, Severity, one_for_each_bug
 from pyboinc_simulator.checks.running import budget
 from pyboinc_simulator.checks.running.budget import ExperimentBudget, OutOfRuns, OutOfTime
-from simulations.quick_simulations import quick_simulations
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _share_processes():
-    with quick_simulations():
-        yield
 
 
 def error(check, **fields):

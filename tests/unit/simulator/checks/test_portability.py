@@ -2,20 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 from pyboinc_simulator.checks.causes.other_cores import differs_from_all, only_reports_cores
 from pyboinc_simulator.checks.causes.portability_causes import advice_on_last_bits
-from simulations.quick_simulations import quick_simulations
 
 from pyboinc.codec import dumps
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _share_processes() -> Iterator[None]:
-    with quick_simulations():
-        yield
 
 
 @pytest.mark.parametrize(

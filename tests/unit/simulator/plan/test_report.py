@@ -159,6 +159,9 @@ def test_charts_accept_empty_or_constant_data() -> None:
         ElementTree.fromstring(chart)
 
 
+# ---------------------------------------------------------------- the command
+
+
 def test_assumptions_are_those_of_the_very_hosts(tmp_path: Path) -> None:
     (tmp_path / "up.csv").write_text("host,start,stop\na,0,9000\nb,5000,9000\n")
     table = '[[hosts]]\npreset = "reference"\ndownstream = 1e6\n'
@@ -300,16 +303,6 @@ def test_docs_list_every_preset_flag_and_policy() -> None:
     assert [policy.name for policy in fields(Policies) if f"`{policy.name}`" not in text] == []
 
 
-EXAMPLE_PATTERN = re.compile(
-    r"(?<=```console\n)\$ (pyboinc plan --[^\n|>]*)\n(.*?)(?=```)", re.DOTALL
-)
-"""Matches the examples that show a whole plan.  ``test_pages.py`` runs those that filter it."""
-
-
-def _output_of(command: str) -> str:
-    return str(CliRunner().invoke(cli.main, [*command.split()[1:], "--processes", "1"]).output)
-
-
 def test_documented_hosts_file_is_valid(tmp_path: Path) -> None:
     text = HOSTS_DOCUMENT.read_text("utf-8")
     guide = DOCUMENT.read_text("utf-8")
@@ -322,11 +315,3 @@ def test_documented_hosts_file_is_valid(tmp_path: Path) -> None:
     plan = Plan((str(tmp_path / "hosts.toml"),), jobs=5)
     assert simulate(plan, 1).hosts == 950
     assert plans_of_sweeps(plan, ["hosts=200,einstein-2016/daily:5"])
-
-
-if __name__ == "__main__":
-    DOCUMENT.write_text(
-        EXAMPLE_PATTERN.sub(
-            lambda match: f"$ {match[1]}\n{_output_of(match[1])}", DOCUMENT.read_text("utf-8")
-        )
-    )

@@ -22,6 +22,9 @@ from pyboinc.server.scheduler.protocol.scheduler_request import parse_request
 EXCHANGES = DATA / "exchanges"
 
 
+# ---------------------------------------------------------------- malformed and hostile requests
+
+
 @given(st.binary(max_size=300), st.data())
 def test_any_input_is_parsed_or_rejected(noise: bytes, data: st.DataObject) -> None:
     body = (EXCHANGES / "reports_failures.xml").read_bytes()

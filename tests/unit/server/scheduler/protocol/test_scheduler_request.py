@@ -210,6 +210,9 @@ def test_unclosed_task_texts_do_not_slow_parsing(
     assert end_of_text.search.call_count == 2
 
 
+# ---------------------------------------------------------------- replies
+
+
 def test_file_is_listed_once_before_its_references() -> None:
     shared = DownloadFile("slave.zip", "http://h/x", 10, "ab", sticky=True)
     version = OfferedVersion(
