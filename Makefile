@@ -13,6 +13,7 @@ NEW_VENV = $(if $(PYTHON),,echo "PyBOINC needs Python 3.11 or newer, with its ve
 # whose certificates: those that the system trusts will do.
 INDEX = $(shell .venv/bin/python -m pip config list 2>/dev/null | sed -n "s/^[^=]*\.index-url='\(.*\)'/\1/p" | tail -n 1)
 
+TOX_PACKAGES = "tox>=4.64" "tox-uv>=1.39"
 TOX = UV_SYSTEM_CERTS=true $(INDEX:%=UV_DEFAULT_INDEX="%") .venv/bin/python -m tox
 
 # Runs one of the tools in tests/support.
@@ -83,7 +84,7 @@ else
 	@echo "micromamba is missing: $* is not installed"
 endif
 
-quick: .venv/bin/tox .venv/bin/pytest  ## lint, types, and a minute of the tests that belong to what has changed
+quick: .venv/bin/pytest                ## lint, types, and a minute of the tests that belong to what has changed
 	$(TOX) run -e lint
 	$(SUPPORT) -m tooling.quick
 
@@ -116,14 +117,14 @@ mutants: .venv/bin/pytest              ## does a test notice a change?  Hours.  
 
 # For running tests by hand, on the sources as they are edited.
 .venv/bin/pytest: .venv/installed
-	.venv/bin/python -m pip install --quiet --editable ".[dev,examples,simulate]"
+	.venv/bin/python -m pip install --quiet --editable ".[dev,examples]" $(TOX_PACKAGES)
 	touch $@
 
 # tox installs PyBOINC by itself, once for each part of the tests.
 .venv/bin/tox:
 	@# One that was interrupted while it was made has no pip.
 	@.venv/bin/python -c "import pip" 2> /dev/null || { $(call NEW_VENV,! echo "as root: apt-get install"); }
-	.venv/bin/python -m pip install --quiet "tox>=4.64" "tox-uv>=1.39"
+	.venv/bin/python -m pip install --quiet $(TOX_PACKAGES)
 
 clean:                                 ## what the other targets made
 	rm -rf .venv .tox build/docs .mutants .coverage .coverage.*
