@@ -357,7 +357,7 @@ def test_pool_runs_in_a_simulation(tmp_path: Path) -> None:
     script = NEEDS.replace(', open("out/last.txt", "w")', "")
     workdir = MacWorkdir(tmp_path, {**FILES, "fit.py": script})
     run = workdir.python("-m", "pyboinc", "simulate", "fit.py", "--select=order", RATE="100")
-    assert run.code == 0, run
+    assert run.code == 0, run.stdout + run.stderr
     assert "115 125" in run.stdout + run.stderr
 
 

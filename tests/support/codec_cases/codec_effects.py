@@ -159,7 +159,7 @@ def processes() -> Iterator[Entry]:
     )
     yield (
         "multiprocessing.Process",
-        "os.fork",
+        "os.fork|_posixsubprocess.fork_exec",
         pickled(call("multiprocessing", "Process.start", call_named("multiprocessing.Process"))),
     )
     yield (
