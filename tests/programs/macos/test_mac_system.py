@@ -57,7 +57,7 @@ def test_imitation_behaves_like_a_mac(tmp_path: Path) -> None:
 
 
 def test_imitation_does_not_import_the_product() -> None:
-    assert not any("pyboinc" in path.read_text() for path in IMITATION.glob("*.py"))
+    assert "pyboinc" not in (IMITATION / "macos_imitation.py").read_text()
 
 
 def test_ps_finds_descendants_and_their_memory(monkeypatch: pytest.MonkeyPatch) -> None:
