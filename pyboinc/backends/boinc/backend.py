@@ -533,7 +533,7 @@ class BoincBackend(Backend):
         self._database.close()
 
     def _owns_batch(self) -> bool:
-        """A project that was created anew may have given the batch's ID to another batch."""
+        """A project that was recreated may have given the batch's ID to another batch."""
         name = batch_table.NAME_PREFIX + self._directory.run_record.token
         return batch_table.find_batch_id(self._database, name, [self._batch_id]) == self._batch_id
 

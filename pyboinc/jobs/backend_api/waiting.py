@@ -38,26 +38,42 @@ class WaitCause(StrEnum):
 class WaitReason(NamedTuple):
     """Why this many *jobs* are not running.  *text* is a sentence for the user.
 
-    *cause* is a word for programs, such as "memory"; ``docs/scheduling.md`` lists them.  If it is
-    "project", the *detail* may be a more specific one of those words.
+    *cause* is a word for programs, such as "memory"; ``docs/scheduling.md`` lists them.
     """
 
     cause: str
     jobs: int
     text: str
-    detail: str = ""
+
+
+class DetailedReason(WaitReason):
+    """A reason with a more specific cause, the *detail*.
+
+    That is not a field, because programs unpack a reason into three values.
+    """
+
+    detail = ""
+
+
+def with_detail(reason: WaitReason, detail: str) -> WaitReason:
+    detailed = DetailedReason(*reason)
+    detailed.detail = detail
+    return detailed
 
 
 def to_data(reasons: Iterable[WaitReason]) -> list[dict[str, Any]]:
-    return [
-        {name: value for name, value in reason._asdict().items() if value or name != "detail"}
-        for reason in reasons
-    ]
+    data = []
+    for reason in reasons:
+        item = reason._asdict()
+        if isinstance(reason, DetailedReason) and reason.detail:
+            item["detail"] = reason.detail
+        data.append(item)
+    return data
 
 
 def from_data(data: Iterable[Mapping[str, Any]]) -> list[WaitReason]:
     """Read what :func:`to_data` has returned in any release, ignoring unknown fields."""
     return [
-        WaitReason(item["cause"], item["jobs"], item["text"], item.get("detail", ""))
+        with_detail(WaitReason(item["cause"], item["jobs"], item["text"]), item.get("detail", ""))
         for item in data
     ]

@@ -105,7 +105,7 @@ def test_payloads_have_no_side_effects(group: str) -> None:
             refused[label] = result
     assert loaded == {label for label in INERT if label.startswith(group + ":")}
     assert global_state() == before
-    hint = "codec_reasons.py says how to record the reasons anew"
+    hint = "codec_reasons.py says how to regenerate the reasons"
     assert codec_reasons.format_lines(refused) == codec_reasons.recorded_lines(group), hint
 
 

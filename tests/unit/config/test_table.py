@@ -20,7 +20,7 @@ FAULTS_PAGE = section((DOCUMENT.parent / "faults.md").read_text("utf-8"), "## Ra
 def test_documented_settings_match_code() -> None:
     text = DOCUMENT.read_text(encoding="utf-8")
 
-    assert text == with_table(text), "tooling.settings_table says how to write the table anew"
+    assert text == with_table(text), "tooling.settings_table says how to regenerate the table"
 
 
 def test_documented_config_file_is_valid(tmp_path: Path) -> None:

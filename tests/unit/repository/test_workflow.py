@@ -30,3 +30,7 @@ def test_tox_runs_every_tier_whole() -> None:
     tiers = {path.relative_to(TESTS).parts[0] for path in TESTS.rglob("test_*.py")}
     arguments = " ".join(re.findall(r"pytest (.*)", TOX)).split()
     assert {f"tests/{tier}" for tier in tiers} <= set(arguments)
+
+
+def test_workflow_runs_the_macos_target_on_a_mac() -> None:
+    assert re.search(r"runs-on: macos-.*\n(    .*\n)* +- run: make test-macos\b", WORKFLOW)

@@ -21,7 +21,7 @@ from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.scheduling.stuck_jobs import StuckJobs
 from pyboinc.errors import PyboincError
-from pyboinc.jobs.backend_api.waiting import WaitCause, WaitReason
+from pyboinc.jobs.backend_api.waiting import WaitCause, WaitReason, with_detail
 from pyboinc.jobs.project.states import ErrorMask
 from pyboinc.jobs.waits.announcer import WaitAnnouncer
 
@@ -39,7 +39,7 @@ def _as_published(reason: WaitReason) -> WaitReason:
     """Scripts recognize a project's standstill by the cause "project", whatever has led to it."""
     if reason.cause in (WaitCause.BUSY, WaitCause.HOST_OFF, WaitCause.LONG_JOB, "programs"):
         return reason
-    return reason._replace(cause=WaitCause.PROJECT, detail=reason.cause)
+    return with_detail(reason._replace(cause=WaitCause.PROJECT), reason.cause)
 
 
 @dataclass

@@ -1585,7 +1585,7 @@ def test_limits_are_updated_part_by_part(create_harness: CreateHarness) -> None:
 
 @pytest.mark.parametrize("is_own", [True, False])
 def test_tidying_up_spares_another_batch_with_the_same_number(submit_batch, is_own: bool) -> None:
-    """A project that was created anew numbers its batches from 1 again."""
+    """A project that was recreated numbers its batches from 1 again."""
     harness = submit_batch(1)
     harness.backend.close()
     harness.directory.abandon()

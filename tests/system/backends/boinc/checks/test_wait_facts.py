@@ -209,7 +209,7 @@ def test_all_views_give_the_same_reason(
 
 
 def causes(harness: BoincHarness) -> list[str]:
-    return [reason.detail or reason.cause for reason in harness.backend.wait_reasons()]
+    return [getattr(reason, "detail", reason.cause) for reason in harness.backend.wait_reasons()]
 
 
 def test_new_jobs_have_no_reason_to_wait(harness: BoincHarness) -> None:
