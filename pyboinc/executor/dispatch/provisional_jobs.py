@@ -11,9 +11,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from pyboinc.executor.cache.stored_jobs import attachments_in, digests_of_files, read_archive
-from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
+from pyboinc.executor.remote.packing.job_inputs import JobInputs
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.results.sent_jobs import SentJob
 from pyboinc.jobs.jobdir.paths import ARCHIVES_DIRECTORY
@@ -23,10 +23,10 @@ from pyboinc.slave.calls.job_options import JobOptions
 
 
 def find_missing(
-    builder: ArchiveBuilder, tested: FunctionArchive, job: SentJob, calls: Sequence[RemoteCall]
+    jobs: JobInputs, tested: FunctionArchive, job: SentJob, calls: Sequence[RemoteCall]
 ) -> set[str]:
     """Name all that the *calls* of *job* would get in addition with the *tested* archive."""
-    wanted = attachments_in(builder.jobs.for_hosts(tested, calls, None).input)
+    wanted = attachments_in(jobs.for_hosts(tested, calls, None).input)
     missing = _contents(tested.needs, tested.packed.digest, wanted)
     missing -= _contents(tested.needs, job.archive, job.attachments)
     missing |= _missing_directories(tested, calls, job)

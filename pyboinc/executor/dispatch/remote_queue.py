@@ -81,18 +81,19 @@ class RemoteCallQueue(CallQueue):
             function, settings, batch.hosts(), batch.calls, batch.directory, self.waiting
         )
         self._builder = builder
-        self._needs = builder.needs
-        self._reports = builder.reports
+        self._context = context = builder.context
+        self._needs = context.needs
+        self._reports = context.reports
         self._updates = builder.updates
         max_output = batch.directory.run_record.max_output
         launcher = TrialLauncher(
-            function, builder.needs.rules, settings, max_output, unpack, batch.stop_if_requested
+            function, context.needs.rules, settings, max_output, unpack, batch.stop_if_requested
         )
-        comparer = CallComparer(builder, launcher, self.call_time)
+        comparer = CallComparer(context, launcher, self.call_time)
         outputs = OutputTrials(comparer)
         self._trials = TrialCoordinator(builder, comparer, outputs, findings, batch.show_note_once)
         self._archives = ArchiveSelector(builder, self._trials, earlier, self.waiting)
-        self._review = CallReview(builder, batch.show_notes)
+        self._review = CallReview(context, batch.show_notes)
         self._follow_ups = FollowUpTrials(
             self._review, comparer, outputs, self._archives.archive_for, batch.show_note_once
         )
@@ -102,12 +103,12 @@ class RemoteCallQueue(CallQueue):
 
     @property
     def is_learning(self) -> bool:
-        has_no_timing = self._builder.skips_trial and self.call_time.seconds is None
+        has_no_timing = self._context.skips_trial and self.call_time.seconds is None
         return self._trials.is_running or has_no_timing
 
     def time_calls(self, sizes: JobSizes) -> None:
         is_worthwhile = self.call_time.is_unknown and sizes.needs_timing(len(self.waiting))
-        if self._builder.skips_trial or not is_worthwhile:
+        if self._context.skips_trial or not is_worthwhile:
             return
         self._batch.show_notes(f"timing {self.name}() locally, to choose how many calls make a job")
         with suppress(ConfigurationError, EncodeError):  # reported later, through each future
@@ -183,7 +184,7 @@ class RemoteCallQueue(CallQueue):
     def _compare(
         self, tested: FunctionArchive, job: SentJob, calls: Sequence[RemoteCall]
     ) -> JobStatus:
-        missing = find_missing(self._builder, tested, job, calls)
+        missing = find_missing(self._context.jobs, tested, job, calls)
         if not missing:
             self._reports.carry_over(tested.packed.digest, job.archive)
             return JobStatus.CONFIRMED

@@ -15,10 +15,10 @@ from pathlib import Path
 from pyboinc.config import Settings
 from pyboinc.executor.cache.stored_jobs import StoredArchive
 from pyboinc.executor.call_reads import Dependency, first_change, state_of
-from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.archive_updates import ArchiveUpdates
 from pyboinc.executor.remote.file_requests import FileRequests
+from pyboinc.executor.remote.function_context import FunctionContext
 from pyboinc.executor.remote.function_programs import FunctionPrograms
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.needs import Needs
@@ -33,11 +33,7 @@ from pyboinc.executor.remote.packing.archive_contents import (
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive, PreparedJob
 from pyboinc.executor.remote.packing.include_matches import IncludeMatches
 from pyboinc.executor.remote.packing.job_inputs import JobInputs
-from pyboinc.executor.remote.packing.requirements import (
-    Requirements,
-    TrialState,
-    variables_matching,
-)
+from pyboinc.executor.remote.packing.requirements import Requirements, variables_matching
 from pyboinc.executor.remote.packing.value_packer import ValuePacker
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
 from pyboinc.executor.remote.program.remote_function import RemoteCall, RemoteFunction
@@ -65,7 +61,7 @@ class ArchiveBuilder:
 
     *registrar* keeps the archives, refuses credentials, and knows the classes allowed in outputs.
     *waiting_calls* are those that later jobs will run.  The function's trials and reviews share
-    the builder's ``needs``, ``requests`` and ``reports``.
+    the builder's ``context``.
     """
 
     def __init__(
@@ -77,65 +73,39 @@ class ArchiveBuilder:
         directory: JobDirectory,
         waiting_calls: Iterable[RemoteCall],
     ) -> None:
-        self.function = function
-        self.program = function.program
-        self.settings = settings
-        self.hosts = hosts
-        self.needs = needs = Needs(function, SendRules.of(hosts.are_private))
-        self.outputs = declared_outputs(settings, function.program.job_directory)
-        self.programs = FunctionPrograms(settings.programs, settings.optional_programs)
-        self.missing_programs = self.programs.missing_here
-        self.skips_trial = settings.skip_trial or bool(self.missing_programs)
-        self.writers = directory.writers
-        self.reports = HostReports(function, directory.writers)
-        self.guard = registrar.guard
-        self.archives = registrar.archives
+        needs = Needs(function, SendRules.of(hosts.are_private))
+        self._guard = registrar.guard
         self._classes = registrar.classes
         self._large_files = directory.large_files
         self._packer = ValuePacker(function, hosts.take_large_files, waiting_calls)
         directories = WorkDirectories(function)
-        self.requests = FileRequests(
-            needs, directories, directory.writers, directory.returned_versions, registrar.guard
+        requests = FileRequests(
+            needs, directories, directory.writers, directory.returned_versions, self._guard
         )
-        self.jobs = JobInputs(
-            needs, settings, hosts, registrar.guard, directory, self.requests, self._packer
+        self.context = FunctionContext(
+            function,
+            settings,
+            hosts,
+            outputs=declared_outputs(settings, function.program.job_directory),
+            needs=needs,
+            programs=FunctionPrograms(settings.programs, settings.optional_programs),
+            requests=requests,
+            reports=HostReports(function, directory.writers),
+            jobs=JobInputs(needs, settings, hosts, self._guard, directory, requests, self._packer),
+            archives=registrar.archives,
+            writers=directory.writers,
         )
+        self.function = function
+        self.program = function.program
+        self.needs = needs
         self._included = IncludeMatches(needs, settings)
-        self.updates = ArchiveUpdates(needs, settings, self._included, self.reports)
+        self.updates = ArchiveUpdates(needs, settings, self._included, self.context.reports)
         may_send_more = hosts.take_environment and needs.rules.grants_requests
         self._lists_packages = may_send_more and not settings.minimal_packages
         self._has_told_of_initializer = False
         self._announced_suffixes: set[str] = set()  # of the files that were sent on request
 
     # New archives.
-
-    def minimal_requirements(self) -> Requirements:
-        """Return the requirements with which a trial starts, before a call has run.
-
-        A trial that is skipped, cut short or still running replaces the state ``PASSED``.
-        """
-        return Requirements(
-            outputs=self.outputs,
-            returns_any_file=returns_any_file(self.settings),
-            input_patterns=sorted(self.needs.known.input_patterns),
-            imported_variables=[] if self.settings.gpus else None,
-            are_hosts_private=self.hosts.are_private,
-            trial=TrialState.PASSED,
-            home=self.name_of_home(),
-            derived=self.needs.outputs,
-        )
-
-    def name_of_home(self, paths_used: Iterable[str] = ()) -> str:
-        """Return the name of the user's home directory for hosts, or "" if they are not told.
-
-        It contains the user's name.  So a public host gets it only if its files reveal that anyway:
-        the job directory is below it, or one of the *paths_used* is, such as ``~/data/a.csv``.
-        """
-        home = home_directory()
-        visible = (path for path in paths_used if path != home and not path.startswith(f"{home}/."))
-        paths = self.program.job_directory, *visible
-        is_used = any(Path(path).is_relative_to(home) for path in paths)
-        return self.program.name_of(home) if is_used or self.needs.rules.reveals_directories else ""
 
     def pack(self, requirements: Requirements) -> FunctionArchive:
         """Pack an archive with the current contents of the needed files.
@@ -150,9 +120,10 @@ class ArchiveBuilder:
         moment = next_moment()
         requirements = self._with_current_states(_with_needs(requirements, self.needs.known))
         self._classes.add_installed(function.definitions.classes())
-        self.guard.check(find_credentials(self.needs, requirements))
-        available = self.requests.list_available(requirements)
-        packed = pack_archive(self.needs, requirements, pickles, self.hosts.destination, available)
+        self._guard.check(find_credentials(self.needs, requirements))
+        available = self.context.requests.list_available(requirements)
+        destination = self.context.hosts.destination
+        packed = pack_archive(self.needs, requirements, pickles, destination, available)
         values = values_in(pickles.values())
         return FunctionArchive(
             self.needs, revision, requirements, packed, values, checked_at=moment
@@ -161,7 +132,7 @@ class ArchiveBuilder:
     def repack(self, archive: FunctionArchive, requirements: Requirements) -> FunctionArchive:
         """Like :meth:`pack`, but keep the warnings about *archive*."""
         new = self.pack(requirements)
-        self.reports.carry_over(archive.packed.digest, new.packed.digest)
+        self.context.reports.carry_over(archive.packed.digest, new.packed.digest)
         new.add_notes(note for note in archive.packed.notes if isinstance(note, Alert))
         return new
 
@@ -174,7 +145,7 @@ class ArchiveBuilder:
     def _with_current_states(self, requirements: Requirements) -> Requirements:
         """Add what the settings send, and compute the state of each file and variable."""
         included = self._included_files(requirements)
-        variables = variables_matching(self.settings.send_env)
+        variables = variables_matching(self.context.settings.send_env)
         reads = [
             *requirements.reads,
             *(Dependency(ReadKind.PATH, name) for name in included),
@@ -186,13 +157,14 @@ class ArchiveBuilder:
             reads=states,
             included_files=included,
             named_variables=variables,
-            trusts_results=self.settings.trust_results,
+            trusts_results=self.context.settings.trust_results,
             lists_packages=self._lists_packages,
-            declared_programs=self.programs.declared.entries,
+            declared_programs=self.context.programs.declared.entries,
         )
 
     def _included_files(self, requirements: Requirements) -> list[str]:
-        late = self.function.find_late_files(requirements.paths) if self.hosts.are_managed else {}
+        are_managed = self.context.hosts.are_managed
+        late = self.function.find_late_files(requirements.paths) if are_managed else {}
         self.needs.add(Observation(file_reasons=late))
         return [
             *self._included.search_without_cache(),
@@ -200,7 +172,7 @@ class ArchiveBuilder:
         ]
 
     def store(self, archive: FunctionArchive) -> None:
-        self.archives.add_function(archive.packed)
+        self.context.archives.add_function(archive.packed)
         archive.packed = replace(archive.packed, data=b"")  # it is on disk now: free the memory
 
     def save_replaced_names(self, archive: FunctionArchive, names: Sequence[str]) -> None:
@@ -235,13 +207,13 @@ class ArchiveBuilder:
         # or the comparison with the current pickles would fail.
         function.definitions.add_package_settings(stored.manifest["package_settings"])
         if function.program.compiled_modules.keys() & stored.manifest["modules"].keys():
-            if not self.hosts.are_managed:
+            if not self.context.hosts.are_managed:
                 return None
             function.program.add_compiled_modules()
         # A file that changes during this run is sent again, if the earlier run has sent it.
         sent = map(self.program.path_for, names_in_archive(function, requirements, stored.path))
         self.needs.add(Observation.of_reason(sent, RequestedBy.CALL))
-        self.guard.check(find_credentials(self.needs, requirements))
+        self._guard.check(find_credentials(self.needs, requirements))
         revision = function.definitions.revision
         packed = load_archive(function, requirements, stored.path)
         if packed is None:
@@ -260,16 +232,17 @@ class ArchiveBuilder:
         return FunctionArchive(self.needs, revision, requirements, packed, values)
 
     def _matches_settings(self, requirements: Requirements) -> bool:
+        context = self.context
         is_for_gpu = requirements.imported_variables is not None
         return (
-            requirements.outputs == self.outputs
-            and requirements.returns_any_file == returns_any_file(self.settings)
-            and requirements.named_variables == variables_matching(self.settings.send_env)
-            and requirements.are_hosts_private == self.hosts.are_private
-            and requirements.trusts_results == self.settings.trust_results
-            and requirements.declared_programs == self.programs.declared.entries
+            requirements.outputs == context.outputs
+            and requirements.returns_any_file == returns_any_file(context.settings)
+            and requirements.named_variables == variables_matching(context.settings.send_env)
+            and requirements.are_hosts_private == context.hosts.are_private
+            and requirements.trusts_results == context.settings.trust_results
+            and requirements.declared_programs == context.programs.declared.entries
             and requirements.lists_packages == self._lists_packages
-            and is_for_gpu == bool(self.settings.gpus)
+            and is_for_gpu == bool(context.settings.gpus)
         )
 
     def _has_current_files(self, stored: StoredArchive, requirements: Requirements) -> bool:
@@ -281,7 +254,7 @@ class ArchiveBuilder:
         return (
             not first_change(requirements.reads, job_directory, {})
             and self._included_files(requirements) == requirements.included_files
-            and self.archives.has_large_files(stored.path.stem)
+            and self.context.archives.has_large_files(stored.path.stem)
         )
 
     # Jobs.
@@ -289,16 +262,16 @@ class ArchiveBuilder:
     def check_arguments(self) -> None:
         """Raise ``ConfigurationError`` if any call has a credential that must not be sent."""
         credentials = self.function.credentials_in_calls
-        self.guard.check([*credentials.found.values()])
+        self._guard.check([*credentials.found.values()])
 
     def prepare_job(
         self, archive: FunctionArchive, calls: Sequence[RemoteCall], seconds_per_call: float | None
     ) -> PreparedJob:
         """Return the stored archive and the input of a job that runs *calls*."""
-        job = self.jobs.for_hosts(archive, calls, seconds_per_call)
-        if job.packed.digest not in self.archives.stored:
-            self.archives.store(job.packed)
-            self.reports.carry_over(archive.packed.digest, job.packed.digest)
+        job = self.context.jobs.for_hosts(archive, calls, seconds_per_call)
+        if job.packed.digest not in self.context.archives.stored:
+            self.context.archives.store(job.packed)
+            self.context.reports.carry_over(archive.packed.digest, job.packed.digest)
         return job.with_notes(self._notes_about_job(archive, calls))
 
     def _notes_about_job(

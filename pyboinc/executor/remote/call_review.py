@@ -29,7 +29,7 @@ from pyboinc.errors import SlaveError
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.program_calls import CallVerdict
 from pyboinc.executor.remote import notes
-from pyboinc.executor.remote.archive_builder import ArchiveBuilder
+from pyboinc.executor.remote.function_context import FunctionContext
 from pyboinc.executor.remote.function_programs import programs_of, require
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.observation import Observation, merge
@@ -105,18 +105,15 @@ class ReturnedCall:
 
 
 class CallReview:
-    """Reviews the calls of *builder*'s function.  *warn* shows a message."""
+    """Reviews the calls of *context*'s function.  *warn* shows a message."""
 
-    def __init__(self, builder: ArchiveBuilder, warn: Callable[[str], None]) -> None:
-        self.needs = builder.needs
-        self.function = builder.function
-        self.program = builder.program
-        self.requests = builder.requests
-        self._directories = builder.requests.directories
-        self._writers = builder.writers
-        self.reports = builder.reports
-        self.programs = builder.programs
-        self.outputs = builder.outputs
+    def __init__(self, context: FunctionContext, warn: Callable[[str], None]) -> None:
+        self.context = context
+        self.needs = context.needs
+        self.function = context.function
+        self.program = context.function.program
+        self.requests = context.requests
+        self.programs = context.programs
         self.warn = warn
         self._shared_appends = SharedAppends()
         self.stop_waiting = self._shared_appends.stop_waiting
@@ -200,7 +197,7 @@ class CallReview:
         elif directories := self._unsent_directories(returned):
             doubts[Doubt.MISSING_INPUTS] = notes.unsent_directories(self.function, directories)
         if report.watched_programs:
-            self.reports.doubts_about(archive).add({Doubt.UNLISTED_INPUTS: ""})
+            self.context.reports.doubts_about(archive).add({Doubt.UNLISTED_INPUTS: ""})
         elif report.started_programs and (
             returned.outline or not returned.requirements.starts_program
         ):
@@ -213,7 +210,7 @@ class CallReview:
             doubts[Doubt.UNSET_VARIABLES] = notes.unset_variables(sorted(variables))
         if programs := self._absent_programs(returned):
             doubts[Doubt.ABSENT_PROGRAMS] = notes.absent_programs(programs)
-        for warning in self.reports.store(archive, doubts):
+        for warning in self.context.reports.store(archive, doubts):
             self.warn(warning)
 
     def _unsent_directories(self, returned: ReturnedCall) -> list[str]:
@@ -232,9 +229,10 @@ class CallReview:
         )
 
         def is_input(entry: os.DirEntry[str]) -> bool:
-            return os.path.isfile(entry) and self._writers.get(entry.path) != self.function.name
+            writers = self.context.writers
+            return os.path.isfile(entry) and writers.get(entry.path) != self.function.name
 
-        walk = self._directories.walk
+        walk = self.requests.directories.walk
         return [path for path in named if path not in used and any(map(is_input, walk([path])))]
 
     # Programs.
@@ -327,7 +325,7 @@ class CallReview:
         return [program.name_of(path) for path in paths if is_unsent_input(path)]
 
     def _unsent_matches(self, returned: ReturnedCall, patterns: list[str]) -> list[str]:
-        return self.reports.find_missed_files(
+        return self.context.reports.find_missed_files(
             returned.requirements,
             [returned.call],
             patterns,
@@ -370,12 +368,12 @@ class CallReview:
 
     def _is_declared(self, name: str) -> bool:
         program = self.program
-        return matches_outputs(program.path_for(name), program.output_roots, self.outputs)
+        return matches_outputs(program.path_for(name), program.output_roots, self.context.outputs)
 
     def _is_placeable(self, name: str) -> bool:
         """An installation is not considered: no host's file should prompt a pattern for one."""
         path = self.program.path_for(name)
-        return not reason_to_need_pattern(name_below(self._directories.for_outputs(), path))
+        return not reason_to_need_pattern(name_below(self.requests.directories.for_outputs(), path))
 
     def lacks_expected_files(self, returned: ReturnedCall) -> bool:
         """Whether the call has written nothing, unlike the calls that ran to their end here."""

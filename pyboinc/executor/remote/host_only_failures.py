@@ -123,7 +123,7 @@ class HostOnlyFailures:
         return any(verdict and verdict.recurrence in _FAILURES for verdict in verdicts)
 
     def _symptoms_of(self, returned: ReturnedCall, job: Job | None = None) -> list[Symptom]:
-        if self.comparer.hosts.are_simulated or returned.call.is_spot_check:
+        if self.comparer.context.hosts.are_simulated or returned.call.is_spot_check:
             return []
         reported = list(
             filter(None, map(Symptom.decode, returned.report.symptoms[: MAX_IN_CALL + 1]))
@@ -144,7 +144,7 @@ class HostOnlyFailures:
             return not (report.absent_programs or report.missing_programs)
         if symptom.kind != ENDED:
             return symptom.kind != RAISED
-        if symptom.seconds is None or self.comparer.settings.gpus:
+        if symptom.seconds is None or self.comparer.context.settings.gpus:
             return False
         return returned.call.seconds_here > FAR_SOONER * symptom.seconds
 
@@ -222,7 +222,8 @@ class HostOnlyFailures:
             text = notes.uncompared(kind, "has raised", reason)
             self.show(Alert(f"{self.function.name}() {text}"))
         elif doubt:
-            for warning in self.comparer.reports.store(case.archive, {Doubt.SYMPTOM: doubt}):
+            reports = self.comparer.context.reports
+            for warning in reports.store(case.archive, {Doubt.SYMPTOM: doubt}):
                 self.show(warning)
 
     def _decides_exit_code(self, recurrence: Recurrence, has_raised: bool) -> bool:

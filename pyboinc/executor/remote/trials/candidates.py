@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from pyboinc.executor.call_reads import ARGUMENTS, Dependency
 from pyboinc.executor.inherited_files import list_open_files
-from pyboinc.executor.remote.archive_builder import ArchiveBuilder
+from pyboinc.executor.remote.function_context import FunctionContext
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.program.remote_function import RemoteCall, RemoteFunction
 from pyboinc.executor.remote.trials import trial_files
@@ -21,15 +21,15 @@ _INHERITED_KINDS = ReadKind.ENVIRONMENT, ReadKind.INHERITED_VARIABLE, ReadKind.A
 
 
 def candidate_requirements(
-    builder: ArchiveBuilder, call: RemoteCall, local: Trial
+    context: FunctionContext, call: RemoteCall, local: Trial
 ) -> Iterator[Requirements]:
     """Yield growing guesses at what the archive must contain.
 
     The first guess is what the *local* run of *call* was observed to read.  Each further guess adds
     something that the call may have used without being observed.
     """
-    function = builder.function
-    requirements = _observed_requirements(builder, call, local)
+    function = context.function
+    requirements = _observed_requirements(context, call, local)
     yield requirements
     if call.files and not requirements.sends_named_files:  # a C library may have read them
         requirements = replace(requirements, sends_named_files=True)
@@ -50,10 +50,12 @@ def candidate_requirements(
         yield requirements.with_files(dict.fromkeys(opened, "") | requirements.paths)
 
 
-def _observed_requirements(builder: ArchiveBuilder, call: RemoteCall, local: Trial) -> Requirements:
-    function = builder.function
+def _observed_requirements(
+    context: FunctionContext, call: RemoteCall, local: Trial
+) -> Requirements:
+    function = context.function
     program = function.program
-    requirements = builder.minimal_requirements()
+    requirements = context.minimal_requirements()
     reads = trial_files.without_own_outputs(function, requirements, local)
     arguments_read = []
     for path in call.files:
@@ -73,7 +75,7 @@ def _observed_requirements(builder: ArchiveBuilder, call: RemoteCall, local: Tri
         # A program that consumes a file, as gzip does, is not seen to read it.
         sends_named_files=bool(requirements.outputs or arguments_read),
         sends_arguments=ARGUMENTS in reads,
-        home=builder.name_of_home(trial_files.paths_used(function, local)),
+        home=context.name_of_home(trial_files.paths_used(function, local)),
     )
 
 

@@ -19,7 +19,7 @@ from pyboinc.config.table import count_cores, physical_memory
 from pyboinc.errors import ConfigurationError, EncodeError
 from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.local.trial_options import HIDDEN_PROGRAM, IMPORT_ONLY
-from pyboinc.executor.remote.archive_builder import ArchiveBuilder
+from pyboinc.executor.remote.function_context import FunctionContext
 from pyboinc.executor.remote.needs import MAX_BYTES_FOR_EACH_HOST
 from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.function_archive import (
@@ -96,43 +96,36 @@ class TriedCalls(NamedTuple):
 
 
 class CallComparer:
-    """Tries the calls of *builder*'s function, and records in *call_time* how long they take."""
+    """Tries the calls of *context*'s function, and records in *call_time* how long they take."""
 
     def __init__(
-        self, builder: ArchiveBuilder, launcher: TrialLauncher, call_time: CallTime
+        self, context: FunctionContext, launcher: TrialLauncher, call_time: CallTime
     ) -> None:
-        self.builder = builder
+        self.context = context
         self.launcher = launcher
         self.call_time = call_time
-        self.needs = builder.needs
-        self.function = builder.function
-        self.program = builder.program
-        self.settings = builder.settings
-        self.hosts = builder.hosts
-        self.jobs = builder.jobs
-        self.reports = builder.reports
-        self.writers = builder.writers
+        self.needs = context.needs
+        self.function = context.function
+        self.program = context.function.program
         self.unsent_directories: set[str] = set()
         """Those that the calls use by their absolute paths, where hosts may be writing too."""
-        self._requests = builder.requests
-        self._archives = builder.archives
 
     def early_sandbox(
         self, calls: Sequence[RemoteCall], guess: Callable[[], FunctionArchive]
     ) -> EarlySandbox:
         """Return the sandbox that :meth:`run_locally` may start, with the archive from *guess*."""
-        return EarlySandbox(list(calls), guess, self._start_early, self.reports)
+        return EarlySandbox(list(calls), guess, self._start_early, self.context.reports)
 
     def _start_early(
         self, archive: FunctionArchive, calls: Sequence[RemoteCall], stack: ExitStack
     ) -> RunningTrial:
-        job = self.jobs.for_trial(archive, calls)
+        job = self.context.jobs.for_trial(archive, calls)
         start = self.launcher.start_beside_local_trial
         return stack.enter_context(start(self._archive_of(job), job.input))
 
     def run_locally(self, calls: Sequence[RemoteCall], beside: EarlySandbox | None = None) -> Trial:
         """Run *calls* in a fork of this process, with the sandbox *beside* running in parallel."""
-        may_overlap = _may_overlap(self.settings, self.hosts)
+        may_overlap = _may_overlap(self.context.settings, self.context.hosts)
         trial = self.launcher.run_in_fork(
             [call.local_call for call in calls],
             self.function.named_directories.outermost(),
@@ -158,25 +151,27 @@ class CallComparer:
         return self._observe(trial)
 
     def _observe(self, trial: Trial) -> Trial:
-        trial, seen = trial_files.observe_local_run(self.needs, trial, self._requests.is_allowed)
+        trial, seen = trial_files.observe_local_run(
+            self.needs, trial, self.context.requests.is_allowed
+        )
         self.needs.add(seen)
-        for path in seen.written_by_trials if self.settings.outputs else ():
-            self.writers.set(path, self.function.name)
+        for path in seen.written_by_trials if self.context.settings.outputs else ():
+            self.context.writers.set(path, self.function.name)
         return trial
 
     def _record_duration(self, trial: Trial) -> None:
         call_time = self.call_time
         if self.launcher.lacks_gpu and not trial.has_only_results:
             call_time.was_tried = True  # it failed without a GPU, so its duration is meaningless
-        elif not self.hosts.are_simulated:  # a simulation must not depend on real time
+        elif not self.context.hosts.are_simulated:  # a simulation must not depend on real time
             call_time.record_trial(len(trial.output.results), trial.seconds, trial.was_cut_short)
 
     def _move_conflicting_output(self, trial: Trial) -> bool:
         """If *trial* failed because an old output exists, move that aside and return True."""
         conflict = conflicting_path(self.function, trial)
-        if conflict is None or self.settings.outputs:
+        if conflict is None or self.context.settings.outputs:
             return False
-        leftovers = find_leftovers(self.function, self.writers)
+        leftovers = find_leftovers(self.function, self.context.writers)
         if not move_aside(self.function, conflict, leftovers):
             return False
         self.needs.add(
@@ -190,17 +185,17 @@ class CallComparer:
         calls: Sequence[RemoteCall],
         files: Mapping[str, bytes] = {},
     ) -> Trial:
-        return self._run_job(archive, self.jobs.for_trial(archive, calls, files))
+        return self._run_job(archive, self.context.jobs.for_trial(archive, calls, files))
 
     def import_in_sandbox(self, archive: FunctionArchive, call: RemoteCall) -> Trial:
         """Only import the program, as the job of *call* would."""
-        job = self.jobs.for_trial(archive, [call])
+        job = self.context.jobs.for_trial(archive, [call])
         return self.launcher.run_in_sandbox(self._archive_of(job), job.input, {IMPORT_ONLY: "1"})
 
     def run_without_program(
         self, archive: FunctionArchive, calls: Sequence[RemoteCall], name: str
     ) -> Trial:
-        job = self.jobs.for_trial(archive, calls)
+        job = self.context.jobs.for_trial(archive, calls)
         return self.launcher.run_in_sandbox(
             self._archive_of(job), job.input, {HIDDEN_PROGRAM: name}
         )
@@ -212,7 +207,7 @@ class CallComparer:
 
     def _archive_of(self, job: PreparedJob) -> PackedArchive:
         """Return the archive of *job* with its data, once its large files are stored."""
-        self._archives.store_large_files(job.packed)
+        self.context.archives.store_large_files(job.packed)
         return replace(job.packed, data=archive_bytes(self.function, job.packed))
 
     def compare(
@@ -229,7 +224,7 @@ class CallComparer:
         """
         directories = trial_files.directories_written_to(self.function, local)
         calls = _copies(calls, [directories])
-        job = self.jobs.for_trial(archive, calls)
+        job = self.context.jobs.for_trial(archive, calls)
         supplied = MissingFiles.none()
         trials, missing = self._run_sandbox(archive, local, calls, job, early)
         for _ in range(_MAX_REPEATS):
@@ -294,7 +289,7 @@ class CallComparer:
         if only_listed > MAX_BYTES_FOR_EACH_HOST or len(missing.listed) > MAX_MEMBERS:
             return None
         try:
-            return self.jobs.for_trial(archive, calls)
+            return self.context.jobs.for_trial(archive, calls)
         except (ConfigurationError, EncodeError):  # they have a credential, or do not fit
             if missing.names - missing.listed:
                 raise
@@ -331,7 +326,7 @@ class CallComparer:
     ) -> str | None:
         """A server must not load pickles, so they agree only if their bytes do."""
         pickles = trials.remote.output.pickles
-        if not (pickles and self.jobs.has_quorum):
+        if not (pickles and self.context.jobs.has_quorum):
             return None
         if self.run_in_sandbox(archive, calls).output.pickles != pickles:
             return f"{self.function.name}() {_PICKLES_VARY}"
@@ -395,16 +390,16 @@ class CallComparer:
             text = _MISSING_OUTPUTS.format(files=shorten_list(missing))
             if archive.requirements.outputs or trials.local.output.results[0] is None:
                 return f"{self.function.name}() {text}"
-            notes += self.reports.of_missing_files(archive.packed.digest, text)
+            notes += self.context.reports.of_missing_files(archive.packed.digest, text)
         if hidden := trial_files.hidden_home_files_written(self.function, trials.local):
             text = _HIDDEN_OUTPUTS.format(files=shorten_list(hidden))
             remote = trials.remote.output
             returns_none = trials.remote.has_only_results and remote.results[0] is None
             if archive.requirements.returns_any_file and returns_none and not remote.returned_files:
                 return f"{self.function.name}() returns None and {text}"
-            notes += self.reports.of_missing_files(archive.packed.digest, text)
+            notes += self.context.reports.of_missing_files(archive.packed.digest, text)
         if different:
-            notes += self.reports.of_different_files(archive.packed.digest, different)
+            notes += self.context.reports.of_different_files(archive.packed.digest, different)
         archive.add_notes(notes)
         return None
 

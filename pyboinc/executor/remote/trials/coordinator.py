@@ -55,19 +55,19 @@ class TrialCoordinator:
         inherited: Requirements | None,
     ) -> FunctionArchive:
         """Return an archive for *calls*; raise ``ConfigurationError`` if a trial fails at once."""
-        builder = self.builder
+        context = self.comparer.context
         trial = FunctionTrial(
-            builder, self.comparer, self.outputs, calls[0], other_calls, inherited
+            self.builder, self.comparer, self.outputs, calls[0], other_calls, inherited
         )
         if background := self._background:
             trial.inherited = background.provisional.requirements
             return trial.draft(TrialState.RUNNING)
-        if builder.skips_trial:
+        if context.skips_trial:
             return self._without_trial(trial)
-        if builder.hosts.are_simulated:  # a simulation must not depend on real time
+        if context.hosts.are_simulated:  # a simulation must not depend on real time
             return self._in_simulation(trial, len(calls) + len(other_calls))
-        findings = self.findings.get(key_of_code(builder.function))
-        if findings and findings.hold_for(builder.function):
+        findings = self.findings.get(key_of_code(context.function))
+        if findings and findings.hold_for(context.function):
             return self._from_findings(trial, findings)
         return self._start(trial)
 
@@ -123,8 +123,8 @@ class TrialCoordinator:
         if trial.hosts.are_managed:  # nothing shows whether calls can do without them
             function.late_files.add_compiled_files()
         archive = trial.draft()
-        archive.add_notes(trial_notes.about_function(self.comparer))
-        archive.add_notes([notes.trial_skipped(function.name, self.builder.missing_programs)])
+        archive.add_notes(trial_notes.about_function(trial.context))
+        archive.add_notes([notes.trial_skipped(function.name, trial.context.programs.missing_here)])
         return archive
 
     def _from_findings(self, trial: FunctionTrial, findings: TrialFindings) -> FunctionArchive:
@@ -133,12 +133,12 @@ class TrialCoordinator:
         if findings.repeat is Repeat.PROBE:
             trial.probe()
         archive = trial.draft()
-        archive.add_notes(trial_notes.about_function(self.comparer))
+        archive.add_notes(trial_notes.about_function(trial.context))
         return archive
 
     def _start(self, trial: FunctionTrial) -> FunctionArchive:
         self.show_note(notes.trial_started(trial.function.name))
-        self.builder.jobs.read_ahead(self.builder.minimal_requirements())
+        trial.context.jobs.read_ahead(trial.context.minimal_requirements())
         task = BackgroundTask(lambda: self._run_and_remember(trial))
         try:
             task.advance(until=trial.should_start_hosts)

@@ -70,7 +70,7 @@ class FollowUpTrials:
             self.task = BackgroundTask(partial(self._decide_on_programs, programs, returned))
             return CallVerdict.HOLD
         has_given_up = self._fruitless_trials >= _MAX_FRUITLESS_TRIALS
-        if call in self._tried_calls or has_given_up or self.comparer.builder.skips_trial:
+        if call in self._tried_calls or has_given_up or self.comparer.context.skips_trial:
             return CallVerdict.ACCEPT
         self._tried_calls.add(call)
         try:
@@ -87,7 +87,7 @@ class FollowUpTrials:
         if task is None:
             return False
         # A simulation must not depend on real time, so it waits.
-        task.advance(until=lambda: not self.comparer.hosts.are_simulated)
+        task.advance(until=lambda: not self.comparer.context.hosts.are_simulated)
         if task.is_done:
             self.task = None
             task.result()

@@ -90,11 +90,12 @@ class FunctionTrial:
     )
 
     def __post_init__(self) -> None:
-        self.needs = self.builder.needs
-        self.function = self.builder.function
+        self.context = self.comparer.context
+        self.needs = self.context.needs
+        self.function = self.context.function
         self.definitions = self.function.definitions
         self.late_files = self.function.late_files
-        self.hosts = self.builder.hosts
+        self.hosts = self.context.hosts
         self.launcher = self.comparer.launcher
         self._paths = UnsentPaths(self.comparer)
 
@@ -151,7 +152,7 @@ class FunctionTrial:
         if tried := [self._untested(archive, [call], run) for call, run in self.local_runs.items()]:
             self.outputs.learn_from_local_runs(archive, tried)
             archive = self._with_derived_inputs(archive, tried)
-        if self.builder.settings.gpus:
+        if self.context.settings.gpus:
             imported = self.comparer.import_in_sandbox(archive, self.first_call)
             archive = self._with_imported_variables(archive, imported)
         return archive
@@ -177,11 +178,11 @@ class FunctionTrial:
             tried.append(sample)
         replaced = find_replaced(imported_values, first.trials.remote.imports)
         hints = [
-            *trial_notes.about_dates(self.comparer, archive, first.trials.local),
+            *trial_notes.about_dates(self.context, archive, first.trials.local),
             *map(notes.replaced_definition, replaced),
         ]
         if tried[-1].comparison.problem:
-            raise self._refusal(explain_problem(archive, tried[-1], self.builder.reports, hints))
+            raise self._refusal(explain_problem(archive, tried[-1], self.context.reports, hints))
         if problem := self.outputs.learn_from(archive, tried):
             raise self._refusal(problem)
 
@@ -190,7 +191,7 @@ class FunctionTrial:
         if not self.hosts.are_simulated:  # those have all of this computer's programs
             sandbox = first.trials.remote
             found = *sandbox.found_programs, *sandbox.found_by_imports
-            self.needs.add(self.builder.programs.observe_commands(found))
+            self.needs.add(self.context.programs.observe_commands(found))
             required, warnings = try_without_programs(self.comparer, archive, tried[0])
             self.needs.add(required)
             hints += warnings
@@ -210,9 +211,9 @@ class FunctionTrial:
         """Add to an archive until the first call does the same with it as here, if possible."""
         calls = [self.first_call]
         definitions = self.definitions
-        guess = partial(self.builder.pack, self.inherited or self.builder.minimal_requirements())
+        guess = partial(self.builder.pack, self.inherited or self.context.minimal_requirements())
         supplied = MissingFiles.none()
-        requirements = self.builder.minimal_requirements()
+        requirements = self.context.minimal_requirements()
 
         def attempt(requirements: Requirements) -> tuple[FunctionArchive, CallComparison]:
             nonlocal supplied
@@ -271,7 +272,7 @@ class FunctionTrial:
     def _run_locally(self, calls: Sequence[RemoteCall], early: EarlySandbox | None) -> Trial:
         local = self.comparer.run_locally(calls, beside=early)
         self.local_runs[calls[0]] = local
-        self.needs.add(self.builder.programs.observe_commands(programs_named_in(local)))
+        self.needs.add(self.context.programs.observe_commands(programs_named_in(local)))
         return local
 
     def _try_sample(self, archive: FunctionArchive, first_run: Trial) -> TriedCalls | None:
@@ -313,9 +314,9 @@ class FunctionTrial:
     # Packing.
 
     def _candidates(self, local: Trial | None) -> Iterable[Requirements]:
-        candidates: Iterable[Requirements] = [self.builder.minimal_requirements()]
+        candidates: Iterable[Requirements] = [self.context.minimal_requirements()]
         if local:
-            candidates = candidate_requirements(self.builder, self.first_call, local)
+            candidates = candidate_requirements(self.context, self.first_call, local)
         if inherited := self.inherited:
             return (
                 with_inherited(self.function, requirements, inherited)

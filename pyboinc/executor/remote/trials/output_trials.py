@@ -79,8 +79,8 @@ class OutputTrials:
         self.comparer = comparer
         self.needs = comparer.needs
         self.function = comparer.function
-        self._writers = comparer.writers
-        self._has_quorum = comparer.jobs.has_quorum
+        self._writers = comparer.context.writers
+        self._has_quorum = comparer.context.jobs.has_quorum
         self._names_by_call: list[set[str]] = []
         # Stored as "directory/-".  With a dummy file name, numbers in the directory's name become
         # wildcards only if they differ between calls.

@@ -40,7 +40,7 @@ def try_without_programs(
     """Return the programs without which the *tried* calls fail, and warnings about others."""
     required = []
     warnings = []
-    untried = comparer.builder.programs.untried(archive.needs.known)
+    untried = comparer.context.programs.untried(archive.needs.known)
     trials = tried.comparison.trials
     deadline = time.monotonic() + _BUDGET_SECONDS
     for name in sorted(untried & {*trials.remote.started_programs, *trials.remote.found_programs}):

@@ -78,7 +78,7 @@ def unknown(reason: str) -> SymptomVerdict:
 
 
 def reason_not_to_try(comparer: CallComparer, returned: ReturnedCall, symptom: Symptom) -> str:
-    if comparer.builder.skips_trial:
+    if comparer.context.skips_trial:
         return "the trial is skipped"
     if comparer.launcher.lacks_gpu:
         return "this computer has no GPU"

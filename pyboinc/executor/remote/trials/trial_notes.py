@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Sequence
 
+from pyboinc.executor.remote.function_context import FunctionContext
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.packing.requirements import variables_matching
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
@@ -27,9 +28,9 @@ def about(
     function = comparer.function
     requirements = archive.requirements
     first = tried[0].comparison.trials
-    yield from about_function(comparer)
+    yield from about_function(comparer.context)
     yield from _about_first_call(comparer, first)
-    yield from _about_files(comparer, archive, tried)
+    yield from _about_files(comparer.context, archive, tried)
     yield from _about_commands(archive, tried)
     knows_all_outputs = requirements.returns_any_file and not requirements.trial.is_incomplete
     if knows_all_outputs and archive.needs.outputs.patterns:
@@ -37,7 +38,7 @@ def about(
         yield Detail(f"{function.name}() brings back {shorten_list(patterns, _MAX_PATTERNS_SHOWN)}")
     has_untried_calls = call_count > sum(len(each.calls) for each in tried)
     if requirements.trial.is_incomplete:  # with an outline, each host says what it has observed
-        may_miss_files = not comparer.builder.jobs.have_outline(requirements)
+        may_miss_files = not comparer.context.jobs.have_outline(requirements)
     else:
         may_miss_files = bool(requirements.outputs) and has_untried_calls
     if requirements.starts_program and may_miss_files:
@@ -47,11 +48,11 @@ def about(
         )
 
 
-def about_function(comparer: CallComparer) -> Iterator[str]:
+def about_function(context: FunctionContext) -> Iterator[str]:
     """Yield the notes that hold even if no call is tried."""
-    function = comparer.function
+    function = context.function
     yield from function.late_files.notes
-    for pattern in comparer.settings.send_env:
+    for pattern in context.settings.send_env:
         if not variables_matching([pattern]):
             yield f"send_env names {pattern}, but no such environment variable is set"
     if unsent := sorted(variable for _, variable in function.unsent_variables):
@@ -63,16 +64,16 @@ def about_function(comparer: CallComparer) -> Iterator[str]:
         yield explanation
 
 
-def about_dates(comparer: CallComparer, archive: FunctionArchive, local: Trial) -> Iterator[str]:
+def about_dates(context: FunctionContext, archive: FunctionArchive, local: Trial) -> Iterator[str]:
     """Yield a note if the first call examines what its function wrote in an earlier run.
 
     Such a call often compares dates, as ``make`` does, which cannot be observed.
     """
-    function = comparer.function
+    function = context.function
     for name in sorted(trial_files.names_read(local) & archive.files):
         path = function.program.path_for(name)
         is_of_this_run = path in RETURNED_PATHS or path in archive.needs.known.written_by_trials
-        if comparer.writers.get(path) == function.name and not is_of_this_run:
+        if context.writers.get(path) == function.name and not is_of_this_run:
             yield Remark(
                 f"{function.name}() uses {name} of an earlier run, but files lose their dates on "
                 "hosts; if it skips outputs that seem up to date, they may be stale, so decide "
@@ -103,7 +104,7 @@ def _about_first_call(comparer: CallComparer, trials: TrialPair) -> Iterator[str
                 "may be wrong; set it outside the `if __name__` block"
             )
     has_messages = any(any(each.printed) or each.logged for each in local.output.records)
-    if not comparer.jobs.returns_messages and (has_messages or comparer.function.loggers):
+    if not comparer.context.jobs.returns_messages and (has_messages or comparer.function.loggers):
         yield Remark(f"what {name}() prints on other computers is shown by: pyboinc output JOB")
 
 
@@ -129,17 +130,17 @@ def _about_missing_gpu(function: RemoteFunction, trial: Trial) -> Iterator[Remar
 
 
 def _about_files(
-    comparer: CallComparer, archive: FunctionArchive, tried: Sequence[TriedCalls]
+    context: FunctionContext, archive: FunctionArchive, tried: Sequence[TriedCalls]
 ) -> Iterator[str]:
     digest = archive.packed.digest
     first = tried[0].comparison.trials
-    removed = trial_files.removed_locally(comparer.function, first.local)
-    yield from comparer.reports.of_trial(digest, first.remote.stderr, removed)
+    removed = trial_files.removed_locally(context.function, first.local)
+    yield from context.reports.of_trial(digest, first.remote.stderr, removed)
     unobserved = trial_files.unobserved_inputs(archive, tried[0].calls[0], first.local)
     for calls, comparison in tried[1:]:  # what both calls read is a common input
         unobserved -= trial_files.unobserved_inputs(archive, calls[0], comparison.trials.local)
-    if unobserved and not comparer.hosts.are_simulated:
-        yield from comparer.reports.of_unobserved_reads(digest, archive.requirements, unobserved)
+    if unobserved and not context.hosts.are_simulated:
+        yield from context.reports.of_unobserved_reads(digest, archive.requirements, unobserved)
 
 
 def _about_commands(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> Iterator[str]:

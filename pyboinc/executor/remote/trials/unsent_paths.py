@@ -43,7 +43,7 @@ class UnsentPaths:
     ) -> tuple[FunctionArchive, CallComparison]:
         """Return what *attempt* returns with a host's view if *calls* pass, and else without."""
         # A simulation has a check of its own for this.
-        if self._has_failed or self.comparer.hosts.are_simulated:
+        if self._has_failed or self.comparer.context.hosts.are_simulated:
             return attempt()
         try:
             with self._hosts_view():
@@ -82,7 +82,7 @@ class UnsentPaths:
             confirmed = needs.shared_paths
         finally:
             self._share(confirmed)
-        if added and not self.comparer.hosts.are_simulated:
+        if added and not self.comparer.context.hosts.are_simulated:
             self.notes.append(_uses_paths(archive.function.name, added))
             required = DerivedOutputs(required_paths=self.comparer.launcher.readable_paths)
             needs.add(Observation(outputs=required))

@@ -1,0 +1,73 @@
+"""Bundles what the archives, trials and reviews of one function have in common."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+from pyboinc.config import Settings
+from pyboinc.executor.paths_in_text import home_directory
+from pyboinc.executor.remote.file_requests import FileRequests
+from pyboinc.executor.remote.function_programs import FunctionPrograms
+from pyboinc.executor.remote.needs import Needs
+from pyboinc.executor.remote.packing.job_inputs import JobInputs
+from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
+from pyboinc.executor.remote.patterns.output_settings import returns_any_file
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
+from pyboinc.executor.remote.results.host_reports import HostReports
+from pyboinc.jobs.backend_api import Hosts
+from pyboinc.jobs.jobdir.text_log import TextLog
+from pyboinc.master.slave_archives import SlaveArchives
+
+
+@dataclass(frozen=True)
+class FunctionContext:
+    """A *function* that runs on *hosts*, and the records of what its calls need there."""
+
+    function: RemoteFunction
+    settings: Settings
+    hosts: Hosts
+    outputs: list[str]
+    """The patterns that the user has declared."""
+    needs: Needs
+    programs: FunctionPrograms
+    requests: FileRequests
+    reports: HostReports
+    jobs: JobInputs
+    archives: SlaveArchives
+    writers: TextLog
+    """The name of the function that has written each file."""
+
+    @property
+    def skips_trial(self) -> bool:
+        return self.settings.skip_trial or bool(self.programs.missing_here)
+
+    def minimal_requirements(self) -> Requirements:
+        """Return the requirements with which a trial starts, before a call has run.
+
+        A trial that is skipped, cut short or still running replaces the state ``PASSED``.
+        """
+        return Requirements(
+            outputs=self.outputs,
+            returns_any_file=returns_any_file(self.settings),
+            input_patterns=sorted(self.needs.known.input_patterns),
+            imported_variables=[] if self.settings.gpus else None,
+            are_hosts_private=self.hosts.are_private,
+            trial=TrialState.PASSED,
+            home=self.name_of_home(),
+            derived=self.needs.outputs,
+        )
+
+    def name_of_home(self, paths_used: Iterable[str] = ()) -> str:
+        """Return the name of the user's home directory for hosts, or "" if they are not told.
+
+        It contains the user's name.  So a public host gets it only if its files reveal that anyway:
+        the job directory is below it, or one of the *paths_used* is, such as ``~/data/a.csv``.
+        """
+        program = self.function.program
+        home = home_directory()
+        visible = (path for path in paths_used if path != home and not path.startswith(f"{home}/."))
+        paths = program.job_directory, *visible
+        is_used = any(Path(path).is_relative_to(home) for path in paths)
+        return program.name_of(home) if is_used or self.needs.rules.reveals_directories else ""
