@@ -1,4 +1,8 @@
-"""Defines the two functions that a master program calls: pyboinc_call and pyboinc_master."""
+"""Defines the two functions that a master program calls: pyboinc_call and pyboinc_master.
+
+Importing this module starts recording what the program reads, and removes PyBOINC's flags from
+``sys.argv``.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +13,7 @@ from contextlib import closing
 from pathlib import Path, PurePath
 from typing import Any, Never, Unpack
 
+from pyboinc import config
 from pyboinc.config.keywords import LimitKeywords, SettingKeywords
 from pyboinc.errors import ConfigurationError, JobsFailed
 from pyboinc.jobs.backend_api import Failure
@@ -20,9 +25,16 @@ from pyboinc.master.master import Master
 from pyboinc.master.outcome_handling import Handler, check_functions
 from pyboinc.master.reporting.forgotten_master import warn_of_forgotten_master
 from pyboinc.reuse.listener import LISTENER
-from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.program_reads import PROGRAM_READS, start_recording
+from pyboinc.reuse.variables.random_states import restore_initial_random_states
 from pyboinc.shipping.validation.slave_modules import check_master_may_start
 from pyboinc.utils.introspection.user_code import main_file
+
+# A program may read files, draw random numbers and parse its arguments long before it calls
+# pyboinc_master.  Its import of that function is the only earlier chance to prepare for that.
+start_recording()
+restore_initial_random_states()
+config.strip_flags_from_argv()
 
 _masters: dict[Path, Master] = {}
 """The master of each job directory, kept between calls of pyboinc_master."""

@@ -10,26 +10,31 @@ an edited program has made its calls again; ``program.call_of()`` converts a seq
 
 from __future__ import annotations
 
+import atexit
 import inspect
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from pyboinc.errors import ConfigurationError, PyboincError, ReplayMismatch
+from pyboinc.errors import ConfigurationError, JobDirectoryError, PyboincError, ReplayMismatch
 from pyboinc.jobs.backend_api import Attempt, Backend, Failure, Job
 from pyboinc.jobs.backend_api.attempts import INCONCLUSIVE, stderr_of_success, without_host_numbers
-from pyboinc.jobs.jobdir import OUTPUT, OutcomeFile
+from pyboinc.jobs.jobdir import OUTPUT, JobDirectory, OutcomeFile
 from pyboinc.jobs.jobdir.compact import HandledOutcome
 from pyboinc.jobs.jobdir.output_files import files_of_job
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.reporting.missed_files_check import MissedFilesCheck
 from pyboinc.master.reporting.slave_reports import note_on_programs
 from pyboinc.master.resuming.doubled_results import DoubledResultsCheck
-from pyboinc.reuse.handler_log import HandlerRecorder
+from pyboinc.reuse.handler_log import HandlerLog, HandlerRecorder
+from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.slave.files_left import warning_in
 from pyboinc.utils.introspection.signatures import signature_of
 from pyboinc.utils.messages.formatting import Alert, excerpt_line, pluralize
+from pyboinc.utils.messages.log import say
 
 Handler = Callable[..., object]
 
@@ -193,6 +198,44 @@ class OutcomeHandling:
             advice = f"which stays in new/{file.file}. Fix the handler and run the same command"
         subject = f"the {'output' if file.kind == OUTPUT else 'failure'} of job {index}"
         return f"pyboinc: this happened while handling {subject}, {advice}; nothing is lost"
+
+
+class PhaseLogs:
+    """Keeps a :class:`HandlerLog` for each phase of the program that runs in *directory*."""
+
+    def __init__(self, directory: JobDirectory) -> None:
+        self._directory = directory
+        self._latest: HandlerLog | None = None
+
+    @contextmanager
+    def recording(self) -> Iterator[HandlerRecorder]:
+        """Yield the recorder of the files that this phase's handlers read and change.
+
+        Its log also records the files that the program changes after the phase.  Those matter
+        because the program may save the phase's results in such a file, and skip the phase in its
+        next run if it finds them there.
+        """
+        log = self._latest = HandlerLog(self._directory.path, self._directory.journal.edition)
+        try:
+            yield HandlerRecorder(log)
+        finally:
+            log.close()
+            PROGRAM_READS.end_phase(log.record_change_between_phases)
+
+    def record_end_at_exit(self) -> None:
+        """Call this when a phase is complete, since the program may end after it."""
+        assert self._latest is not None
+        atexit.register(self._record_end_of_program, self._latest)
+
+    def _record_end_of_program(self, log: HandlerLog) -> None:
+        """Record that the program ended without an error, and therefore has no further phases."""
+        has_failed = hasattr(sys, "last_value")  # Python sets it for an uncaught exception
+        if log is self._latest and not has_failed:
+            try:
+                PROGRAM_READS.report_changed_databases()
+                log.record_program_end()
+            except JobDirectoryError as error:  # at exit, Python would print a traceback
+                say(f"pyboinc: {error}")
 
 
 def check_functions(

@@ -79,6 +79,7 @@ TARGETS = {
     "master": Target(
         files=(
             "pyboinc/master/master.py",
+            "pyboinc/master/reporting/run_checks.py",
             "pyboinc/master/resuming/phase_calls.py",
             "pyboinc/master/batch_opening.py",
             "pyboinc/master/resuming/changed_slaves.py",
