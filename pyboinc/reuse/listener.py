@@ -28,7 +28,7 @@ from pyboinc.reuse import os_hooks
 from pyboinc.reuse.record import ReadKind
 from pyboinc.reuse.recorder import RECORDER_EVENTS, Recorder, is_hidden_path, may_be_data
 from pyboinc.utils.introspection.user_code import is_stdlib_file, is_users_file
-from pyboinc.worker.reads.call_stack import CallStack, Requester
+from pyboinc.worker.reads.call_stack import LOOKUPS, CallStack, Requester
 from pyboinc.worker.reads.directory_watcher import DirectoryWatcher
 
 STREAMS = (os_hooks.STANDARD_INPUT, *system.DESCRIPTOR_DIRECTORIES)
@@ -56,9 +56,7 @@ class Listener:
             file_events.OPEN: _on_open,
             file_events.TRUNCATE: _on_open,  # like opening it for an update
             file_events.DATABASE: _on_database,
-            file_events.LIST: self._on_listing,
-            file_events.MATCH: _on_match,
-            file_events.STAT: self._on_stat,
+            **dict.fromkeys(LOOKUPS, self._on_lookup),
             file_events.MAKE_DIRECTORY: _on_new_directory,
             file_events.REMOVE: _on_removal,
             file_events.REMOVE_DIRECTORY: _on_removal,
@@ -158,23 +156,20 @@ class Listener:
         elif name == "open" and arguments[0] == 0:  # the descriptor of standard input
             recorder.on_stream(os_hooks.STANDARD_INPUT)
 
-    def _on_listing(self, recorder: Recorder, event: FileEvent) -> None:
+    def _on_lookup(self, recorder: Recorder, event: FileEvent) -> None:
+        """Handle a listing, a glob, or a query for a file's existence, size or date."""
         path = event.path
-        self.extend_watch(path)
-        # When glob lists a directory, only the matches of its pattern are a dependency.
-        if may_be_data(path) and not current_request().is_search:
-            recorder.on_read(ReadKind.LISTING, path)
-
-    def _on_stat(self, recorder: Recorder, event: FileEvent) -> None:
-        """Handle a query for a file's existence, size or modification time."""
-        path = event.path
-        if path in recorder.written or not may_be_data(path):
+        is_query = event.operation == file_events.STAT
+        if event.operation == file_events.LIST:
+            self.extend_watch(path)
+        if (is_query and path in recorder.written) or not may_be_data(path):
             return
-        self.extend_watch(path)
         request = current_request()
-        if request.attributed_to is Requester.PROGRAM:
-            recorder.on_inspection(path)
-        kind = request.kind_of_stat(path)
+        if is_query:
+            self.extend_watch(path)
+            if request.attributed_to is Requester.PROGRAM:
+                recorder.on_inspection(path)
+        kind = request.kind_of_lookup(event)
         if kind is ReadKind.EXISTENCE:
             # Record existence as the matches of a glob pattern that can match only this path.
             recorder.on_read(ReadKind.MATCHES, escape(path))
@@ -224,11 +219,6 @@ def _on_removal(recorder: Recorder, event: FileEvent) -> None:
 
 def _on_rename(recorder: Recorder, event: FileEvent) -> None:
     recorder.on_rename(event.path, event.target)
-
-
-def _on_match(recorder: Recorder, event: FileEvent) -> None:
-    if may_be_data(event.path):
-        recorder.on_read(ReadKind.MATCHES, event.path)
 
 
 def _on_database(recorder: Recorder, event: FileEvent) -> None:

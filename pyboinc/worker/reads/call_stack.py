@@ -19,11 +19,15 @@ import sys
 from enum import Enum, auto
 from types import FrameType
 
+from pyboinc import file_events
 from pyboinc.worker.reads.read_kinds import ReadKind
 
 TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+LOOKUPS = file_events.LIST, file_events.MATCH, file_events.STAT
+"""The operations that learn about files without opening them."""
 
 _OBSERVER_MODULES = (
     "pyboinc.reuse.",
@@ -107,13 +111,18 @@ class CallOrigin:
         """Whether the import system itself is asking, rather than a module being imported."""
         return self.caller_is_importer and not self.library_frames
 
-    def kind_of_stat(self, path: str) -> ReadKind | None:
-        """Return what this request learns by ``os.stat(path)``; None if that does not matter."""
+    def kind_of_lookup(self, event: file_events.FileEvent) -> ReadKind | None:
+        """Return what this request learns by one of the ``LOOKUPS``; None if nothing matters."""
+        if event.operation == file_events.MATCH:
+            return ReadKind.MATCHES
+        if event.operation == file_events.LIST:
+            # When glob lists a directory, only the matches of its pattern are a dependency.
+            return None if self.is_search else ReadKind.LISTING
         if self.attributed_to == Requester.NOBODY:
             return None
-        if self.attributed_to == Requester.PACKAGE and os.path.isfile(path):
+        if self.attributed_to == Requester.PACKAGE and os.path.isfile(event.path):
             return ReadKind.CONTENT  # the package may go on to read it in C, which we can't see
-        if os.path.isdir(path) or self.is_existence_test:
+        if os.path.isdir(event.path) or self.is_existence_test:
             return ReadKind.EXISTENCE
         return ReadKind.METADATA
 

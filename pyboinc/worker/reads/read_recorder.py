@@ -19,7 +19,7 @@ from pyboinc.slave.files import READ_BY_SLAVES, write_bytes
 from pyboinc.system import KERNEL_DIRECTORIES
 from pyboinc.system.storage import file_clock_ns
 from pyboinc.utils.introspection.user_code import is_stdlib_file
-from pyboinc.worker.reads.call_stack import CallStack, Requester
+from pyboinc.worker.reads.call_stack import LOOKUPS, CallStack, Requester
 from pyboinc.worker.reads.read_entries import LOOKUPS_DIRECTORY, WRITTEN_SUFFIX, ReadEntry, look_up
 from pyboinc.worker.reads.read_kinds import ReadKind
 
@@ -107,14 +107,8 @@ class ReadRecorder:
                 self._write_entry(path, self._open_suffix)
             case file_events.OPEN if not event.writes:
                 self._on_read(path)
-            case file_events.LIST:
-                # Skip listings that only serve to find a module or to match a glob pattern.
-                if not self._stack.current_request().is_search:
-                    self._lookups.add((ReadKind.LISTING, path))
-            case file_events.MATCH:
-                self._lookups.add((ReadKind.MATCHES, path))
-            case file_events.STAT:
-                kind = self._stack.current_request().kind_of_stat(path)
+            case operation if operation in LOOKUPS:
+                kind = self._stack.current_request().kind_of_lookup(event)
                 if kind is ReadKind.CONTENT:
                     self._examined_by_packages.add(path)
                 elif kind is not None:
