@@ -10,6 +10,7 @@ experiment in which the job gets those confirms them.
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import sys
@@ -38,6 +39,22 @@ def hide_users_files(kept: Iterable[str]) -> bool:
     except OSError:  # for example, a library has started a thread
         return False
     return True
+
+
+def is_hidden_from_python(path: str, creates: bool) -> bool:
+    """Whether Python code must not find *path*, which was not sent with its job.
+
+    Audit hooks enforce this, also where the kernel cannot.  A host has none of the user's files,
+    but it has shared folders such as ``/tmp``, in which a job *creates* scratch files.
+    """
+    if not is_users_file(path):
+        return False
+    parent = os.path.dirname(path)
+    return not (creates and os.path.isdir(parent) and is_shared_folder(parent))
+
+
+def no_such_file(name: str) -> FileNotFoundError:
+    return FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
 
 
 def is_users_own_path(path: str) -> bool:

@@ -39,7 +39,7 @@ from pyboinc.slave.needed_programs import NeededPrograms
 from pyboinc.utils.credentials import redact
 from pyboinc.utils.introspection.user_code import is_shared_folder, is_users_file
 from pyboinc.utils.messages.formatting import excerpt_line
-from pyboinc.worker.host_view import hide_users_files
+from pyboinc.worker.host_view import hide_users_files, is_hidden_from_python, no_such_file
 from pyboinc_simulator.probes import seed_lines, windows
 from pyboinc_simulator.probes.observer import Observer
 from pyboinc_simulator.probes.probe import ProbeOrder, SlaveStep, Trait
@@ -127,10 +127,6 @@ def _block_network(observer: Observer) -> None:
     observer.add_hook(("socket.getaddrinfo", "socket.connect", "socket.sendto"), on_event)
 
 
-def _no_such_file(name: str) -> FileNotFoundError:
-    return FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
-
-
 def before_file_access(observer: Observer, on_path: Callable[[str, bool], None]) -> None:
     """Call ``on_path(path, creates)`` before a file or directory is opened or examined."""
     is_nested = False  # true during on_path, whose own file accesses must not call it again
@@ -196,12 +192,11 @@ def _hide_users_files(observer: Observer) -> None:
         )
         if path.startswith(tuple(visible)) or is_ancestor or not is_users_file(path):
             return
-        parent = os.path.dirname(path)
-        if creates and os.path.isdir(parent) and is_shared_folder(parent):
-            visible.append(path)  # the job creates a scratch file in a directory such as /tmp
+        if not is_hidden_from_python(path, creates):
+            visible.append(path)  # the job may read its scratch file later
         elif observer.location() and not (os.path.isdir(path) and is_shared_folder(path)):
             details = {"fix": ""} if creates else None  # sending a file would not bring it back
-            observer.refuse(Trait.NO_FILES, path, _no_such_file(path), details)
+            observer.refuse(Trait.NO_FILES, path, no_such_file(path), details)
 
     before_file_access(observer, on_path)
 
@@ -242,7 +237,7 @@ def _hide_programs(observer: Observer) -> None:
             error = FileNotFoundError(errno.ENOENT, "The programs of a shell command are missing")
             shown = excerpt_line(redact(command))
             observer.refuse(Trait.NO_PROGRAMS, f"the shell command `{shown}`", error)
-        observer.refuse(Trait.NO_PROGRAMS, f"the program {name}", _no_such_file(name))
+        observer.refuse(Trait.NO_PROGRAMS, f"the program {name}", no_such_file(name))
 
     observer.add_hook(("subprocess.Popen", "os.system"), on_event)
 

@@ -13,7 +13,6 @@ than start a program, listen on a port, or use a file that the local trial may b
 
 from __future__ import annotations
 
-import errno
 import json
 import os
 import time
@@ -52,8 +51,8 @@ from pyboinc.slave.calls.observers.missed_programs import PROGRAM_FOUND
 from pyboinc.slave.calls.observers.shared_directories import command_in
 from pyboinc.slave.large_files import LARGE_FILES_DIRECTORY
 from pyboinc.slave_detection import IN_SLOT
-from pyboinc.utils.introspection.user_code import is_shared_folder, is_users_file
-from pyboinc.worker.host_view import hide_users_files
+from pyboinc.utils.introspection.user_code import is_users_file
+from pyboinc.worker.host_view import hide_users_files, is_hidden_from_python, no_such_file
 
 _HIDDEN_OPERATIONS = (
     file_events.OPEN,
@@ -146,7 +145,7 @@ def _check_file_event(event: file_events.FileEvent, slot: str) -> None:
     is_shared = not may_change and any(map(PurePath(event.path).is_relative_to, _READABLE_PATHS))
     if is_hidden and not is_shared and _is_missing_on_hosts(event.path):
         HIDDEN_PATHS.add(slot, event.path)
-        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), event.path)
+        raise no_such_file(event.path)
     if _IS_BESIDE_LOCAL:
         for path in filter(is_users_file, outside):
             if may_change or (is_hidden and os.path.exists(path)):
@@ -154,17 +153,13 @@ def _check_file_event(event: file_events.FileEvent, slot: str) -> None:
 
 
 def _is_missing_on_hosts(path: str) -> bool:
-    """Whether opening *path* would fail on a host.
-
-    This is true for a user's file that predates the trial.  It is also true for a new file in one
-    of the user's directories, as opposed to a directory that every host has, such as ``/tmp``.
-    """
-    if not is_users_file(path):
+    """Whether using *path* would succeed here, but fail on a host."""
+    exists = os.path.exists(path)
+    if not is_hidden_from_python(path, creates=not exists):
         return False
-    if os.path.exists(path):
-        return os.stat(path).st_mtime < _START_TIME
-    parent = os.path.dirname(path)
-    return os.path.isdir(parent) and not is_shared_folder(parent)
+    if exists:
+        return os.stat(path).st_mtime < _START_TIME  # a newer file is one that the trial has made
+    return os.path.isdir(os.path.dirname(path))
 
 
 process_hooks.subscribe(_on_job_begun, JOB_BEGUN_EVENT)
