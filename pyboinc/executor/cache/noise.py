@@ -19,10 +19,10 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from enum import Enum, auto
-from types import ModuleType
 from typing import Any, NamedTuple
 
 from pyboinc.reuse.keys.object_keys import key_of
+from pyboinc.utils.introspection.value_parts import parts_by_syntax
 
 _MAX_DEPTH = 8  # a result may contain itself
 
@@ -121,12 +121,9 @@ def _parts_of(value: Any) -> dict[str, Any]:
     if isinstance(value, str):
         words = value.split()
         return {f".split()[{index}]": word for index, word in enumerate(words) if len(words) > 1}
-    if isinstance(value, tuple | list):
-        return {f"[{index}]": item for index, item in enumerate(value)}
-    if isinstance(value, dict) or type(value).__name__ == "DataFrame":
-        return {f"[{key!r}]": item for key, item in value.items()}
     if _is_array(value):
         return _parts_of(value.tolist()) if value.size <= _MAX_ARRAY_ITEMS else {}
-    if isinstance(value, type | ModuleType):
-        return {}
-    return {f".{name}": item for name, item in getattr(value, "__dict__", {}).items()}
+    if type(value).__name__ == "DataFrame":
+        return parts_by_syntax(dict(value.items()))
+    # Slots would make two different fractions or UUIDs agree in a part.
+    return parts_by_syntax(value, with_slots=False)

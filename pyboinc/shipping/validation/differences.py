@@ -17,6 +17,7 @@ from typing import Any
 from pyboinc.codec import generators
 from pyboinc.codec.class_checks import PLAIN_TYPES, slots_of
 from pyboinc.utils.credentials import redact
+from pyboinc.utils.introspection.value_parts import parts_by_syntax
 
 _MAX_VALUE_CHARACTERS = 60
 
@@ -114,19 +115,14 @@ def _parts(value: Any) -> dict[str, Any] | None:
     """
     if hasattr(value, "_fields"):  # a named tuple
         return {f".{name}": item for name, item in zip(value._fields, value, strict=False)}
-    if isinstance(value, dict):
-        return {f"[{name!r}]": item for name, item in value.items()}
     if isinstance(value, MethodType):
         return {"": value.__self__}  # compare the method's object, under the same path
     if type(value).__module__.partition(".")[0] == "pandas":
         return _parts_of_pandas_object(value)
-    slots = slots_of(type(value))
-    is_object = bool(slots) or hasattr(value, "__dict__")
-    if not is_object or isinstance(value, set | frozenset | PurePath | Number):
+    if isinstance(value, set | frozenset | PurePath | Number | type):
         return None
-    attributes = {name: getattr(value, name) for name in slots if hasattr(value, name)}
-    attributes |= getattr(value, "__dict__", {})
-    return {f".{name}": item for name, item in attributes.items()}
+    has_parts = isinstance(value, dict) or slots_of(type(value)) or hasattr(value, "__dict__")
+    return parts_by_syntax(value) if has_parts else None
 
 
 def _parts_of_pandas_object(value: Any) -> dict[str, Any] | None:

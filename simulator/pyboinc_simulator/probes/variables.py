@@ -7,7 +7,6 @@ therefore recognized by their exact type, and those of other types are left out.
 
 from __future__ import annotations
 
-import inspect
 import random
 import sys
 import zlib
@@ -15,8 +14,10 @@ from collections.abc import Iterable
 from contextlib import suppress
 from hashlib import sha256
 from itertools import islice
-from types import FrameType, GetSetDescriptorType, MemberDescriptorType, ModuleType
+from types import FrameType
 from typing import Any
+
+from pyboinc.utils.introspection.value_parts import attributes_of
 
 _MAX_VALUE_CHARACTERS = 40
 _MAX_ITEMS = 1000  # of each container
@@ -50,22 +51,13 @@ def _numbers_inside(name: str, value: object) -> dict[str, str]:
         parts = value
         template = "{}[{!r}]"
     else:
-        parts = _attributes_of(value)
+        parts = attributes_of(value, with_slots=False)
         template = "{}.{}"
     return {
         template.format(name, key): _shorten(repr(part))
         for key, part in islice(parts.items(), _MAX_ITEMS)
         if type(key) is str and (type(part) is int or type(part) is float)
     }
-
-
-def _attributes_of(value: object) -> dict[str, object]:
-    descriptor = inspect.getattr_static(value, "__dict__", None)
-    is_built_in = isinstance(descriptor, GetSetDescriptorType | MemberDescriptorType)
-    if not is_built_in or issubclass(type(value), ModuleType | type):
-        return {}
-    attributes: dict[str, object] = object.__getattribute__(value, "__dict__")
-    return attributes
 
 
 def _shorten(text: str) -> str:
