@@ -46,7 +46,7 @@ _SPLIT_OFF = {
     ),
     "lab.monitoring": "dashboard load_history monitor overview status status_text",
     "lab.packages": (
-        "conda_channel conda_programs conda_repacking environment_wheels platform_packages "
+        "conda_channel conda_programs conda_repacking platform_packages "
         "program_packages requirement_resolver software system_versions version_builder "
         "wheel_selection wheel_store"
     ),
@@ -70,14 +70,10 @@ _SPLIT_OFF = {
         "upload_handler"
     ),
     "server.scheduler.protocol": "scheduler_reply scheduler_request tag_scanner upload_request",
-    "slave.calls.files": (
-        "call_files input_files leftover_files outline output_patterns prefetched_files "
-        "written_files"
-    ),
+    "slave.calls.files": "call_files input_files leftover_files output_patterns written_files",
     "slave.calls.observers": (
-        "call_observer commands file_writes missed_files missed_programs placeholder_watcher "
-        "placeholders shared_directories shell_text symptoms unsent_files unsent_packages "
-        "unsent_variables"
+        "call_observer commands file_writes missed_files missed_programs shared_directories "
+        "shell_text unsent_files unsent_variables"
     ),
     "slave.calls.results": (
         "call_messages call_report call_results calls_output log_records log_values "

@@ -42,8 +42,8 @@ def test_pickle_names_a_module_of_a_moved_package():
 
 def test_former_names_are_left_to_an_archives_own_pyboinc(monkeypatch):
     monkeypatch.delitem(sys.modules, "pyboinc.moved_modules")  # as slave/calls/begin.py does
-    monkeypatch.delitem(sys.modules, "pyboinc.slave.calls.outline", raising=False)
-    assert find_spec("pyboinc.slave.calls.outline") is None
+    monkeypatch.delitem(sys.modules, "pyboinc.slave.calls.call_files", raising=False)
+    assert find_spec("pyboinc.slave.calls.call_files") is None
 
 
 def test_key_of_a_function_is_that_of_earlier_releases():
