@@ -12,8 +12,7 @@ The modules are:
     lent_hosts.py        starts each client, and keeps it connected
     project_login.py     their project, and the goodbye
     server_proof.py      how a private lab proves that it is that project
-    logins.py            the ssh commands
-    askpass.py           keeps them from trying passwords
+    logins.py            the ssh commands, which try no password that was not typed
     host_shell.py        a shell on this computer or, through ssh, on another
     host.sh              what runs in that shell, and supervises the client
     tunnel_gate.py       lets only those clients through their tunnels to the server

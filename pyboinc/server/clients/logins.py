@@ -7,12 +7,24 @@ import os
 import random
 import re
 import time
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
-from pyboinc.server.clients import askpass
 from pyboinc.server.clients.host_shell import ConnectionLost, HostShell, HostUnusable
+
+_NO_ANSWER = "the login asks a question, such as for a password, and nobody can answer it here"
+
+_ASKPASS_SCRIPT = f"""\
+#!/bin/sh
+[ -n "$USERS_ASKPASS" ] && "$USERS_ASKPASS" "$@" && exit
+[ "$SSH_ASKPASS_PROMPT" = none ] && exit  # only a notice, as to touch a security key
+case $1 in "Enter passphrase for key "*) exit 1 ;; esac  # ssh goes on to its next key
+echo "{_NO_ANSWER}" >&2
+kill -KILL $PPID
+"""
 
 _CONNECT_SECONDS = 12
 _LOGIN_SECONDS = 20.0
@@ -26,7 +38,7 @@ _RETRY_PAUSES = 0.5, 1.0, 2.0, 4.0, 4.0
 _DROPPED = re.compile("_exchange_identification|Connection (closed|reset)|Broken pipe")
 _REFUSED = re.compile(
     "Permission denied|authentication failures|verification failed|open failed"
-    f"|Could not resolve|Connection refused|No route|{askpass.NO_ANSWER}"
+    f"|Could not resolve|Connection refused|No route|{_NO_ANSWER}"
 )
 """A refusal at a jump host ends like a dropped connection.  Repeating it could lock the account."""
 
@@ -101,7 +113,7 @@ async def _retrying_drops(log_in: Callable[[], Awaitable[HostShell]]) -> HostShe
 
 
 async def _open_without_prompts(arguments: list[str]) -> HostShell:
-    with askpass.environment() as variables:
+    with _askpass_environment() as variables:
         command = ["ssh", *_WITHOUT_PROMPTS, *arguments]
         return await HostShell.open(command, _LOGIN_SECONDS, variables)
 
@@ -110,7 +122,7 @@ async def _open_with_prompts(arguments: list[str]) -> HostShell:
     command = ["ssh", *arguments]
     if _has_terminal() and os.environ.get("SSH_ASKPASS_REQUIRE") != "force":
         return await HostShell.open(command, seconds=None, has_terminal=True)
-    with askpass.environment(os.environ.get("SSH_ASKPASS", "")) as variables:
+    with _askpass_environment(os.environ.get("SSH_ASKPASS", "")) as variables:
         return await HostShell.open(command, None, variables)
 
 
@@ -124,3 +136,34 @@ def _has_terminal() -> bool:
 def _can_prompt() -> bool:
     may_use_askpass = os.environ.get("SSH_ASKPASS_REQUIRE") != "never"
     return _has_terminal() or (may_use_askpass and "SSH_ASKPASS" in os.environ)
+
+
+@contextmanager
+def _askpass_environment(users_program: str = "") -> Iterator[dict[str, str]]:
+    """Return the variables for an ssh without a terminal, which may ask the *users_program*.
+
+    Without a terminal, or if its askpass program fails, ssh sends an empty password (OpenSSH's
+    readpass.c), and a site may lock the account after three.  ``BatchMode`` prevents that only for
+    the last host, because ssh passes no option on to a jump host (ssh_config(5)).  Its environment
+    does get there, so that names an askpass program which ends the ssh that has started it.
+    """
+    with ExitStack() as directories:
+        yield {
+            "DISPLAY": "none",  # before version 8.4, ssh uses askpass only if there is one
+            **os.environ,
+            "SSH_ASKPASS": str(_write_askpass_script(directories)),
+            "SSH_ASKPASS_REQUIRE": "force",
+            "USERS_ASKPASS": users_program,
+        }
+
+
+def _write_askpass_script(directories: ExitStack) -> Path:
+    for parent in None, Path.home():
+        with suppress(OSError):
+            directory = directories.enter_context(TemporaryDirectory(dir=parent))
+            script = Path(directory, "askpass")
+            script.write_text(_ASKPASS_SCRIPT)
+            script.chmod(0o700)
+            if os.access(script, os.X_OK):  # the disk may be mounted with noexec
+                return script
+    raise HostUnusable("the login needs a directory in which programs can run; set TMPDIR to one")

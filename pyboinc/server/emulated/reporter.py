@@ -12,7 +12,7 @@ A healthy host uploads the output and reports after its latency.  Injected fault
 
 To *expire* is to miss the deadline.  If faults are injected, runs must be reproducible.  A job's
 reports and expiries then wait until all its current instances have ended, and take effect together
-in a fixed order.  That is called a *round* (:mod:`.rounds`).
+in a fixed order.  That is called a *round* (:class:`Rounds`).
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ from __future__ import annotations
 import json
 import sched
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
+from typing import TypeAlias
 
 from pyboinc.config.faults import FaultKind, FaultPlan
 from pyboinc.config.faults.garbage import make_garbage
@@ -30,17 +31,18 @@ from pyboinc.config.soft_limits import DEFAULTS, is_soft
 from pyboinc.errors import RejectedResult
 from pyboinc.jobs.backend_api.causes import cause_of_end, last_line
 from pyboinc.jobs.jobdir.text_log import TextLog
-from pyboinc.jobs.project import ClientState, Output, Report
+from pyboinc.jobs.project import ClientState, Output, Report, ServerState
 from pyboinc.server.batch.jobs import BatchJobs
 from pyboinc.server.batch_database import trickles
 from pyboinc.server.batch_database.records import sequence_of
 from pyboinc.server.emulated.end_report import exit_status, stderr_to_store
 from pyboinc.server.emulated.hosts import InstancePlan
-from pyboinc.server.emulated.rounds import Event, Rounds
 from pyboinc.slave import current_call
 from pyboinc.utils.filesystem import disk
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.worker import EndedInstance
+
+Event: TypeAlias = Callable[[], None]
 
 _OUTAGE_SECONDS = 0.5
 
@@ -207,3 +209,50 @@ class Reporter:
             if FaultKind.GARBAGE not in started.plan.faults:
                 self._record_error(started, last_line(execution.stderr))
         return Report.success(started.instance, digest)
+
+
+class Rounds:
+    """Holds the events of each job until its round is complete.
+
+    An *event* is a host's report or a missed deadline.  Whether a job needs another instance
+    depends on the order of its events, such as a late report and the failure of its replacement.
+    So they are applied in *rounds*.  A round begins when all of the job's current instances have
+    ended, and applies their events in the order of the instance numbers.  That may create instances
+    for the next round.  A late instance has two events.  Its missed deadline is applied in one
+    round, and its report at the end of the next.
+
+    If the server is killed, the waiting events are lost and their instances run again.  Because of
+    that cost, rounds are used only if faults are injected.
+    """
+
+    def __init__(self, jobs: BatchJobs) -> None:
+        self._jobs = jobs
+        self._waiting: dict[int, dict[int, list[Event]]] = {}  # by job ID and instance
+
+    def add(self, job_id: int, instance: int, *events: Event) -> None:
+        """Add the *events* of an ended instance, one for each round, and apply what is due."""
+        waiting = self._waiting.setdefault(job_id, {})
+        waiting[instance] = list(events)
+        while waiting and self._is_complete(job_id):
+            # `results` is BOINC's word for the instances.  An instance gets the state OVER when its
+            # first event is applied.  If it still has an event waiting, that is its late report.
+            results = self._jobs.job(job_id).results
+            late = {
+                result.instance for result in results if result.server_state == ServerState.OVER
+            }
+            for number in sorted(waiting.keys() - late) + sorted(waiting.keys() & late):
+                waiting[number].pop(0)()
+                if not waiting[number]:
+                    del waiting[number]
+        if not waiting:
+            del self._waiting[job_id]
+
+    def _is_complete(self, job_id: int) -> bool:
+        return all(
+            result.server_state == ServerState.OVER or result.instance in self._waiting[job_id]
+            for result in self._jobs.job(job_id).results
+        )
+
+    def discard(self, job_id: int) -> None:
+        """Drop the events of a job that was cancelled."""
+        self._waiting.pop(job_id, None)

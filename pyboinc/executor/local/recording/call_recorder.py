@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import threading
 import time
 from collections.abc import Iterable
 from contextlib import AbstractContextManager
@@ -17,7 +18,6 @@ from pyboinc.executor.call_reads import Reads
 from pyboinc.executor.local.private_files.private_view import PrivateView
 from pyboinc.executor.local.recording.call_events import CallEvents
 from pyboinc.executor.local.recording.file_journal import FileJournal
-from pyboinc.executor.local.recording.leftover_threads import LeftoverThreads
 from pyboinc.executor.local.recording.native_use import FileWatcher, NativeFileUse
 from pyboinc.executor.local.recording.unobserved_files import UnobservedFiles
 from pyboinc.executor.local.recording.unwatched_files import UnwatchedFiles
@@ -25,6 +25,9 @@ from pyboinc.executor.local.recording.worker_memory import WorkerMemory
 from pyboinc.process_hooks import WatchedArguments
 from pyboinc.reuse.listener import LISTENER, Listener
 from pyboinc.reuse.record import ReadKind
+
+_STOP_SECONDS = 0.2
+"""How long a thread may take to end if the call has just told it to, as by cancelling a timer."""
 
 _NAMELESS_TYPES = {*PLAIN_TYPES, FunctionType} - {str}  # values that cannot name a file
 
@@ -54,7 +57,7 @@ class CallRecorder:
         self._memory = WorkerMemory(job_directory) if overlay is None else None
         # The job's archive lists the modules that are already imported.
         self._modules = set(sys.modules)
-        self._leftover_threads = LeftoverThreads()
+        self._leftover_threads = _LeftoverThreads()
         self.has_initializer_written = False
         """Whether the pool's initializer wrote a file, as it would again for a spot check."""
         sys.argv = _ReportingArgv(sys.argv, lambda: self.events.reads.add("", ReadKind.ARGUMENTS))
@@ -177,3 +180,31 @@ def _watch_real_files(job_directory: str, journal: FileJournal) -> FileWatcher:
 class _ReportingArgv(WatchedArguments):
     def __reduce__(self) -> tuple[Any, ...]:
         return list, (list(self),)  # this counts as a read, since a call's child process gets it
+
+
+class _LeftoverThreads:
+    """The threads that are started in this process from now on, and have work to finish.
+
+    What such a thread does after a call has returned can't be attributed to a call, so a cache
+    could not reproduce it.  Daemon threads and those of a ``ThreadPoolExecutor`` do not count,
+    because they stay when they have nothing to do.
+    """
+
+    def __init__(self) -> None:
+        self._earlier = set(threading.enumerate())
+        self._running: set[threading.Thread] = set()  # at the last check
+
+    def outlast_grace_period(self) -> bool:
+        """Give new threads a moment to end, and return whether any thread still runs."""
+        pooled = getattr(sys.modules.get("concurrent.futures.thread"), "_threads_queues", ())
+        threads = {
+            thread
+            for thread in threading.enumerate()
+            if not thread.daemon and thread not in self._earlier and thread not in pooled
+        }
+        threads.discard(threading.current_thread())
+        deadline = time.monotonic() + _STOP_SECONDS
+        for thread in filter(threading.Thread.is_alive, threads - self._running):
+            thread.join(max(deadline - time.monotonic(), 0.0))
+        self._running = set(filter(threading.Thread.is_alive, threads))
+        return bool(self._running)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import glob
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import cache
 from hashlib import sha256
 from itertools import takewhile
@@ -18,7 +18,7 @@ from pathlib import Path
 from pyboinc.codec.output_files import problem_with_name
 from pyboinc.config.settings_file import FILE_NAME as SETTINGS_FILE
 from pyboinc.config.settings_file import is_settings_name, user_settings_directory
-from pyboinc.executor.remote.results.installations import is_in_installation
+from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.remote.results.placement_policy import (
     Existing,
     reason_not_to_change,
@@ -36,6 +36,14 @@ from pyboinc.slave.output_files import parts_of
 from pyboinc.slave.portable_paths import absolute_path
 from pyboinc.slave.stamps import stamp_as_numbers
 from pyboinc.utils.filesystem import disk
+
+_INSTALLATION_MARKS = ("pyvenv.cfg", "conda-meta", "lib/py*/os.py", "lib64/py*/os.py", "Lib/os.py")
+"""The files by which Python and conda themselves recognize an installation."""
+
+_STANDARD_ENTRIES = frozenset(
+    {"bin", "lib", "lib64", "libexec", "include", "share", "etc", "ssl"}
+    | {"conda-meta", "condabin", "condarc", "pkgs", "pip.conf"}
+)
 
 
 class Destinations:
@@ -205,3 +213,29 @@ def obstacle_to(path: Path, name: str) -> Path | None:
         if os.path.lexists(directory) and not directory.is_dir():
             return directory
     return path if path.is_dir() else None
+
+
+def is_in_installation(path: str, program_directories: Sequence[str]) -> bool:
+    """Whether the file *path*, which need not exist, would be part of an installation.
+
+    All of ``study/env/`` is one if it has the file ``pyvenv.cfg``, for example.  But a prefix such
+    as ``/usr``, or a project after ``python -m venv .``, also holds the user's own files.  Of such
+    a directory, only the standard entries count, such as ``lib``.
+    """
+    real_path = Path(os.path.realpath(path))
+    # The root directory seems to be one where /lib is a link to /usr/lib.
+    for prefix in filter(_is_installation, real_path.parents[:-1]):
+        entry = prefix / real_path.relative_to(prefix).parts[0]
+        part = entry if entry.name.lower() in _STANDARD_ENTRIES else prefix
+        if not _has_users_files(part, program_directories):
+            return True
+    return False
+
+
+def _is_installation(directory: Path) -> bool:
+    return any(glob.glob(mark, root_dir=directory) for mark in _INSTALLATION_MARKS)
+
+
+def _has_users_files(part: Path, program_directories: Sequence[str]) -> bool:
+    directories = map(os.path.realpath, [*program_directories, home_directory(), "/usr/local"])
+    return any(Path(directory).is_relative_to(part) for directory in directories)

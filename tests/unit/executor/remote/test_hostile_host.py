@@ -18,7 +18,7 @@ from pyboinc.executor.remote.file_requests import FileRequests
 from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
-from pyboinc.executor.remote.results.installations import is_in_installation
+from pyboinc.executor.remote.results.destinations import is_in_installation
 from pyboinc.executor.remote.results.messages import show_messages
 from pyboinc.executor.remote.work_directories import WorkDirectories
 from pyboinc.executor.returned_paths import RETURNED_PATHS
