@@ -112,6 +112,8 @@ MOVED_MODULES = {
     "backends.waiting": "jobs.backend_api.waiting",
     "executor.cache.checked_files": "executor.cache.spot_checks",
     "executor.local.recording.leftover_threads": "executor.local.recording.call_recorder",
+    "executor.local.recording.unobserved_files": "executor.local.recording.inotify_watcher",
+    "executor.local.recording.unwatched_files": "executor.local.recording.polling_watcher",
     "executor.private_files": "executor",
     "executor.remote.results.installations": "executor.remote.results.destinations",
     "server.emulated.rounds": "server.emulated.reporter",

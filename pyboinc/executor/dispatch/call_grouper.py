@@ -18,7 +18,7 @@ from pyboinc.executor.dispatch.inbox import Submission
 from pyboinc.executor.dispatch.pool_batch import PoolBatch
 from pyboinc.executor.job_sizes import InPlaceJobSizes, JobSizes, LocalJobSizes
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
-from pyboinc.executor.local.recording.unwatched_files import FolderListing
+from pyboinc.executor.local.recording.polling_watcher import FolderListing
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.executor.remote.refusals import copy_error
 from pyboinc.jobs.backend_api import Backend

@@ -12,9 +12,9 @@ import pytest
 from job_hosts.mac import MacWorkdir
 
 from pyboinc.executor.call_reads import UNKNOWN, of_kind
-from pyboinc.executor.local.recording import unwatched_files
+from pyboinc.executor.local.recording import polling_watcher
 from pyboinc.executor.local.recording.file_journal import FileJournal
-from pyboinc.executor.local.recording.unwatched_files import FolderListing, UnwatchedFiles
+from pyboinc.executor.local.recording.polling_watcher import FolderListing, PollingWatcher
 from pyboinc.reuse import folder_files
 from pyboinc.reuse.native_code import NATIVE_CODE
 from pyboinc.reuse.record import ReadKind
@@ -183,7 +183,7 @@ class Folder:
         monkeypatch.setattr(NATIVE_CODE, "has_loaded_library", lambda: True)
         monkeypatch.setattr(NATIVE_CODE, "has_started_process", lambda: False)
         self.listing = FolderListing(str(self.path))
-        self.worker = UnwatchedFiles(str(self.path), [str(self.path)])
+        self.worker = PollingWatcher(str(self.path), [str(self.path)])
 
     def call(self, changing: str | None = None) -> tuple[list[str] | None, dict[str, str]]:
         """Play a call during which one file may change; return its writes and its new reads."""
@@ -263,7 +263,7 @@ def test_nothing_is_known_in_too_large_a_folder(
 def test_nothing_is_known_while_listing_takes_too_much_time(
     folder: Folder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(unwatched_files, "_FREE_SECONDS", 0)
-    monkeypatch.setattr(unwatched_files, "_MAX_SHARE_OF_TIME", 0)
+    monkeypatch.setattr(polling_watcher, "_FREE_SECONDS", 0)
+    monkeypatch.setattr(polling_watcher, "_MAX_SHARE_OF_TIME", 0)
     assert folder.call()[0] == []
     assert folder.call()[0] is None

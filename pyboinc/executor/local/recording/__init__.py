@@ -7,8 +7,8 @@ A worker process has one ``CallRecorder``::
     reads, effect, _ = recorder.end_call()
 
 Python reports its own use of files, variables, sockets and subprocesses.  C libraries and other
-programs use files without such a report, which is called *unobserved* here.  To find those files,
-the program's directories are watched with inotify, or else listed after each call.
+programs use files without such a report.  To find those files, the program's directories are
+watched (``inotify_watcher.py``), or else listed after each call (``polling_watcher.py``).
 
 A job with private files sees the user's directories through an *overlay*, and returns what it wrote
 with its result.  Any other job writes to the real files, and logs that in the *file journal*.

@@ -18,9 +18,9 @@ from pyboinc.executor.call_reads import Reads
 from pyboinc.executor.local.private_files.private_view import PrivateView
 from pyboinc.executor.local.recording.call_events import CallEvents
 from pyboinc.executor.local.recording.file_journal import FileJournal
+from pyboinc.executor.local.recording.inotify_watcher import InotifyWatcher
 from pyboinc.executor.local.recording.native_use import FileWatcher, NativeFileUse
-from pyboinc.executor.local.recording.unobserved_files import UnobservedFiles
-from pyboinc.executor.local.recording.unwatched_files import UnwatchedFiles
+from pyboinc.executor.local.recording.polling_watcher import PollingWatcher
 from pyboinc.executor.local.recording.worker_memory import WorkerMemory
 from pyboinc.process_hooks import WatchedArguments
 from pyboinc.reuse.listener import LISTENER, Listener
@@ -150,7 +150,7 @@ class CallRecorder:
             return effects.LOCKED_UPDATE
         if has_removed_file:
             return effects.REMOVAL
-        if isinstance(watcher := self._native.watcher, UnwatchedFiles) and not watcher.is_quiet():
+        if isinstance(watcher := self._native.watcher, PollingWatcher) and not watcher.is_quiet():
             return effects.UNWATCHED
         return effects.UPDATE if any(map(os.path.isfile, writes.updated)) else ""
 
@@ -159,7 +159,7 @@ class CallRecorder:
         writes = self.events.writes
         self._journal.append("used", reads.files - writes.changed.keys())
         inputs = call_reads.without_kind(reads.states, ReadKind.WRITTEN, ReadKind.UNOPENED)
-        if isinstance(watcher := self._native.watcher, UnwatchedFiles) and not watcher.is_quiet():
+        if isinstance(watcher := self._native.watcher, PollingWatcher) and not watcher.is_quiet():
             memory.keep(watcher.take_possible_reads(writes.by_python))
             # If the folders were not listed after this call, the next listing covers it.
             inputs.pop(call_reads.UNWATCHED, None)
@@ -170,9 +170,9 @@ def _watch_real_files(job_directory: str, journal: FileJournal) -> FileWatcher:
     directories = dict.fromkeys([job_directory, os.getcwd()])
     watcher: FileWatcher
     if system.CAN_WATCH_FILES:
-        watcher = UnobservedFiles(directories, journal)
+        watcher = InotifyWatcher(directories, journal)
     else:
-        watcher = UnwatchedFiles(job_directory, directories)
+        watcher = PollingWatcher(job_directory, directories)
     journal.record_opens(is_program=False)
     return watcher
 

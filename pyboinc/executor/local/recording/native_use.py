@@ -22,9 +22,9 @@ from typing import Any
 from pyboinc.executor.call_reads import UNKNOWN, UNWATCHED
 from pyboinc.executor.local.private_files.private_view import PrivateView
 from pyboinc.executor.local.recording.file_journal import FileJournal
+from pyboinc.executor.local.recording.inotify_watcher import InotifyWatcher
+from pyboinc.executor.local.recording.polling_watcher import PollingWatcher
 from pyboinc.executor.local.recording.read_set import ReadSet
-from pyboinc.executor.local.recording.unobserved_files import UnobservedFiles
-from pyboinc.executor.local.recording.unwatched_files import UnwatchedFiles
 from pyboinc.executor.local.recording.write_set import WriteSet
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.record import ReadKind, quick_state
@@ -36,7 +36,7 @@ from pyboinc.utils.introspection.user_code import is_shared_folder, is_users_fil
 _MAX_PATH_LENGTH = 300  # a longer argument is not taken for a file name
 DATABASE_SUFFIXES = ("", "-wal", "-shm", "-journal")
 
-FileWatcher = PrivateView | UnobservedFiles | UnwatchedFiles
+FileWatcher = PrivateView | InotifyWatcher | PollingWatcher
 
 
 class NativeFileUse:

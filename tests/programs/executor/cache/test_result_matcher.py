@@ -25,7 +25,7 @@ import pytest
 from runs.masters import Workdir
 
 from pyboinc.executor.local.dependency_hashes import find_dependencies
-from pyboinc.executor.local.recording.unobserved_files import UnobservedFiles
+from pyboinc.executor.local.recording.inotify_watcher import InotifyWatcher
 from pyboinc.reuse.keys.object_keys import key_of
 from pyboinc.worker.reads.directory_watcher import DirectoryWatcher
 
@@ -425,7 +425,7 @@ def test_directory_created_while_a_worker_starts_watching_is_watched(tmp_path, m
         watch(self, *arguments, **keywords)
 
     monkeypatch.setattr(DirectoryWatcher, "watch", watch_after_another_worker)
-    files = UnobservedFiles([str(tmp_path)], SimpleNamespace(new_lines=lambda _: []))
+    files = InotifyWatcher([str(tmp_path)], SimpleNamespace(new_lines=lambda _: []))
     (tmp_path / "runs/field.csv").touch()
     assert files.take() == {str(tmp_path / "runs/field.csv"): True}
 

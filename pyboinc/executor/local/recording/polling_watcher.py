@@ -6,7 +6,7 @@ have read every file that was in the program's folders when they were submitted,
 every file that changed while they ran, unless Python code writes it.
 
 The program lists its folders in the file journal (:class:`FolderListing`), and each worker looks at
-them again after each call (:class:`UnwatchedFiles`).
+them again after each call (:class:`PollingWatcher`).
 
 Files elsewhere, in hidden directories or behind a link to a directory are not checked.  So a
 deleted output there is written again only if it is an argument of the call.  Python files count
@@ -69,7 +69,7 @@ class FolderListing:
         self._journal.append("changed", [path for path in new_files if path not in inputs])
 
 
-class UnwatchedFiles:
+class PollingWatcher:
     """In a worker: finds what native code may have read or written under *directories*."""
 
     def __init__(self, job_directory: str, directories: Iterable[str]) -> None:

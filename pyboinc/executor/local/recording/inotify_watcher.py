@@ -20,12 +20,12 @@ _WRITES = InotifyEvent.CLOSE_WRITE | InotifyEvent.CREATE
 _EVENTS = InotifyEvent.OPEN | _WRITES | InotifyEvent.CLOSE_NOWRITE
 """The events to watch.
 
-inotify merges equal events that follow one another, so two opens of a file would count as one.  The
-close between them keeps them apart.
+inotify merges equal events that follow one another (inotify(7), "Notes"), so two opens of a file
+would count as one.  The close between them keeps them apart.
 """
 
 
-class UnobservedFiles:
+class InotifyWatcher:
     """Finds the opens under *directories* that no Python code has announced in *journal*."""
 
     def __init__(self, directories: Iterable[str], journal: FileJournal) -> None:
