@@ -1,7 +1,7 @@
-"""The jobs of one batch of the emulated BOINC project, and the events that change them.
+"""The jobs of one batch of PyBOINC's own server, and the events that change them.
 
 BOINC stores a job as a *workunit*, and each instance as a *result*.  Its rules for them are pure
-functions in :mod:`pyboinc.jobs.project`.  For each event, such as a host's report, the emulator
+functions in :mod:`pyboinc.jobs.project`.  For each event, such as a host's report, the server
 applies the rule, *stages* the changed rows (queues them for the next commit), and *settles* the
 job: it validates outputs, queues retries and, once the job is finished, schedules the delivery of
 its outcome to the user's program.
@@ -68,7 +68,7 @@ nights, they would find every new instance overdue.
 
 
 class BatchJobs:
-    """One batch of the emulated project; *output_rules* validate and compare its outputs."""
+    """The jobs of one batch; *output_rules* validate and compare its outputs."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Converts the emulator's database rows into the public :class:`Attempt` and :class:`Failure`.
+"""Converts a batch's database rows into the public :class:`Attempt` and :class:`Failure`.
 
 An instance is stored as a ``Result`` (BOINC's word for an instance) plus an ``InstanceExecution``
 (how it ran), and shown to users as an ``Attempt``.

@@ -1,9 +1,9 @@
-"""The emulated project's records of a job, as it holds them in memory.
+"""The server's records of a job, as it holds them in memory.
 
 BOINC stores a job as a *workunit* row, and each instance as a *result* row.
-:mod:`pyboinc.jobs.project` defines those two rows; the records here add what only the emulator
-needs.  A job is identified by its batch and its *sequence* number: job 17 of batch 1 is named
-``1_17``.
+:mod:`pyboinc.jobs.project` defines those two rows; the records here add what only PyBOINC's
+server needs.  A job is identified by its batch and its *sequence* number: job 17 of batch 1 is
+named ``1_17``.
 """
 
 from __future__ import annotations

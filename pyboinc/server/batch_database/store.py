@@ -1,4 +1,4 @@
-"""The emulated project's database of jobs (workunits) and their instances (results), in SQLite.
+"""A batch's database of jobs (workunits) and their instances (results), in SQLite.
 
 The server *stages* changes in memory, and :meth:`Store.commit` writes them in one transaction,
 which costs one fsync however many rows it has.  Queries see only committed rows.  Write-ahead
@@ -120,11 +120,11 @@ class Store:
     def _wrap_error(self, error: sqlite3.Error) -> BackendError | DirectoryDamaged:
         if isinstance(error, sqlite3.OperationalError):
             return BackendError(
-                f"the emulated project's database {self.path} cannot be used: {error}; fix that "
+                f"the batch's database {self.path} cannot be used: {error}; fix that "
                 "(is the disk full or read-only?) and run the same command"
             )
         return DirectoryDamaged(
-            f"the emulated project's database {self.path} is damaged: {error}; restore it from a "
+            f"the batch's database {self.path} is damaged: {error}; restore it from a "
             "backup, or remove the batch with pyboinc clean"
         )
 
