@@ -56,13 +56,13 @@ _stdlib: Any = multiprocessing.pool
 
 _Function = Callable[..., Any]
 _Callback = Callable[[Any], object] | None
-_Outcome = tuple[bool, Any]
-"""Whether a call succeeded, and its result or exception.  Unrelated to a job's outcome file."""
-_Deliver = Callable[[int, _Outcome], object]
+_Completion = tuple[bool, Any]
+"""Whether a call succeeded, and its result or exception."""
+_Deliver = Callable[[int, _Completion], object]
 
 
 class _FinishedCall(NamedTuple):
-    """A call whose outcome has yet to be passed to *deliver*, with its *position* in the map."""
+    """A call whose completion has yet to be passed to *deliver*, with its *position* in the map."""
 
     deliver: _Deliver
     position: int
@@ -348,7 +348,7 @@ class Pool(multiprocessing.pool.Pool):
 
 
 class _ResultHandler:
-    """A thread that passes outcomes to the pool's result objects, and then shuts *executor* down.
+    """A thread that passes completions to the pool's result objects, then shuts *executor* down.
 
     Callbacks can't run in the master's thread: they may be slow, submit calls or stop the pool.
     """
@@ -358,7 +358,7 @@ class _ResultHandler:
         self._min_chunks_ahead = _MIN_CHUNKS_AHEAD_PER_WORKER * workers
         self._finished: SimpleQueue[_FinishedCall | None] = SimpleQueue()
         self._changed = threading.Condition()
-        self._unfinished = 0  # the number of calls whose outcomes have not been delivered
+        self._unfinished = 0  # the number of calls whose completions have not been delivered
         self._unfinished_bytes = 0  # the size of their arguments
         self._feeders = 0  # the number of threads that are still submitting calls
         self.is_stopped = False
@@ -369,7 +369,7 @@ class _ResultHandler:
         self._thread.start()
 
     def watch(self, calls: list[PoolCall], deliver: _Deliver, start: int = 0) -> int:
-        """Call *deliver* with the index and the outcome of each call; return the calls' size."""
+        """Call *deliver* with the index and the completion of each call; return the calls' size."""
         sizes = [call.content_bytes() + call.array_bytes for call in calls]
         with self._changed:
             self._unfinished += len(calls)
@@ -427,7 +427,7 @@ class _ResultHandler:
             self._changed.wait_for(self.is_idle)
 
     def request_stop(self) -> None:
-        """Make the thread stop, and drop all outcomes from now on.
+        """Make the thread stop, and drop all completions from now on.
 
         The garbage collector calls this at any moment, perhaps in a thread that holds one of this
         object's locks.  So it must not take them, or it could deadlock.
@@ -489,10 +489,10 @@ def _rows_of(items: Iterable[Any], mapper: object) -> list[Any]:
     return list(items if mapper is _stdlib.starmapstar else zip(items))
 
 
-def _set_as_chunk(result: Any, index: int, outcome: _Outcome) -> None:
-    """Store one call's *outcome* in a ``MapResult``, which expects a list for each chunk."""
-    is_success, value = outcome
-    result._set(index, (True, [value]) if is_success else outcome)
+def _set_as_chunk(result: Any, index: int, completion: _Completion) -> None:
+    """Store one call's *completion* in a ``MapResult``, which expects a list for each chunk."""
+    is_success, value = completion
+    result._set(index, (True, [value]) if is_success else completion)
 
 
 def _log_exceptions(callback: _Callback) -> _Callback:

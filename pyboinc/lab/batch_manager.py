@@ -29,7 +29,7 @@ from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.jobs.jobdir.paths import RELATIVE_PATHS
 from pyboinc.lab import absent_batches
 from pyboinc.lab.disk_space import FULL, DiskSpace
-from pyboinc.lab.fair_share import LabProgram
+from pyboinc.lab.fair_share import BatchKey
 from pyboinc.lab.hosted_batch import HostedBatch, Hosting
 from pyboinc.lab.lab_batch import LabBatch
 from pyboinc.lab.members.access_keys import check_person_name
@@ -147,9 +147,9 @@ class BatchManager:
             return []
         return await project.run(project.computers.available_to, person)
 
-    def hosted(self) -> dict[LabProgram, HostedBatch]:
+    def hosted(self) -> dict[BatchKey, HostedBatch]:
         """Return the batches that are working in the lab's own project."""
-        return {batch.program: hosted for batch in self.all() if (hosted := batch.hosted)}
+        return {batch.key: hosted for batch in self.all() if (hosted := batch.hosted)}
 
     def find(self, name: str) -> LabBatch | None:
         return next((batch for batch in self.all() if batch.name == name), None)

@@ -1,9 +1,8 @@
-"""Divides processor time equally among the people who have work, and among each one's programs.
+"""Divides processor time equally among the people who have work, and among each one's batches.
 
-The lab's scheduler asks this module which *program* (a user's batch) gets the next job.  Each
-person and each program has an *account* here, a counter that is charged for the core seconds that
-their jobs have run.  The next job goes to whoever has used least, counting what their unfinished
-jobs are still expected to use.
+The lab's scheduler asks this module which batch gets the next job.  Each person and each batch has
+an *account*, a counter that is charged for the core seconds that their jobs have run.  The next job
+goes to whoever has used least, counting what their unfinished jobs are still expected to use.
 
 Nobody should build up credit while they have no work, or be penalized for using time that no one
 else wanted.  So there is a *floor*, which rises to the lowest account among those who are waiting
@@ -22,15 +21,15 @@ from typing import NamedTuple
 from pyboinc.server.scheduler.dispatcher import Usage
 
 
-class LabProgram(NamedTuple):
-    """A program's unique name, and its owner."""
+class BatchKey(NamedTuple):
+    """A batch's unique name, and its owner."""
 
     name: str
     person: str
 
 
 class _Accounts:
-    """The core seconds used by each of several competitors (people or programs), by name."""
+    """The core seconds used by each of several competitors (people or batches), by name."""
 
     def __init__(self) -> None:
         self._used: dict[str, float] = {}
@@ -55,40 +54,38 @@ class _Accounts:
 
 
 class FairShare:
-    """Chooses the program that gets the next job."""
+    """Chooses the batch that gets the next job."""
 
     def __init__(self) -> None:
         self._people = _Accounts()
-        self._programs: defaultdict[str, _Accounts] = defaultdict(_Accounts)  # by person
+        self._batches: defaultdict[str, _Accounts] = defaultdict(_Accounts)  # by person
 
-    def update(self, usage: Mapping[LabProgram, Usage], waiting: Collection[LabProgram]) -> None:
-        """Charge the *usage* since the last update; *waiting* are the programs with unsent jobs."""
-        for accounts in (self._people, *self._programs.values()):
+    def update(self, usage: Mapping[BatchKey, Usage], waiting: Collection[BatchKey]) -> None:
+        """Charge the *usage* since the last update; *waiting* are the batches with unsent jobs."""
+        for accounts in (self._people, *self._batches.values()):
             accounts.expected.clear()
         for (name, person), (used, expected) in usage.items():
-            for accounts, key in ((self._people, person), (self._programs[person], name)):
+            for accounts, key in ((self._people, person), (self._batches[person], name)):
                 accounts.charge(key, used)
                 accounts.expected[key] += expected
         self._raise_floors(waiting)
 
-    def rank(self, program: LabProgram) -> tuple[float, str, float]:
-        """Return a sort key; the program with the lowest key should get the next job."""
-        name, person = program
-        return self._people.score(person), person, self._programs[person].score(name)
+    def rank(self, batch: BatchKey) -> tuple[float, str, float]:
+        """Return a sort key; the batch with the lowest key should get the next job."""
+        name, person = batch
+        return self._people.score(person), person, self._batches[person].score(name)
 
-    def record_job(
-        self, program: LabProgram, seconds: float, rivals: Collection[LabProgram]
-    ) -> None:
-        """Record that a job of *program* was sent, which is expected to take *seconds*.
+    def record_job(self, batch: BatchKey, seconds: float, rivals: Collection[BatchKey]) -> None:
+        """Record that a job of *batch* was sent, which is expected to take *seconds*.
 
-        *rivals* are the programs that could have used that core, including *program*.  Any other
-        program had no job for the core, so it gains no credit from waiting.
+        *rivals* are the batches that could have used that core, including *batch*.  Any other
+        batch had no job for the core, so it gains no credit from waiting.
         """
-        self._people.expected[program.person] += seconds
-        self._programs[program.person].expected[program.name] += seconds
+        self._people.expected[batch.person] += seconds
+        self._batches[batch.person].expected[batch.name] += seconds
         self._raise_floors(rivals)
 
-    def _raise_floors(self, waiting: Collection[LabProgram]) -> None:
-        self._people.raise_floor({program.person for program in waiting})
-        for person, accounts in self._programs.items():
-            accounts.raise_floor([program.name for program in waiting if program.person == person])
+    def _raise_floors(self, waiting: Collection[BatchKey]) -> None:
+        self._people.raise_floor({batch.person for batch in waiting})
+        for person, accounts in self._batches.items():
+            accounts.raise_floor([batch.name for batch in waiting if batch.person == person])

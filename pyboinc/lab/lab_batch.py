@@ -26,7 +26,7 @@ from pyboinc.jobs.backend_api.pace import RateEstimator, time_left
 from pyboinc.jobs.jobdir import ERROR, JobDirectory, RunRecord, read_outcome
 from pyboinc.jobs.jobdir.large_file_store import LargeFileStore
 from pyboinc.jobs.project.policy import STICKY_SECONDS
-from pyboinc.lab.fair_share import LabProgram
+from pyboinc.lab.fair_share import BatchKey
 from pyboinc.lab.fetched_outputs import FetchedOutputs
 from pyboinc.lab.hosted_batch import HostedBatch
 from pyboinc.lab.lab_project import LabProject
@@ -98,7 +98,7 @@ class LabBatch:
         self.person = path.parent.name
         self.id = f"{self.person}/{self.token[:8]}"
         """The short name by which the administrator refers to the batch."""
-        self.program = LabProgram(f"{self.person}/{self.token}", self.person)
+        self.key = BatchKey(f"{self.person}/{self.token}", self.person)
         """Represents the batch when the lab divides its computers among people."""
         self.directory = JobDirectory(path)
         self.fetched = FetchedOutputs(self.directory)

@@ -1,7 +1,7 @@
 """Answers the BOINC clients' scheduler requests for all batches of a lab.
 
 A client sees the lab as one project, so a single request may report the *tasks* (instances) of
-several batches, and fetch jobs of several others.  A batch is also called a *program* here.
+several batches, and fetch jobs of several others.
 
 All batches number their jobs in the same way, so a task's name begins with the name of its batch,
 as in ``pyboinc_1a2b3c4d_1_17_0``.  The request is split by that prefix, and each batch handles its
@@ -31,7 +31,7 @@ from pyboinc.jobs.jobdir.large_file_store import STORED_NAME_PATTERN
 from pyboinc.jobs.project import AbortRequest
 from pyboinc.jobs.project.policy import MIN_LAB_RESOURCE_SHARE, REQUEST_SECONDS, request_interval
 from pyboinc.lab.batch_manager import BatchManager
-from pyboinc.lab.fair_share import FairShare, LabProgram
+from pyboinc.lab.fair_share import BatchKey, FairShare
 from pyboinc.lab.hosted_batch import HostedBatch
 from pyboinc.lab.hosts.computers import RESTING_REQUEST_SECONDS, NoWork
 from pyboinc.lab.lab_project import LabProject
@@ -96,14 +96,14 @@ class LabScheduler:
         for batch in batches.values():
             batch.project.survey_seconds = self._glance_seconds / _SURVEYS_PER_GLANCE
         for processor, shares in self._shares.items():
-            usage = {program: batch.take_usage(processor) for program, batch in batches.items()}
-            waiting = [program for program in batches if batches[program].has_unsent(processor)]
+            usage = {key: batch.take_usage(processor) for key, batch in batches.items()}
+            waiting = [key for key, batch in batches.items() if batch.has_unsent(processor)]
             shares.update(usage, waiting)
             held: Counter[str] = Counter()
-            for program, batch in batches.items():
-                held[program.person] += batch.project.held_results.count_for(processor)
-            for program, batch in batches.items():
-                ahead = held.total() - held[program.person]
+            for key, batch in batches.items():
+                held[key.person] += batch.project.held_results.count_for(processor)
+            for key, batch in batches.items():
+                ahead = held.total() - held[key.person]
                 batch.dispatcher.explainer.jobs_ahead[processor] = ahead
         self._project.computers.save()
 
@@ -151,11 +151,9 @@ class LabScheduler:
         is_valid = self._project.account_keys.is_valid(request.authenticator)
         return is_valid and host is not None and host.resembles(request)
 
-    def _batches_of(self, member: str | None) -> dict[LabProgram, HostedBatch]:
+    def _batches_of(self, member: str | None) -> dict[BatchKey, HostedBatch]:
         batches = self._batches.hosted()
-        return {
-            program: batches[program] for program in batches if member in (None, program.person)
-        }
+        return {key: batch for key, batch in batches.items() if member in (None, key.person)}
 
     def _answer_host(
         self, host: Host, request: SchedulerRequest, reply: SchedulerReply, access: _Access
@@ -179,10 +177,10 @@ class LabScheduler:
         by_prefix = _split_by_batch(request)
         is_trusted = no_work not in (NoWork.REMOVED, NoWork.OLD_PASSWORD)
         parts = _Exchanges(host, request, batches, is_trusted)
-        for program, batch in batches.items():
+        for key, batch in batches.items():
             batch_request = by_prefix.pop(batch.project.identity.task_prefix, None)
             if batch_request or self._should_see(batch, host):
-                parts.begin(program, batch_request)
+                parts.begin(key, batch_request)
         reason = self._fill_computer(host, request, parts)
         presence.no_work = no_work or reason
         if parts or any(batch.is_unfinished for batch in batches.values()):
@@ -257,39 +255,39 @@ class LabScheduler:
         holds many short jobs or few long ones.
         """
         shares = self._shares[processor]
-        claims = {program: _Claim(part, processor, capacity) for program, part in parts.items()}
+        claims = {key: _Claim(part, processor, capacity) for key, part in parts.items()}
         load = sum(claim.load for claim in claims.values())
         room = MAX_RESULTS_PER_REPLY - sum(len(part.assignments) for part in parts.values())
         batches = parts.batches.items() if load < 1 - _LOAD_TOLERANCE else ()
-        waiting = {program for program, batch in batches if batch.has_unsent(processor)}
+        waiting = {key for key, batch in batches if batch.has_unsent(processor)}
         while waiting and room > 0 and load < 1 - _LOAD_TOLERANCE:
-            program = min(waiting, key=shares.rank)
-            if program not in claims:
-                claims[program] = _Claim(parts.begin(program), processor, capacity)
+            key = min(waiting, key=shares.rank)
+            if key not in claims:
+                claims[key] = _Claim(parts.begin(key), processor, capacity)
                 parts.reserve_cores_for_gpus()
-            claim = claims[program]
+            claim = claims[key]
             claim.note_other_tasks(claims.values())
             if claim.send_job():
-                count = processor.count_for(parts[program].assignments[-1].limits.cores)
-                shares.record_job(program, count * claim.dispatcher.expected_seconds(), waiting)
+                count = processor.count_for(parts[key].assignments[-1].limits.cores)
+                shares.record_job(key, count * claim.dispatcher.expected_seconds(), waiting)
                 load = load + count * claim.load_per_processor
                 room = room - 1
             elif claim.is_draining:  # other batches must not take the cores that it waits for
                 load = 1.0
             else:
-                waiting.remove(program)
+                waiting.remove(key)
         is_full = load >= 1 - _LOAD_TOLERANCE
         if room > 0 and not is_full:  # only processors for which there is no unsent job get backups
             held = sum(claim.task_count for claim in claims.values())
-            for program in sorted(claims, key=shares.rank):
-                claims[program].note_other_tasks(claims.values())
-                count = claims[program].send_backups(room, held)
+            for key in sorted(claims, key=shares.rank):
+                claims[key].note_other_tasks(claims.values())
+                count = claims[key].send_backups(room, held)
                 held = held + count
                 room = room - count
         return is_full
 
     def _unneeded_files(
-        self, request: SchedulerRequest, batches: dict[LabProgram, HostedBatch]
+        self, request: SchedulerRequest, batches: dict[BatchKey, HostedBatch]
     ) -> list[str]:
         """Return the files that the client has kept, but that no open batch needs."""
         names = set(request.sticky_files)
@@ -438,14 +436,14 @@ class _BatchExchange:
         )
 
 
-class _Exchanges(dict[LabProgram, _BatchExchange]):
+class _Exchanges(dict[BatchKey, _BatchExchange]):
     """The exchanges of those *batches* that have been shown the *request* of *host* so far."""
 
     def __init__(
         self,
         host: Host,
         request: SchedulerRequest,
-        batches: dict[LabProgram, HostedBatch],
+        batches: dict[BatchKey, HostedBatch],
         is_trusted: bool,
     ) -> None:
         self.batches = batches
@@ -453,10 +451,10 @@ class _Exchanges(dict[LabProgram, _BatchExchange]):
         self._without_tasks = _without_tasks(request)
         self._is_trusted = is_trusted
 
-    def begin(self, program: LabProgram, request: SchedulerRequest | None = None) -> _BatchExchange:
-        exchange = _BatchExchange(self.batches[program], self._host, request or self._without_tasks)
+    def begin(self, key: BatchKey, request: SchedulerRequest | None = None) -> _BatchExchange:
+        exchange = _BatchExchange(self.batches[key], self._host, request or self._without_tasks)
         exchange.synchronize(self._is_trusted)
-        self[program] = exchange
+        self[key] = exchange
         return exchange
 
     def reserve_cores_for_gpus(self) -> None:

@@ -1,11 +1,9 @@
-"""Lets the web server's thread run functions in the main thread, which owns the project's state.
+"""Lets the web server's thread run functions in the *project's thread*.
 
-That main thread is also called the *project's thread*.  The web server queues a function and waits.
-The project's main loop runs all queued functions, makes their changes durable with one commit, and
-only then returns their results.  So a kill can't undo anything a client was told, and a thousand
-clients can share a single commit.
-
-In this module, a *call* is such a queued function, and a *result* is its return value.
+That is the main thread, which owns the project's state.  The web server queues an *action* and
+waits.  The project's main loop runs all queued actions, makes their changes durable with one
+commit, and only then returns their results.  So a kill can't undo anything a client was told, and a
+thousand clients can share a single commit.
 """
 
 from __future__ import annotations
@@ -26,16 +24,16 @@ from pyboinc.worker import processes
 _T = TypeVar("_T")
 
 _POLL_SECONDS = 0.05
-_MAX_CALLS_PER_TURN = 500  # how many queued functions run before the main loop does other work
+_MAX_ACTIONS_PER_TURN = 500  # how many run before the main loop does other work
 
 
-class ProjectCalls(Protocol):
+class ActionRunner(Protocol):
     async def run(self, action: Callable[[], _T]) -> _T:
         """Run *action* in the project's thread; return its result when its changes are durable."""
 
 
-class ProjectThreadCalls(ProjectCalls):
-    """A queue of calls from the web server's event loop to the project's thread."""
+class ActionQueue(ActionRunner):
+    """A queue of actions from the web server's event loop to the project's thread."""
 
     def __init__(self) -> None:
         self._reader, self._writer = processes.wakeup_pipe()
@@ -57,7 +55,7 @@ class ProjectThreadCalls(ProjectCalls):
     # These methods run in the project's thread.
 
     def fileno(self) -> int:
-        """Return a descriptor that is readable while calls are queued."""
+        """Return a descriptor that is readable while actions are queued."""
         return self._reader
 
     @property
@@ -65,10 +63,10 @@ class ProjectThreadCalls(ProjectCalls):
         return bool(self._completions)
 
     def run_queued(self) -> None:
-        """Run the queued calls, and hold their results until :meth:`release_results`."""
+        """Run the queued actions, and hold their results until :meth:`release_results`."""
         with suppress(BlockingIOError):
             os.read(self._reader, 1 << 16)
-        for _ in range(min(len(self._waiting), _MAX_CALLS_PER_TURN)):
+        for _ in range(min(len(self._waiting), _MAX_ACTIONS_PER_TURN)):
             action, future = self._waiting.popleft()
             if not future.set_running_or_notify_cancel():
                 continue  # cancelled, because the client disconnected
@@ -89,7 +87,7 @@ class ProjectThreadCalls(ProjectCalls):
             complete()
 
     def serve_until(self, is_done: Callable[[], bool], commit: Callable[[], object]) -> None:
-        """Keep answering calls after the project's main loop has ended, until *is_done*."""
+        """Keep answering actions after the project's main loop has ended, until *is_done*."""
         while not is_done():
             wait_readable([self], _POLL_SECONDS)
             self.run_queued()

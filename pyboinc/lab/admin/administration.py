@@ -95,9 +95,9 @@ class Administration:
     def find_batch(self, name: str) -> LabBatch:
         """Return the batch whose ``PERSON/TOKEN`` begins with *name*; the slash is required."""
         batches = self._batches.all() if "/" in name else []
-        matches = [batch for batch in batches if batch.program.name.startswith(name)]
+        matches = [batch for batch in batches if batch.key.name.startswith(name)]
         if len(matches) > 1:
-            names = shorten_list([batch.program.name for batch in matches], 5)
+            names = shorten_list([batch.key.name for batch in matches], 5)
             raise ConfigurationError(f"{name!r} could be {names}; give one of those")
         if not matches:
             raise ConfigurationError(

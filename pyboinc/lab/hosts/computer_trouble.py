@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from pyboinc.jobs.backend_api.attempts import Phase
-from pyboinc.lab.fair_share import LabProgram
+from pyboinc.lab.fair_share import BatchKey
 from pyboinc.lab.hosted_batch import HostedBatch
 from pyboinc.server.scheduler.host_faults import MAX_RECENT_OUTCOMES
 from pyboinc.utils.messages.formatting import pluralize
@@ -28,11 +28,11 @@ class RecentErrors(NamedTuple):
 
 
 def recent_errors(
-    host: str, batches: Mapping[LabProgram, HostedBatch], now: float
+    host: str, batches: Mapping[BatchKey, HostedBatch], now: float
 ) -> RecentErrors | None:
     outcomes = sorted(
-        (time, error, program.person, batch.dispatcher.faults.fails_everywhere)
-        for program, batch in batches.items()
+        (time, error, key.person, batch.dispatcher.faults.fails_everywhere)
+        for key, batch in batches.items()
         for time, error in batch.dispatcher.faults.recent_outcomes.get(host, ())
         if time > now - _RECENT_SECONDS
     )[-MAX_RECENT_OUTCOMES:]

@@ -22,7 +22,7 @@ from pyboinc.errors import PyboincError
 from pyboinc.jobs.backend_api import WaitReason
 from pyboinc.jobs.jobdir import ERROR, OUTPUT
 from pyboinc.lab.batch_manager import BatchManager
-from pyboinc.lab.fair_share import LabProgram
+from pyboinc.lab.fair_share import BatchKey
 from pyboinc.lab.hosted_batch import HostedBatch, RunningTask
 from pyboinc.lab.hosts.account_manager import Schedule
 from pyboinc.lab.hosts.computer_trouble import RecentErrors, describe_transfers, recent_errors
@@ -240,8 +240,8 @@ class StatusReader:
         invited = AccessKeys(self._path).invited()
         history = self._project.history
         seconds = Counter(history.totals)
-        for program, hosted in self._batches.hosted().items():
-            seconds.update({program.person: sum(hosted.dispatcher.run_times().values())})
+        for key, hosted in self._batches.hosted().items():
+            seconds.update({key.person: sum(hosted.dispatcher.run_times().values())})
         unfinished = Counter(program.person for program in programs if not program.is_finished)
         return [
             PersonStatus(
@@ -261,7 +261,7 @@ class StatusReader:
         host: Host,
         tasks: Counter[str],
         gpus: int,
-        hosted: Mapping[LabProgram, HostedBatch],
+        hosted: Mapping[BatchKey, HostedBatch],
         now: float,
     ) -> ComputerStatus:
         presence = self._project.computers.presence(host)
@@ -349,10 +349,10 @@ def busy_processors(project: LabProject, batches: BatchManager) -> BusyProcessor
     together may name more tasks than a computer has cores, and only the oldest ones count.
     """
     by_computer = defaultdict(list)
-    for program, hosted in batches.hosted().items():
+    for key, hosted in batches.hosted().items():
         for instance in hosted.running:
             needs = hosted.cores_and_gpus_of(instance)
-            by_computer[instance.host].append((instance.sent_time, program.person, needs))
+            by_computer[instance.host].append((instance.sent_time, key.person, needs))
     busy = BusyProcessors(defaultdict(Counter), defaultdict(Counter))
     for host in project.computers.all():
         tasks = sorted(by_computer[host.name])

@@ -69,7 +69,7 @@ class VersionBuilder:
         def download(platform: str) -> str | None:
             try:
                 runtimes = Runtimes(self._mirror, self._python)
-                runtimes.fetch(runtimes.find_archive(platform))
+                runtimes.fetch(runtimes.find_tarball(platform))
             except ConfigurationError as error:
                 return str(error)
             return None

@@ -28,7 +28,7 @@ from pyboinc.server.addresses import (
 )
 from pyboinc.server.batch_database.running_progress import SentInstance
 from pyboinc.server.emulated.server import EmulatorServer, run_server
-from pyboinc.server.project_thread import ProjectThreadCalls
+from pyboinc.server.project_thread import ActionQueue
 from pyboinc.server.scheduler.batch_dispatcher import BatchDispatcher
 from pyboinc.server.scheduler.dispatcher import DispatchOptions
 from pyboinc.server.scheduler.served_project import ServedProject
@@ -52,8 +52,8 @@ class ClientFacingServer(EmulatorServer):
 
     def __init__(self, options: ServedOptions, master: Channel) -> None:
         super().__init__(options, master)
-        self._calls = ProjectThreadCalls()
-        self._readers[self._calls.fileno()] = self._calls.run_queued
+        self._actions = ActionQueue()
+        self._readers[self._actions.fileno()] = self._actions.run_queued
         self._warned_quorums: set[int] = set()
 
     # Starting and stopping the web server.
@@ -84,7 +84,7 @@ class ClientFacingServer(EmulatorServer):
         )
         self._review()
         self._commit()
-        self._web = WebServer(project, self._dispatcher, self._calls, certificate)
+        self._web = WebServer(project, self._dispatcher, self._actions, certificate)
         self._web.start(listener)
         log.info("serving BOINC clients at %s", project.identity.url)
         if self._master.is_connected:
@@ -153,7 +153,7 @@ class ClientFacingServer(EmulatorServer):
     def _stop_services(self) -> None:
         """Let the web server finish its open requests, and save a snapshot of its page."""
         self._web.request_stop()
-        self._calls.serve_until(self._web.has_ended, self._commit)
+        self._actions.serve_until(self._web.has_ended, self._commit)
         try:
             disk.publish(self._paths.server.saved_page, self._web.pages.render_snapshot().encode())
         except Exception as error:  # noqa: BLE001  # the page renders untrusted values
@@ -163,11 +163,11 @@ class ClientFacingServer(EmulatorServer):
 
     def _is_commit_awaited(self) -> bool:
         """Commit soon also if replies to clients are being held back until the next commit."""
-        return super()._is_commit_awaited() or self._calls.has_held_results
+        return super()._is_commit_awaited() or self._actions.has_held_results
 
     def _commit(self) -> bool:
         had_changes = super()._commit()
-        self._calls.release_results()
+        self._actions.release_results()
         return had_changes
 
     def _resume_at_client(self, result: Result) -> None:

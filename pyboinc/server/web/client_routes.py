@@ -20,7 +20,7 @@ from typing import Any
 
 from aiohttp import web
 
-from pyboinc.server.project_thread import ProjectCalls
+from pyboinc.server.project_thread import ActionRunner
 from pyboinc.server.scheduler.accounts_and_hosts import HostRegistry
 from pyboinc.server.scheduler.batch_dispatcher import BatchDispatcher
 from pyboinc.server.scheduler.files.keys import same_secret
@@ -75,7 +75,7 @@ class ClientRoutes:
         self,
         project: ServedProject,
         dispatcher: BatchDispatcher,
-        calls: ProjectCalls,
+        actions: ActionRunner,
         transfers: Transfers,
         wrong_passwords: WrongPasswords,
         sends_work: bool = True,
@@ -83,13 +83,13 @@ class ClientRoutes:
     ) -> None:
         self._project = project
         # Runs a function in the thread that owns the project's state.  The handlers run in another.
-        self._run_in_project = calls.run
+        self._run_in_project = actions.run
         self._transfers = transfers
         self._wrong_passwords = wrong_passwords
         incoming = IncomingUploads(project.paths.incoming)
         self.scheduler = Scheduler(project, incoming, dispatcher, sends_work)
         self._uploads = UploadHandler(
-            project, calls, incoming, self.scheduler.record_sealed, seconds_for_room
+            project, actions, incoming, self.scheduler.record_sealed, seconds_for_room
         )
 
     def routes(self, path: str) -> list[Route[Any]]:

@@ -1,4 +1,4 @@
-"""The HTTP server through which BOINC clients and browsers reach the emulated project.
+"""The HTTP server through which BOINC clients and browsers reach a served project.
 
 It runs ``aiohttp`` in a separate thread with its own event loop.  A request passes through
 
@@ -24,7 +24,7 @@ from typing import Any
 
 from aiohttp import web
 
-from pyboinc.server.project_thread import ProjectThreadCalls
+from pyboinc.server.project_thread import ActionQueue
 from pyboinc.server.scheduler.batch_dispatcher import BatchDispatcher
 from pyboinc.server.scheduler.served_project import ServedProject
 from pyboinc.server.web.access_control import guard, is_from_owner
@@ -45,14 +45,14 @@ class WebServer:
         self,
         project: ServedProject,
         dispatcher: BatchDispatcher,
-        calls: ProjectThreadCalls,
+        actions: ActionQueue,
         certificate: Certificate | None = None,
     ) -> None:
         self._project = project
         self._connections = Connections(certificate)
         transfers = Transfers(self._connections)
         wrong_passwords = WrongPasswords(self._connections)
-        client_routes = ClientRoutes(project, dispatcher, calls, transfers, wrong_passwords)
+        client_routes = ClientRoutes(project, dispatcher, actions, transfers, wrong_passwords)
         self.pages = Pages(project, transfers, wrong_passwords)
         self.app = web.Application()
         self.routes: list[Route[Any]] = [

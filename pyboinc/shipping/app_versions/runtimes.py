@@ -1,9 +1,8 @@
 """Downloads, verifies and reads the Python runtimes that are bundled for volunteers.
 
 The runtimes come from python-build-standalone, which publishes relocatable CPython builds for each
-platform.  In this module, an *archive* is the .tar.gz file of such a build.  ``pythons.sha256``, in
-the format of that project's SHA256SUMS, pins one archive and its digest for each platform and
-Python version.  An archive with any other digest is never unpacked.
+platform.  ``pythons.sha256``, in the format of that project's SHA256SUMS, pins one tarball and its
+digest for each platform and Python version.  A tarball with any other digest is never unpacked.
 """
 
 from __future__ import annotations
@@ -84,16 +83,16 @@ _TIMEOUT_SECONDS = 60
 
 
 class DownloadFailed(ConfigurationError):
-    """The archive of a Python runtime could not be downloaded."""
+    """The tarball of a Python runtime could not be downloaded."""
 
 
 class MissingRuntime(ConfigurationError):
-    """The list of archives, or a local mirror, has no Python for a platform."""
+    """The list of tarballs, or a local mirror, has no Python for a platform."""
 
 
 @dataclass(frozen=True, slots=True)
-class RuntimeArchive:
-    """A published archive with the Python runtime for one platform."""
+class RuntimeTarball:
+    """A published tarball with the Python runtime for one platform."""
 
     name: str
     digest: str
@@ -106,9 +105,9 @@ class RuntimeArchive:
 class Runtimes:
     """Fetches the runtimes for the Python version *python*, from GitHub or from a *mirror*.
 
-    A mirror is a URL that replaces :data:`RELEASES`, or a local directory that holds the archives.
+    A mirror is a URL that replaces :data:`RELEASES`, or a local directory that holds the tarballs.
     Such a directory may contain its own SHA256SUMS, for runtimes from other builders.  Downloaded
-    archives are kept in the user's cache directory.
+    tarballs are kept in the user's cache directory.
     """
 
     def __init__(self, mirror: str = "", python: str = PYTHON_VERSION) -> None:
@@ -120,39 +119,39 @@ class Runtimes:
         if self._local_mirror is not None and (self._local_mirror / "SHA256SUMS").is_file():
             self._checksum_file = self._local_mirror / "SHA256SUMS"
         lines = self._checksum_file.read_text("utf-8", "replace").splitlines()
-        self._archives: dict[tuple[str, str], RuntimeArchive] = {}
+        self._tarballs: dict[tuple[str, str], RuntimeTarball] = {}
         for line in filter(None, map(_CHECKSUM_LINE_PATTERN.fullmatch, lines)):
-            archive = RuntimeArchive(line["name"], line["digest"], line["version"], line["release"])
-            self._archives[line["python"], line["target"]] = archive
+            tarball = RuntimeTarball(line["name"], line["digest"], line["version"], line["release"])
+            self._tarballs[line["python"], line["target"]] = tarball
 
-    def find_archive(self, platform: str) -> RuntimeArchive:
-        """Return the archive for the BOINC *platform*; raise if none is pinned."""
-        archive = self._archives.get((self._python, TARGETS[platform]))
-        if archive is None:
-            others = [python for python, target in self._archives if target == TARGETS[platform]]
+    def find_tarball(self, platform: str) -> RuntimeTarball:
+        """Return the tarball for the BOINC *platform*; raise if none is pinned."""
+        tarball = self._tarballs.get((self._python, TARGETS[platform]))
+        if tarball is None:
+            others = [python for python, target in self._tarballs if target == TARGETS[platform]]
             message = f"{self._checksum_file} names no Python {self._python} for {platform}"
             if others:
                 message += f"; it has {', '.join(others)}: run pyboinc with one of them"
             raise MissingRuntime(message)
-        return archive
+        return tarball
 
     def is_available(self, platform: str) -> bool:
-        """Whether an archive is pinned for *platform*, and is in the mirror if that is local."""
-        archive = self._archives.get((self._python, TARGETS[platform]))
-        if archive is None:
+        """Whether a tarball is pinned for *platform*, and is in the mirror if that is local."""
+        tarball = self._tarballs.get((self._python, TARGETS[platform]))
+        if tarball is None:
             return False
-        return self._local_mirror is None or self._local_path(archive).is_file()
+        return self._local_mirror is None or self._local_path(tarball).is_file()
 
-    def fetch(self, archive: RuntimeArchive) -> None:
-        """Download *archive* unless it is available locally; may raise :class:`DownloadFailed`."""
+    def fetch(self, tarball: RuntimeTarball) -> None:
+        """Download *tarball* unless it is available locally; may raise :class:`DownloadFailed`."""
         if self._local_mirror is not None:
-            self._read(archive)  # if it is missing, fail now rather than in the middle of a build
+            self._read(tarball)  # if it is missing, fail now rather than in the middle of a build
             return
-        cached = self._local_path(archive)
-        if cached.is_file() and sha256(cached.read_bytes()).hexdigest() == archive.digest:
+        cached = self._local_path(tarball)
+        if cached.is_file() and sha256(cached.read_bytes()).hexdigest() == tarball.digest:
             return
-        say(f"fetching {archive.name}")
-        url = f"{self._base_url}/{archive.release}/{quote(archive.name)}"
+        say(f"fetching {tarball.name}")
+        url = f"{self._base_url}/{tarball.release}/{quote(tarball.name)}"
         try:
             with urlopen(url, timeout=_TIMEOUT_SECONDS) as response:
                 data = response.read()
@@ -162,18 +161,18 @@ class Runtimes:
             reason = error if isinstance(error, HTTPError) else getattr(error, "reason", error)
             cause = getattr(reason, "strerror", None) or reason
             raise DownloadFailed(f"{url} cannot be fetched ({cause})") from None
-        _check_digest(archive, data, url)
+        _check_digest(tarball, data, url)
         disk.make_directory(cached.parent)
         disk.publish(cached, data)
 
-    def read_files(self, archive: RuntimeArchive) -> dict[str, bytes]:
-        """Return the contents of a fetched *archive*, keyed by path without the top directory.
+    def read_files(self, tarball: RuntimeTarball) -> dict[str, bytes]:
+        """Return the contents of a fetched *tarball*, keyed by path without the top directory.
 
         A link to a file counts as a copy, because binaries often name a library by a link to it.
         """
         files = {}
         links = {}
-        with tarfile.open(fileobj=io.BytesIO(self._read(archive)), mode="r:gz") as unpacked:
+        with tarfile.open(fileobj=io.BytesIO(self._read(tarball)), mode="r:gz") as unpacked:
             for member in unpacked:
                 path = member.name.partition("/")[2]
                 if member.isreg() and (content := unpacked.extractfile(member)):
@@ -189,24 +188,24 @@ class Runtimes:
                 files[path] = files[links.pop(path)]
         return files
 
-    def _read(self, archive: RuntimeArchive) -> bytes:
-        path = self._local_path(archive)
+    def _read(self, tarball: RuntimeTarball) -> bytes:
+        path = self._local_path(tarball)
         try:
             data = path.read_bytes()
         except OSError as error:
             raise MissingRuntime(
                 f"{path} cannot be read: {error.strerror}; python-build-standalone's release "
-                f"{archive.release} has this file"
+                f"{tarball.release} has this file"
             ) from None
-        _check_digest(archive, data, path)
+        _check_digest(tarball, data, path)
         return data
 
-    def _local_path(self, archive: RuntimeArchive) -> Path:
-        """Return the path of *archive* in the cache or in the mirror; it need not exist."""
+    def _local_path(self, tarball: RuntimeTarball) -> Path:
+        """Return the path of *tarball* in the cache or in the mirror; it need not exist."""
         if self._local_mirror is None:
-            return self._cache / archive.name
-        in_release = self._local_mirror / archive.release / archive.name
-        return in_release if in_release.is_file() else self._local_mirror / archive.name
+            return self._cache / tarball.name
+        in_release = self._local_mirror / tarball.release / tarball.name
+        return in_release if in_release.is_file() else self._local_mirror / tarball.name
 
 
 def _local_mirror(mirror: str) -> Path | None:
@@ -215,7 +214,7 @@ def _local_mirror(mirror: str) -> Path | None:
     if not mirror or parts.scheme in ("http", "https"):
         return None
     path = Path(url2pathname(parts.path) if parts.scheme == "file" else mirror).expanduser()
-    if path.is_file():  # the user named a downloaded archive instead of its directory
+    if path.is_file():  # the user named a downloaded tarball instead of its directory
         path = path.parent
     if not path.is_dir():
         raise ConfigurationError(
@@ -224,8 +223,8 @@ def _local_mirror(mirror: str) -> Path | None:
     return path
 
 
-def _check_digest(archive: RuntimeArchive, data: bytes, source: object) -> None:
-    if sha256(data).hexdigest() != archive.digest:
+def _check_digest(tarball: RuntimeTarball, data: bytes, source: object) -> None:
+    if sha256(data).hexdigest() != tarball.digest:
         raise ConfigurationError(
             f"{source} is not the file that was published (its {len(data):,} bytes have another "
             "sha256), and nothing of it was used: fetch it again, or use another mirror"

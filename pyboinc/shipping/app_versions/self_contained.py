@@ -41,9 +41,9 @@ class Builder:
 
     def fetch(self, platforms: Iterable[str]) -> list[str]:
         """Download Python and the packages for *platforms*; return warnings about the packages."""
-        pythons = {platform: self._runtimes.find_archive(platform) for platform in platforms}
-        for archive in pythons.values():
-            self._runtimes.fetch(archive)
+        pythons = {platform: self._runtimes.find_tarball(platform) for platform in platforms}
+        for tarball in pythons.values():
+            self._runtimes.fetch(tarball)
         return self._wheels.fetch(pythons)
 
     def build(self, version: AppVersion) -> tuple[dict[str, bytes], str]:
@@ -51,8 +51,8 @@ class Builder:
 
         Call :meth:`fetch` for its platform first.
         """
-        archive = self._runtimes.find_archive(version.platform)
-        python = self._runtimes.read_files(archive)
+        tarball = self._runtimes.find_tarball(version.platform)
+        python = self._runtimes.read_files(tarball)
         modules = add_pycache(self._wheels.files(version.platform, version.python))
         too_long = [path for path in modules if _is_too_long(path, version.platform)]
         for path in too_long:
@@ -65,7 +65,7 @@ class Builder:
             files = {name: program, "version.xml": xml}
         else:
             files = unix.build(version, python, modules, requirements)
-        contents = [f"Python {archive.version}"]
+        contents = [f"Python {tarball.version}"]
         contents += map(" ".join, self._wheels.versions(version.platform).items())
         oldest_system = self._wheels.oldest_system(version.platform)
         needs = f"; needs {oldest_system} or newer" if oldest_system else ""

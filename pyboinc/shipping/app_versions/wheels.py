@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import IO, NamedTuple
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.shipping.app_versions.runtimes import PYTHON_VERSION, RuntimeArchive
+from pyboinc.shipping.app_versions.runtimes import PYTHON_VERSION, RuntimeTarball
 from pyboinc.slave.files import member_path
 from pyboinc.slave.wheel_layout import Layout
 
@@ -195,7 +195,7 @@ class Wheels:
         self.requirements = [_requirement(name) for name in names]
         self._scratch = scratch
 
-    def fetch(self, runtimes: Mapping[str, RuntimeArchive]) -> list[str]:
+    def fetch(self, runtimes: Mapping[str, RuntimeTarball]) -> list[str]:
         """Fetch the packages for the platforms of *runtimes*, in the same versions for all.
 
         pip is given an upper bound on each package's version, at first the installed version.  If
@@ -285,7 +285,7 @@ class Wheels:
         ]
 
     def _download(
-        self, platform: str, python: RuntimeArchive, upper_bounds: Mapping[str, str]
+        self, platform: str, python: RuntimeTarball, upper_bounds: Mapping[str, str]
     ) -> None:
         directory = self._scratch / platform
         shutil.rmtree(directory, ignore_errors=True)

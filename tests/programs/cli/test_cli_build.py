@@ -326,7 +326,7 @@ def test_builds_are_reproducible(workdir: Path, local_mirror: Path) -> None:
 
 
 def test_runtime_list_covers_every_platform_and_python() -> None:
-    archives = runtimes.Runtimes()._archives
+    archives = runtimes.Runtimes()._tarballs
     shipped = {python for python, _ in archives}
     assert {"3.11", "3.12", "3.13", "3.14", "3.15"} <= shipped
     # All platforms have the same build of a Python.

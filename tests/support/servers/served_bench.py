@@ -231,7 +231,7 @@ async def answer_upload(uploads: UploadHandler, chunks: AsyncIterator[bytes]) ->
 
 
 class CallsAtOnce:
-    """A replacement for ``ProjectThreadCalls`` that runs each call at once, in this thread."""
+    """A replacement for ``ActionQueue`` that runs each call at once, in this thread."""
 
     async def run(self, action: Callable[[], Any]) -> Any:
         return action()

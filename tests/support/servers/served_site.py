@@ -7,7 +7,7 @@ import socket
 from pathlib import Path
 
 from pyboinc.server.addresses import Address, listen_at
-from pyboinc.server.project_thread import ProjectThreadCalls
+from pyboinc.server.project_thread import ActionQueue
 from pyboinc.server.web.certificate import Certificate
 from pyboinc.server.web.web_server import WebServer
 from servers.served_bench import HERE, ServedBench
@@ -31,7 +31,7 @@ class Site:
     ) -> None:
         self.bench = ServedBench(path, address=address)
         self.path = self.bench.project.identity.path
-        self.calls = ProjectThreadCalls()
+        self.calls = ActionQueue()
         self.web = WebServer(self.bench.project, self.bench.work, self.calls, certificate)
         sock = listen_at("127.0.0.1", 0)
         self.port = sock.getsockname()[1]

@@ -6,15 +6,15 @@ from collections import Counter
 
 import pytest
 
-from pyboinc.lab.fair_share import FairShare, LabProgram
+from pyboinc.lab.fair_share import BatchKey, FairShare
 from pyboinc.server.scheduler.dispatcher import Usage
 
-ANN = LabProgram("a", "ann")
-ANN_2 = LabProgram("a2", "ann")
-BOB = LabProgram("b", "bob")
+ANN = BatchKey("a", "ann")
+ANN_2 = BatchKey("a2", "ann")
+BOB = BatchKey("b", "bob")
 
 
-def simulate(shares: FairShare, job_seconds: dict[LabProgram, int], seconds: int) -> Counter:
+def simulate(shares: FairShare, job_seconds: dict[BatchKey, int], seconds: int) -> Counter:
     """Simulate 8 cores for *seconds*, and return the core seconds that each program got.
 
     *job_seconds* has the length of each program's jobs.  No program runs out of jobs.

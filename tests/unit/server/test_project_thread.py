@@ -19,14 +19,14 @@ import pytest
 
 from pyboinc.errors import BackendError
 from pyboinc.server import project_thread
-from pyboinc.server.project_thread import ProjectThreadCalls
+from pyboinc.server.project_thread import ActionQueue
 
 
 class WebThread:
     """A call queue, and a thread with an event loop that uses it, as the web server does."""
 
     def __init__(self) -> None:
-        self.calls = ProjectThreadCalls()
+        self.calls = ActionQueue()
         self.loop = asyncio.new_event_loop()
         self.thread = threading.Thread(target=self.loop.run_forever)
         self.thread.start()
@@ -102,7 +102,7 @@ def test_disk_failure_stops_server_without_replying(web_thread: WebThread) -> No
 def test_request_flood_does_not_starve_other_work(
     web_thread: WebThread, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(project_thread, "_MAX_CALLS_PER_TURN", 2)
+    monkeypatch.setattr(project_thread, "_MAX_ACTIONS_PER_TURN", 2)
     answers = [web_thread.submit(lambda n=n: n) for n in range(5)]
     turns = 0
     while web_thread.has_queued_calls():

@@ -57,7 +57,7 @@ class CallRecorder:
         self._memory = WorkerMemory(job_directory) if overlay is None else None
         # The job's archive lists the modules that are already imported.
         self._modules = set(sys.modules)
-        self._leftover_threads = _LeftoverThreads()
+        self._leftover_threads = LeftoverThreads()
         self.has_initializer_written = False
         """Whether the pool's initializer wrote a file, as it would again for a spot check."""
         sys.argv = _ReportingArgv(sys.argv, lambda: self.events.reads.add("", ReadKind.ARGUMENTS))
@@ -182,7 +182,7 @@ class _ReportingArgv(WatchedArguments):
         return list, (list(self),)  # this counts as a read, since a call's child process gets it
 
 
-class _LeftoverThreads:
+class LeftoverThreads:
     """The threads that are started in this process from now on, and have work to finish.
 
     What such a thread does after a call has returned can't be attributed to a call, so a cache

@@ -27,7 +27,7 @@ from threading import Lock
 from pyboinc.errors import RejectedRequest
 from pyboinc.jobs.project import ServerState
 from pyboinc.server.batch.uploads import Uploads, has_md5
-from pyboinc.server.project_thread import ProjectCalls
+from pyboinc.server.project_thread import ActionRunner
 from pyboinc.server.scheduler.files.stalled_uploads import TaskTransfers
 from pyboinc.server.scheduler.protocol.scheduler_reply import block, tag
 from pyboinc.server.scheduler.protocol.upload_request import SizeQuery, Upload
@@ -130,7 +130,7 @@ class UploadHandler:
     def __init__(
         self,
         project: ServedProject,
-        calls: ProjectCalls,
+        actions: ActionRunner,
         incoming: IncomingUploads,
         record_sealed: Callable[[str, str], None],
         seconds_for_room: float = 0.0,
@@ -140,7 +140,7 @@ class UploadHandler:
         self._record_sealed = record_sealed
         self._project = project
         self._jobs = project.jobs
-        self._run_in_project = calls.run
+        self._run_in_project = actions.run
         self._names_in_progress: set[str] = set()
         self._remove_unneeded(is_short_of_room=False)
 

@@ -16,7 +16,7 @@ import pytest
 from pyboinc.lab.packages.wheel_store import WheelStore
 from pyboinc.shipping.app_versions import wheels
 from pyboinc.shipping.app_versions.bytecode import add_pycache
-from pyboinc.shipping.app_versions.runtimes import TARGETS, RuntimeArchive
+from pyboinc.shipping.app_versions.runtimes import TARGETS, RuntimeTarball
 from pyboinc.shipping.app_versions.wheels import (
     PipDownload,
     Wheels,
@@ -25,7 +25,7 @@ from pyboinc.shipping.app_versions.wheels import (
 )
 from pyboinc.slave.wheel_layout import Layout
 
-RUNTIMES = dict.fromkeys(TARGETS, RuntimeArchive("", "", "3.14.7", ""))
+RUNTIMES = dict.fromkeys(TARGETS, RuntimeTarball("", "", "3.14.7", ""))
 INTEL_MAC = "x86_64-apple-darwin"
 
 
