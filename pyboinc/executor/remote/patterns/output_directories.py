@@ -17,6 +17,7 @@ from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.patterns.file_patterns import find_matches
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.jobdir.ownership import OUTCOME_DIRECTORIES
+from pyboinc.reuse.folder_files import is_below
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.slave.calls.files.output_patterns import JOB_DIRECTORY_ROOT, patterns_by_directory
 from pyboinc.slave.files_left import walk_files
@@ -76,12 +77,7 @@ class OutputDirectories:
         if not created:
             return []
         parents = self._directories()
-        return [path for path in created if any(_is_visible_in(path, parent) for parent in parents)]
-
-
-def _is_visible_in(path: str, parent: str) -> bool:
-    """Whether *path* is at or below *parent*, with no hidden component after *parent*."""
-    return f"{path}/".startswith(f"{parent}/") and "/." not in path.removeprefix(parent)
+        return [path for path in created if any(is_below(path, parent) for parent in parents)]
 
 
 def find_output_directories(roots: Sequence[str], patterns: Sequence[str]) -> Iterator[str]:
