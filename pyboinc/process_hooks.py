@@ -38,9 +38,10 @@ In a pool's job on a host or in a trial's sandbox, also:
     ``unsent_packages``   ``sys.meta_path``, on a lab's host
     ``printed_output``    ``sys.stdout``, ``sys.stderr`` and their descriptors
     ``log_records``       the loggers, ``logging.lastResort``
-    ``unsent_files``      ``os.stat``, ``os.access``; the tests of ``os.path`` and ``Path``
+    ``job_events``        ``os.access``, and the tests of ``os.path`` and ``Path``
     ``unsent_variables``  lookups in ``os.environ``; ``sys.argv``
-    ``missed_files``      ``sys.meta_path``, the handler of SIGURG
+    ``missed_files``      ``sys.meta_path``
+    ``call_interrupter``  the handler of SIGURG
     ``missed_programs``   ``shutil.which``
     ``symptoms``          ``os.system``, ``Popen``, ``Logger.callHandlers``; also in a local trial
     ``file_writes``       ``open``, if no trial has seen the calls to their end

@@ -13,6 +13,7 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from typing import Any
 
 from pyboinc import process_hooks
+from pyboinc.process_events import PROCESS_EVENTS
 
 _OBSERVED_PACKAGES = (sys.stdlib_module_names - {"_dbm", "_gdbm", "_tkinter"}) | {
     "numpy",
@@ -23,10 +24,6 @@ _OBSERVED_PACKAGES = (sys.stdlib_module_names - {"_dbm", "_gdbm", "_tkinter"}) |
 
 _LIBRARY_EVENTS = frozenset({"ctypes.dlsym", "ctypes.dlsym/handle", "sqlite3.connect"})
 """SQLite counts, because a statement can attach any other database."""
-
-PROCESS_EVENTS = frozenset(
-    {"subprocess.Popen", "os.system", "os.posix_spawn", "os.spawn", "os.fork", "os.forkpty"}
-)
 
 
 class NativeCode:

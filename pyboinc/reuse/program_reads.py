@@ -22,10 +22,11 @@ from glob import escape
 from typing import Any
 
 from pyboinc import system
+from pyboinc.process_events import POPEN, PROCESS_EVENTS
 from pyboinc.reuse.databases import OpenedDatabases
 from pyboinc.reuse.folder_files import list_files, without_standard_streams
 from pyboinc.reuse.listener import LISTENER, current_request
-from pyboinc.reuse.native_code import NATIVE_CODE, PROCESS_EVENTS
+from pyboinc.reuse.native_code import NATIVE_CODE
 from pyboinc.reuse.os_hooks import STANDARD_INPUT, standard_input_progress
 from pyboinc.reuse.record import ReadKind
 from pyboinc.reuse.recorder import Recorder, is_hidden_path, may_be_data, program_directory
@@ -84,7 +85,7 @@ class ProgramReads(Recorder):
             **dict.fromkeys(PROCESS_EVENTS, self._on_process),
             "builtins.input/result": lambda answer: self.terminal_input.append(str(answer)),
             "socket.connect": self._on_connect,
-            "subprocess.Popen": self._on_subprocess,
+            POPEN: self._on_subprocess,
             "ctypes.dlopen": self.on_library,
         }
         self.names: dict[ReadKind, set[str]] = {kind: set() for kind in ReadKind}

@@ -14,7 +14,7 @@ import sys
 from collections.abc import Callable
 
 from pyboinc.jobs.jobdir.ownership import is_byproduct_of_run
-from pyboinc.reuse.native_code import PROCESS_EVENTS
+from pyboinc.process_events import PROCESS_EVENTS
 from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.files_left import is_hidden
 from pyboinc.utils.introspection.user_code import is_users_file, users_file

@@ -26,6 +26,13 @@ _MAX_NAMES = 3
 # These list the directories of sys.path, in search of modules rather than data.
 _MODULE_FINDERS = "importlib", "_frozen_importlib", "pkgutil", "pkg_resources"
 
+_OBSERVERS = (
+    __name__,
+    file_events.__name__,
+    process_hooks.__name__,
+    f"{__package__}.calls.observers.",
+)
+
 
 class FileReport(NamedTuple):
     """Glob patterns and file names, relative to the job directory."""
@@ -138,14 +145,10 @@ class FileSearches:
                     return
 
 
-observer_modules = {__name__, file_events.__name__, process_hooks.__name__}
-"""The modules that observe file events.  Another one that uses `FileSearches` adds its name."""
-
-
 def calling_frame() -> FrameType:
     """Return the innermost frame outside the modules that observe file events."""
     frame = sys._getframe()
-    while frame.f_back and frame.f_globals.get("__name__") in observer_modules:
+    while frame.f_back and _module_of(frame).startswith(_OBSERVERS):
         frame = frame.f_back
     return frame
 

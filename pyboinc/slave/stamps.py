@@ -43,6 +43,14 @@ READ_MARK = S_ISVTX
 _PLACEHOLDERS = [Stamp(size, PLACEHOLDER_TIME, True) for size in (len(PLACEHOLDER_CONTENT), 0)]
 
 
+def path_exists(path: str) -> bool:
+    """Like ``os.path.lexists``, but false for a placeholder, and unseen by a job's observers."""
+    try:
+        return Stamp.of(path) is not None
+    except ValueError:  # the path is invalid
+        return False
+
+
 def is_placeholder(path: str) -> bool:
     try:
         return Stamp.from_status(os.lstat(path)) in _PLACEHOLDERS

@@ -19,7 +19,7 @@ from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.jobs.jobdir.spool import SpooledCall
 from pyboinc.reuse.record import ReadKind, StateReader
 from pyboinc.shipping.analysis.missed_files import with_directories
-from pyboinc.slave.calls.observers.unsent_files import hash_of_name, split_hashes
+from pyboinc.slave.calls.observers.hashed_names import hash_of_name, split_hashes
 from pyboinc.slave.portable_paths import absolute_path, relative_name
 from pyboinc.utils.filesystem import disk
 

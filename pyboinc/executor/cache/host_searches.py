@@ -19,7 +19,8 @@ from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.jobs.jobdir.text_log import TextLog
 from pyboinc.shipping.analysis.missed_files import find_missed_files, with_directories
 from pyboinc.slave.calls.files.output_patterns import matches_outputs
-from pyboinc.slave.calls.observers.unsent_files import MAX_LOCAL_FILES, hash_of_name, split_hashes
+from pyboinc.slave.calls.observers.hashed_names import hash_of_name, split_hashes
+from pyboinc.slave.calls.observers.unsent_files import MAX_LOCAL_FILES
 from pyboinc.slave.file_report import FileReport
 from pyboinc.slave.portable_paths import absolute_path, relative_name
 from pyboinc.utils.introspection.user_code import is_users_file

@@ -16,6 +16,7 @@ SOURCE_GLOBS = (
     "slave_detection.py",
     "errors.py",
     "file_events.py",
+    "process_events.py",
     "process_hooks.py",
     "concurrent/*.py",
     "multiprocessing/*.py",

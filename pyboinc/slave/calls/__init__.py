@@ -62,3 +62,7 @@ where an item counts again for each reference that leads to it.
 
 class CallStopped(BaseException):
     """Ends a call that lacks an input.  It is no ``Exception``, which the call might catch."""
+
+
+class UnsuitableHost(Exception):
+    """This host cannot run the job, although another may."""

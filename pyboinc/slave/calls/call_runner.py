@@ -18,7 +18,13 @@ from pyboinc import process_hooks, slave
 from pyboinc.errors import SlaveError
 from pyboinc.slave import job_environment
 from pyboinc.slave.call_format import Call, calls_and_attachments, split_keys
-from pyboinc.slave.calls import CALL_RAISED_EVENT, DEFINITIONS_FILE, JOB_BEGUN_EVENT, VARIABLES_FILE
+from pyboinc.slave.calls import (
+    CALL_RAISED_EVENT,
+    DEFINITIONS_FILE,
+    JOB_BEGUN_EVENT,
+    VARIABLES_FILE,
+    UnsuitableHost,
+)
 from pyboinc.slave.calls.by_value import VariableReader
 from pyboinc.slave.calls.call_decoder import CallDecoder, CheckpointDecoder
 from pyboinc.slave.calls.call_instance import CallInstance
@@ -33,8 +39,8 @@ from pyboinc.slave.calls.files.written_files import AllWrittenFiles
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.job_values import JobValues, UnsignedInput
 from pyboinc.slave.calls.observers.call_observer import CallObserver
-from pyboinc.slave.calls.observers.file_writes import UnsuitableHost
-from pyboinc.slave.calls.observers.missed_programs import HostLacksPrograms, remove_shims
+from pyboinc.slave.calls.observers.missed_programs import HostLacksPrograms
+from pyboinc.slave.calls.observers.shims import Shims
 from pyboinc.slave.calls.observers.symptoms import CallSymptoms
 from pyboinc.slave.calls.overrun_watch import OverrunWatch
 from pyboinc.slave.calls.recovery import Recovery, SavedCall, prepare_slot
@@ -72,7 +78,7 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     if not job_environment.is_set_up():  # the app version is from an earlier release
         job_environment.set_up(slot)
     program = ImportedProgram(archive, os.path.abspath(f"{job.slot}/{slave.FILES_DIRECTORY}"))
-    remove_shims(slot)  # of an interrupted attempt
+    Shims(slot).remove()  # of an interrupted attempt
     if sent_path := program.manifest["environment"].get("PATH"):
         job_environment.add_variables({"PATH": sent_path}, requested=())
     require_programs(archive, slot, program.manifest.get("other_pythons", ()))
@@ -143,7 +149,7 @@ class _CallRunner:
 
         write_files(attachments, options.executable, program)
         make_directories(attached_directories(attachments), program)
-        write_headers(options.headers, program, observer.writes, observer.unsent)
+        write_headers(options.headers, program, observer.writes)
         observer.prefetched.write()
 
         self._decoder = CallDecoder(program, installed_classes, definitions, values)
@@ -189,9 +195,7 @@ class _CallRunner:
         observer = self._observer
         self._files.begin_calls()
         watch = OverrunWatch(self._attachments)
-        recovery = Recovery(
-            job.slot, self._program.root, self._output, observer.writes, observer.unsent
-        )
+        recovery = Recovery(job.slot, self._program.root, self._output, observer.writes)
         first = recovery.restore(resumed, len(calls))
         has_raised = False
         for index, key in enumerate(split_keys(keys)[first:], first):

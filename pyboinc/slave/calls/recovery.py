@@ -25,7 +25,7 @@ from pyboinc import file_events, slave
 from pyboinc.slave.calls.call_instance import CallInstance
 from pyboinc.slave.calls.files.leftover_files import LeftoverFiles
 from pyboinc.slave.calls.observers.file_writes import FileWrites
-from pyboinc.slave.calls.observers.unsent_files import UnsentFiles
+from pyboinc.slave.calls.observers.job_events import observe_files
 from pyboinc.slave.calls.results.calls_output import CallsOutput
 from pyboinc.slave.files import read_bytes, write_atomically
 from pyboinc.slave.stamps import Stamp
@@ -35,7 +35,7 @@ _CURRENT_CALL_FILE = f"{_DIRECTORY}/current"
 
 
 class SavedCall(NamedTuple):
-    """The state of a call that can resume.  Most fields are those of the file observers."""
+    """The state of a call that can resume.  Most fields are those of ``FileWrites``."""
 
     position: int
     root: str
@@ -110,14 +110,12 @@ def _empty_directory(directory: str) -> None:
 class Recovery:
     """Saves and restores the progress of the job in *slot*, whose files are below *root*."""
 
-    def __init__(
-        self, slot: str, root: str, output: CallsOutput, writes: FileWrites, unsent: UnsentFiles
-    ) -> None:
+    def __init__(self, slot: str, root: str, output: CallsOutput, writes: FileWrites) -> None:
         self._slot = slot
         self._root = root
         self._output = output
         self._writes = writes
-        self._unsent = unsent
+        self._process = os.getpid()
         self._position: int | None = None  # of the running call
         self._saved_call: SavedCall | None = None
         self._saved_outputs = 0
@@ -132,7 +130,7 @@ class Recovery:
         while os.path.exists(path := self._next_outputs_path()):
             self._saved_outputs += self._output.restore(read_bytes(path))
         if resumed:
-            self._restore_observers(resumed)
+            self._restore_writes(resumed)
             self._saved_call = resumed
             if not resumed.has_checkpoint:
                 self._leftovers = LeftoverFiles(self._root, self._writes)
@@ -172,13 +170,12 @@ class Recovery:
         if self._is_observing:
             return
         self._is_observing = True
-        pid = os.getpid()
         operations = file_events.OPEN, file_events.RENAME, file_events.REMOVE, file_events.DATABASE
-        file_events.add_hook(
-            self._on_file_event, *operations, is_ignored=lambda _: os.getpid() != pid
-        )
+        observe_files(self._on_file_event, *operations)
 
     def _on_file_event(self, event: file_events.FileEvent) -> None:
+        if os.getpid() != self._process:
+            return
         if self._leftovers:
             self._leftovers.on_file_event(event)
         saved = self._saved_call
@@ -198,18 +195,18 @@ class Recovery:
                 found=dict(self._writes.found or {}),
                 offsets=dict(self._writes.offsets),
                 begun=list(self._writes.begun),
-                partial_files=list(self._unsent.partial_files),
+                partial_files=list(self._writes.partial),
             )
             data = json.dumps(self._saved_call).encode()
             write_atomically(f"{self._slot}/{_CURRENT_CALL_FILE}", data)
 
-    def _restore_observers(self, saved: SavedCall) -> None:
+    def _restore_writes(self, saved: SavedCall) -> None:
         found = cast(Dict[str, Any], self._writes.found)  # the collector of files shares it
         found.clear()
         found.update({path: Stamp(*stamp) for path, stamp in saved.found.items() if stamp})
         self._writes.offsets = dict(saved.offsets)
         self._writes.begun = set(saved.begun)
-        self._unsent.partial_files.update(saved.partial_files)
+        self._writes.partial.update(saved.partial_files)
 
     def _save_outputs(self, finished_calls: int) -> None:
         if finished_calls > self._saved_outputs:

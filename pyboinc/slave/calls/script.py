@@ -74,6 +74,14 @@ class ImportedProgram:
         """Return the absolute path of *name*, which is relative to the program's directory."""
         return absolute_path(name, self.directory)
 
+    def name_of(self, path: str) -> str:
+        """Return the name of the absolute *path*; the inverse of :meth:`path_of`."""
+        return relative_name(path, self.directory)
+
+    def contains(self, path: str) -> bool:
+        """Whether the absolute, normalized *path* is below ``root``."""
+        return path.startswith(self.root + os.sep)
+
     def encode_path(self, value: Any) -> str | None:
         """Return the portable form of *value* if it has a path within ``root``, otherwise None."""
         if path := encode_path(value, self.directory, self._is_within_root):

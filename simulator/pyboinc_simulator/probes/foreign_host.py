@@ -31,7 +31,7 @@ from collections.abc import Callable, Iterator
 from importlib.util import find_spec
 from typing import Any
 
-from pyboinc import file_events, process_hooks
+from pyboinc import file_events, process_events, process_hooks
 from pyboinc.file_events import path_of
 from pyboinc.slave.job_environment import COMMANDS, COMMANDS_DIRECTORY
 from pyboinc.slave.large_files import listed_in
@@ -44,8 +44,6 @@ from pyboinc_simulator.probes import seed_lines, windows
 from pyboinc_simulator.probes.observer import Observer
 from pyboinc_simulator.probes.probe import ProbeOrder, SlaveStep, Trait
 from pyboinc_simulator.repository import guard
-
-PROCESS_EVENTS = "subprocess.Popen", "os.system", "os.posix_spawn"
 
 _ACCESS_EVENTS = file_events.events_of(
     file_events.OPEN,
@@ -177,7 +175,7 @@ def watch_commands(observer: Observer) -> None:
         observer.record_once(Trait.ONLY_SENT_FILES, str(arguments[:2]))  # without the environment
 
     observer.record(Trait.ONLY_SENT_FILES)
-    observer.add_hook(PROCESS_EVENTS, on_event)
+    observer.add_hook(process_events.START_EVENTS, on_event)
 
 
 def _hide_users_files(observer: Observer) -> None:
@@ -208,7 +206,7 @@ def watch_processes(observer: Observer) -> None:
         if observer.location() and not observer.is_importing():
             observer.record_once(SlaveStep.PROCESS)
 
-    observer.add_hook(PROCESS_EVENTS, on_event)
+    observer.add_hook(process_events.START_EVENTS, on_event)
 
 
 def _hide_programs(observer: Observer) -> None:
@@ -217,12 +215,10 @@ def _hide_programs(observer: Observer) -> None:
     listed = NeededPrograms.listed_in(observer.order.program_directory)
 
     def on_event(event: str, arguments: tuple[Any, ...]) -> None:
-        if event == "subprocess.Popen":
-            is_shell = list(arguments[1][:2]) == ["/bin/sh", "-c"]
-            command = os.fsdecode(arguments[1][2] if is_shell else arguments[0])
-        else:
-            is_shell = True
-            command = os.fsdecode(arguments[0])
+        if not (start := process_events.decode(event, arguments)):
+            return
+        is_shell = event == "os.system" or start.arguments[:2] == ["/bin/sh", "-c"]
+        command = start.arguments[2] if is_shell else start.executable
         name = next(iter(command.split()), "") if is_shell else command
         program = os.path.abspath(shutil.which(name) or name)
         is_declared = name in (listed.names if listed.named_packages else listed.required)
@@ -239,7 +235,7 @@ def _hide_programs(observer: Observer) -> None:
             observer.refuse(Trait.NO_PROGRAMS, f"the shell command `{shown}`", error)
         observer.refuse(Trait.NO_PROGRAMS, f"the program {name}", no_such_file(name))
 
-    observer.add_hook(("subprocess.Popen", "os.system"), on_event)
+    observer.add_hook(process_events.START_EVENTS, on_event)
 
 
 class _OtherLastBit:

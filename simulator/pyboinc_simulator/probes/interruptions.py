@@ -22,7 +22,7 @@ from collections import Counter
 from contextlib import suppress
 from typing import Any
 
-from pyboinc import file_events
+from pyboinc import file_events, process_events
 from pyboinc.slave import CHECKPOINT, OUTPUT
 from pyboinc.slave.files_left import files_in
 from pyboinc.slave.large_files import is_hard_link_to_stored_file
@@ -39,7 +39,7 @@ from pyboinc_simulator.probes.repairs import JobRepairer, loop_variables, main_l
 from pyboinc_simulator.probes.shared_files import SharedFiles
 
 _FILE_EVENTS = file_events.events_of(file_events.OPEN, file_events.RENAME, file_events.DATABASE)
-EVENTS = *_FILE_EVENTS, "subprocess.Popen", "os.system", "tempfile.mkdtemp"
+EVENTS = *_FILE_EVENTS, *process_events.START_EVENTS, "tempfile.mkdtemp"
 
 _POLL_SECONDS = 0.01
 
@@ -66,7 +66,7 @@ class Interrupter:
         self._main_thread = get_ident()
 
     def on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
-        if event in ("subprocess.Popen", "os.system"):
+        if process_events.decode(event, arguments):
             self._shared.find_unseen_writes()
             self._pause_for_other_job()  # the started program may read any shared file
             return

@@ -24,10 +24,11 @@ from pathlib import Path
 from stat import S_ISREG
 from typing import Any
 
+from pyboinc.process_events import START_EVENTS
 from pyboinc.process_hooks import UNOBSERVED
 from pyboinc.slave.files import copy_or_link, is_unchanged, mark_as_unchanged, read_bytes
 from pyboinc.slave.output_files import is_declared
-from pyboinc_simulator.probes.foreign_host import PROCESS_EVENTS, before_file_access
+from pyboinc_simulator.probes.foreign_host import before_file_access
 from pyboinc_simulator.probes.observer import Observer
 from pyboinc_simulator.probes.probe import SlaveStep, Trait
 from pyboinc_simulator.repository import guard
@@ -56,7 +57,7 @@ class FileSupplier:
         before_file_access(self._observer, self._on_path)
         if Trait.ALL_FILES in self._order.traits:
             self._observer.add_hook(("os.chdir",), self._on_chdir)
-            self._observer.add_hook(PROCESS_EVENTS, self._before_process)
+            self._observer.add_hook(START_EVENTS, self._before_process)
             self._observer.add_hook(("os.scandir",), self._before_search)
 
     def _is_supplied(self, name: str) -> bool:

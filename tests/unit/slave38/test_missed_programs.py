@@ -12,11 +12,12 @@ import pytest
 from job_hosts.slot_python import python
 from pools.pool_slot import MANIFEST, write_archive
 
-from pyboinc import codec
+from pyboinc import codec, process_events
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.observers import commands, missed_programs
+from pyboinc.slave.calls.observers.hashed_names import hash_of_name
+from pyboinc.slave.calls.observers.program_uses import ProgramFindings
 from pyboinc.slave.calls.observers.shell_text import command_words, shell_text_of
-from pyboinc.slave.calls.observers.unsent_files import hash_of_name
 from pyboinc.slave.calls.results.call_report import CallReport
 from pyboinc.slave.needed_programs import NeededPrograms, read_missing
 
@@ -149,15 +150,17 @@ def test_probe_declines_a_job_only_if_no_warning_is_possible(tmp_path: Path, rep
 
 def test_long_job_leaves_it_to_the_pool_to_require_a_program(monkeypatch) -> None:
     programs = missed_programs.MissedPrograms("/slot", "/slot/files", ["solver"], JobOptions())
-    programs.not_found.add("solver")
-    assert programs.reasons_to_decline() == ["solver"]
+    programs.findings = ProgramFindings(missed=frozenset({"solver"}))
+    assert programs._reasons_to_decline() == ["solver"]
     monkeypatch.setattr(missed_programs, "_MAX_DECLINE_SECONDS", -1)
-    assert programs.reasons_to_decline() == []
+    assert programs._reasons_to_decline() == []
 
 
 def test_command_for_the_shell_of_windows_is_unwrapped(monkeypatch) -> None:
     monkeypatch.setattr(commands, "os", SimpleNamespace(**{**vars(os), "name": "nt"}))
-    command = commands._parse_event(r'C:\Windows\cmd.exe /c "echo a | solver"', None, None)
+    line = r'C:\Windows\cmd.exe /c "echo a | solver"'
+    start = process_events.decode("subprocess.Popen", (None, line, None, None))
+    command = commands.ParsedCommand.of(start)
     assert list(command_words(shell_text_of(command))) == ["solver"]
 
 

@@ -31,7 +31,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from pyboinc import file_events, process_hooks
+from pyboinc import file_events, process_events, process_hooks
 from pyboinc.executor.inherited_files import LogCapture
 from pyboinc.executor.local.private_files import shared_files, unfinished_jobs
 from pyboinc.executor.local.private_files.file_use import (
@@ -109,14 +109,13 @@ class SharingHook:
                 name: partial(self._on_file_event, name)
                 for name in file_events.events_of(*self._file_handlers)
             },
+            **{name: partial(self._on_subprocess, name) for name in process_events.START_EVENTS},
             "socket.connect": lambda _socket, address: self._on_connect(os.fsdecode(address)),
             "fcntl.flock": self._on_lock,
             "fcntl.lockf": self._on_lock,
             "os.symlink": self._on_link,
             "os.link": self._on_link,
             "os.chdir": self._on_directory,
-            "os.system": self._on_subprocess,
-            "subprocess.Popen": self._on_subprocess,
         }
 
     @property
@@ -205,8 +204,10 @@ class SharingHook:
             if is_directory_real and not self._uses.is_in_new_directory(paths.visible):
                 self._lock_files.acquire(paths.visible)
 
-    def _on_subprocess(self, _program: Any, _arguments: Any = (), cwd: Any = None, *_: Any) -> None:
-        self._uses.on_subprocess(os.path.realpath(os.fsdecode(cwd or ".")))
+    def _on_subprocess(self, event: str, *arguments: Any) -> None:
+        if not (start := process_events.decode(event, arguments)):
+            return
+        self._uses.on_subprocess(os.path.realpath(start.directory or os.curdir))
         if not self._holds_lock():
             self._files_before_subprocess = None
         elif self._files_before_subprocess is None:

@@ -7,8 +7,10 @@ import re
 import shutil
 import time
 from collections.abc import Container
+from functools import partial
 from typing import Any, NamedTuple
 
+from pyboinc import process_events
 from pyboinc.executor import call_reads, effects
 from pyboinc.executor.call_reads import Dependency
 from pyboinc.executor.inherited_files import list_open_files
@@ -56,11 +58,9 @@ class CallEvents(Recorder):
             "socket.sendmsg": self.channels.add_socket,
             "os.symlink": self._on_link,
             "os.link": self._on_hard_link,
-            "subprocess.Popen": self._on_subprocess,
             "mmap.__new__": self._on_mmap,
             "ctypes.dlopen": self.on_library,
-            "os.system": lambda command: self._on_subprocess("sh", [command]),
-            "os.posix_spawn": lambda path, argv, _: self._on_subprocess(path, argv),
+            **{name: partial(self._on_subprocess, name) for name in process_events.START_EVENTS},
         }
         self.reset()
 
@@ -182,20 +182,21 @@ class CallEvents(Recorder):
             memory = Dependency(ReadKind.UNKNOWN, "the shared memory that a call mapped")
             self.reads.states[memory] = call_reads.UNKNOWN
 
-    def _on_subprocess(
-        self, program: Any, arguments: Any = (), cwd: Any = None, environment: Any = None
-    ) -> None:
+    def _on_subprocess(self, event: str, *arguments: Any) -> None:
         """Record the programs and files that a command line names, and the environment."""
-        words = {os.fsdecode(program)}
-        if arguments and not isinstance(arguments, str | bytes):
-            for word in map(os.fsdecode, arguments):
-                words |= {word, *_SHELL_SEPARATOR_PATTERN.split(word)}  # it may be a shell command
+        if not (start := process_events.decode(event, arguments)):
+            return
+        directory = start.directory or ""
+        environment = start.environment
+        words = {start.executable}
+        for word in start.arguments:
+            words |= {word, *_SHELL_SEPARATOR_PATTERN.split(word)}  # it may be a shell command
         words = set(map(expand_home, words))
-        self._native.watch_command(os.path.join(os.fsdecode(cwd or ""), word) for word in words)
+        self._native.watch_command(os.path.join(directory, word) for word in words)
         search_path = os.get_exec_path(environment) if environment else os.get_exec_path()
         for word in words:
-            self._add_program(word, os.fsdecode(cwd or ""), search_path)
-        if cwd is None:  # the subprocess inherits the working directory
+            self._add_program(word, directory, search_path)
+        if start.directory is None:  # the subprocess inherits the working directory
             self.on_relative_path(os.getcwd())
         # In this case the subprocess inherits all environment variables.
         if environment is None or environment is os.environ:

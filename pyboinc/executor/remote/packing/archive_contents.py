@@ -50,11 +50,8 @@ from pyboinc.shipping.archive.job_kind import JobKind
 from pyboinc.shipping.archive.packing import PackedArchive
 from pyboinc.shipping.archive.zip_writer import uncompressed_zip
 from pyboinc.slave import calls as layout
-from pyboinc.slave.calls.observers.unsent_files import (
-    MAX_LOCAL_FILES,
-    hash_of_directory,
-    hash_of_name,
-)
+from pyboinc.slave.calls.observers.hashed_names import hash_of_directory, hash_of_name
+from pyboinc.slave.calls.observers.unsent_files import MAX_LOCAL_FILES
 from pyboinc.slave.portable_paths import absolute_path, relative_name
 from pyboinc.utils.messages.formatting import shell_quote
 from pyboinc.worker.reads.directory_watcher import walk_directories

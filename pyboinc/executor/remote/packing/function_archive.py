@@ -44,7 +44,8 @@ from pyboinc.shipping.archive.packing import PackedArchive
 from pyboinc.slave.archive import MAX_SIGNED_BYTES
 from pyboinc.slave.calls.files.input_files import FILE_PREFIX, LARGE_FILE_PREFIX, digests_of_code
 from pyboinc.slave.calls.job_options import JobOptions
-from pyboinc.slave.calls.observers.unsent_files import UNSENT_FILES_ATTACHMENT, hash_of_name
+from pyboinc.slave.calls.observers.hashed_names import hash_of_name
+from pyboinc.slave.calls.observers.unsent_files import UNSENT_FILES_ATTACHMENT
 from pyboinc.slave.files_left import is_hidden
 from pyboinc.slave.large_files import MAX_LARGE_FILES
 from pyboinc.slave.portable_paths import relative_name

@@ -33,7 +33,8 @@ from pyboinc.shipping.archive.credential_guard import CredentialGuard
 from pyboinc.slave.calls.files.call_files import directory_attachments, limit_attachments
 from pyboinc.slave.calls.files.input_files import FILE_PREFIX
 from pyboinc.slave.calls.job_options import JobOptions
-from pyboinc.slave.calls.observers.unsent_files import MAX_LOCAL_FILES, hash_of_name
+from pyboinc.slave.calls.observers.hashed_names import hash_of_name
+from pyboinc.slave.calls.observers.unsent_files import MAX_LOCAL_FILES
 from pyboinc.slave.calls.observers.unsent_variables import COMMAND_LINE, UNSENT_VARIABLES_ATTACHMENT
 from pyboinc.slave.calls.overrun_watch import overrun_attachments
 

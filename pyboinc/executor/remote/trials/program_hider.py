@@ -7,10 +7,10 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from pyboinc import process_hooks
+from pyboinc import process_events, process_hooks
 from pyboinc.executor.remote.trials.early_exit import exit_early
 
-_OUTWARD_EVENTS = ("subprocess.Popen", "os.system", "os.posix_spawn", "os.exec", "socket.connect")
+_OUTWARD_EVENTS = (*process_events.PROGRAM_EVENTS, "socket.connect")
 
 
 class ProgramHider:
@@ -31,8 +31,9 @@ class ProgramHider:
         return not (mode & os.X_OK and self._hides(path)) and access(path, mode, **options)
 
     def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
-        if event == "subprocess.Popen" and self._hides(arguments[0]):
-            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), arguments[0])
+        start = process_events.decode(event, arguments)
+        if start and self._hides(start.executable):
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), start.executable)
         if self._was_missed:
             exit_early()
 

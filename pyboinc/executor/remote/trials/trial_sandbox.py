@@ -19,7 +19,7 @@ import time
 from pathlib import PurePath
 from typing import Any
 
-from pyboinc import file_events, process_hooks
+from pyboinc import file_events, process_events, process_hooks
 from pyboinc.executor.local.dependency_hashes import write_dependency_hashes
 from pyboinc.executor.local.trial_options import (
     BESIDE_LOCAL,
@@ -48,7 +48,6 @@ from pyboinc.executor.remote.trials.program_hider import ProgramHider
 from pyboinc.shipping.archive.declared_programs import name_on_path
 from pyboinc.slave.calls import JOB_BEGUN_EVENT
 from pyboinc.slave.calls.observers.missed_programs import PROGRAM_FOUND
-from pyboinc.slave.calls.observers.shared_directories import command_in
 from pyboinc.slave.large_files import LARGE_FILES_DIRECTORY
 from pyboinc.slave_detection import IN_SLOT
 from pyboinc.utils.introspection.user_code import is_users_file
@@ -69,7 +68,7 @@ _CHANGING_OPERATIONS = (
     file_events.REMOVE_DIRECTORY,
     file_events.RENAME,
 )
-_UNOBSERVABLE_EVENTS = ("subprocess.Popen", "os.system", "os.posix_spawn", "os.exec", "socket.bind")
+_UNOBSERVABLE_EVENTS = (*process_events.PROGRAM_EVENTS, "socket.bind")
 _START_TIME = time.time()
 _PAUSE = process_hooks.ThreadPause()
 _IS_BESIDE_LOCAL = os.environ.pop(BESIDE_LOCAL, None) is not None
@@ -127,9 +126,12 @@ def _check_unobservable_event(event: str, arguments: tuple[Any, ...], slot: str)
     """Record the outside paths in a command, or exit if it could disturb the local trial."""
     if _IS_BESIDE_LOCAL:
         os._exit(1)
-    if event == "subprocess.Popen":
-        STARTED_PROGRAMS.add(slot, name_on_path(os.fsdecode(arguments[0])))
-    for path in paths_in(command_in(event, arguments)):
+    start = process_events.decode(event, arguments)
+    if start is None or event not in process_events.START_EVENTS:
+        return
+    if event == process_events.POPEN:
+        STARTED_PROGRAMS.add(slot, name_on_path(start.executable))
+    for path in paths_in(start.line):
         if not path.startswith(_own_directories(slot)):
             COMMAND_PATHS.add(slot, path)
 

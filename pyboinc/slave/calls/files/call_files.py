@@ -108,7 +108,7 @@ class CallFiles:
     def _take(self, index: int, path: str, is_append: bool) -> None:
         """Add the file at *path*, or only its appended part, to the output of call *index*."""
         content = self._writes.take_appended(path) if is_append else read_bytes(path)
-        if is_append and not content and path not in self._writes.opened:
+        if is_append and not content and not self._writes.uses[path].was_written:
             return
         name = relative_name(path, self._program.directory)
         content = self._program.paths.mark_file(content)

@@ -17,7 +17,6 @@ from pyboinc.slave.calls.files.outline import prefetched_contents
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.job_values import JobValues
 from pyboinc.slave.calls.observers.file_writes import FileWrites
-from pyboinc.slave.calls.observers.unsent_files import UnsentFiles
 from pyboinc.slave.calls.script import ImportedProgram
 from pyboinc.slave.files import (
     mark_as_unchanged,
@@ -85,9 +84,7 @@ def write_files(
             mark_as_unchanged(path)
 
 
-def write_headers(
-    headers: Mapping[str, str], program: ImportedProgram, writes: FileWrites, unsent: UnsentFiles
-) -> None:
+def write_headers(headers: Mapping[str, str], program: ImportedProgram, writes: FileWrites) -> None:
     """Create the files that calls append to, with their headers, so that no call repeats one."""
     for name, header in headers.items():
         path = _prepare_path(name, program)
@@ -97,14 +94,14 @@ def write_headers(
         if not program.is_resumed:
             write_bytes(path, header.encode("latin-1"))
         writes.offsets[path] = len(header)
-        unsent.partial_files.add(path)
+        writes.partial.add(path)
 
 
 def _prepare_path(name: str, program: ImportedProgram) -> str:
     """Return the path of a file that came in the job's input, and create its directory."""
     require_valid_name(name)
     path = program.path_of(name)
-    if not path.startswith(program.root + os.sep):
+    if not program.contains(path):
         raise SlaveError("a file of a call is outside the job's directory: " + name)
     os.makedirs(os.path.dirname(path), exist_ok=True)
     return path
@@ -112,6 +109,6 @@ def _prepare_path(name: str, program: ImportedProgram) -> str:
 
 def make_directories(names: Sequence[str], program: ImportedProgram) -> None:
     for path in map(program.path_of, names):
-        if path.startswith(program.root + os.sep):
+        if program.contains(path):
             with suppress(OSError, ValueError):  # this system forbids the name; few calls need it
                 os.makedirs(path, exist_ok=True)

@@ -11,8 +11,10 @@ from contextlib import contextmanager
 from typing import Iterator
 
 from pyboinc import file_events
-from pyboinc.slave.calls.observers.commands import ParsedCommand, observe_commands
-from pyboinc.slave.calls.observers.file_writes import FileWrites, UnsuitableHost
+from pyboinc.slave.calls import UnsuitableHost
+from pyboinc.slave.calls.observers.commands import ParsedCommand
+from pyboinc.slave.calls.observers.file_writes import FileWrites
+from pyboinc.slave.calls.observers.job_events import observe_commands
 from pyboinc.slave.stamps import Stamp
 
 _PROBLEM = (

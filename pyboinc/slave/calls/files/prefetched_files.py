@@ -45,7 +45,7 @@ class PrefetchedFiles:
         path = program.path_of(name)
         # A restarted job has its files already, unless a call has removed them.
         is_due = bool(Stamp.of(path)) if program.is_resumed else not os.path.lexists(path)
-        if not (is_due and path.startswith(program.root + os.sep)):
+        if not (is_due and program.contains(path)):
             return
         self._placeholders.start_watching()
         stamp = Stamp(len(content), self._outline.modified_at[name] * 10**9, is_regular=True)

@@ -119,13 +119,17 @@ class AllWrittenFiles(CallFiles):
                 self.reason_left = f"{name} {problem}, and set PYBOINC_FRESH=1 once"
         return True
 
+    def _opened(self) -> set[str]:
+        """Return the files that the call's Python code has opened for writing."""
+        return set(self._writes.uses.where(lambda use: use.was_written))
+
     def _needs_full_scan(self) -> bool:
         """Whether a full scan is needed.  Scanning after every short call would be too slow."""
         if self._early_streams is None or self._has_unseen_writes or self._options.is_trial:
             return True
         if self._writes.has_started_program:
             return True
-        if any(map(os.path.isdir, self._writes.opened)):  # the call renamed a directory
+        if any(map(os.path.isdir, self._opened())):  # the call renamed a directory
             return True
         # The hosts of a quorum must return identical output, so timing must not affect it.
         return not self._options.has_quorum and monotonic() >= self._next_scan_at
@@ -133,6 +137,7 @@ class AllWrittenFiles(CallFiles):
     def _find_changes(self, full_scan: bool) -> dict[str, int]:
         """Return the changed files, each with the number of bytes that would be returned."""
         writes = self._writes
+        opened = self._opened()
         if self._early_streams is None:
             self._early_streams = set(writes.streams)
         if full_scan:
@@ -142,19 +147,20 @@ class AllWrittenFiles(CallFiles):
             stamps = self._stamps
             self._next_scan_at = began_at + (monotonic() - began_at) / _SCAN_TIME_FRACTION
         else:
-            paths = sorted(writes.opened | self._early_streams)
+            paths = sorted(opened | self._early_streams)
             before = {path: self._stamps.pop(path) for path in paths if path in self._stamps}
             stamps = dict(_stamps_of(paths))
             self._stamps.update(stamps)
         # A file opened for appending counts even if unchanged: the user may not have it yet.
-        touched = writes.overwritten | (writes.opened & writes.offsets.keys())
+        touched = opened & writes.offsets.keys()
+        touched.update(writes.uses.where(lambda use: use.was_overwritten))
         changed = {
             path: stamp
             for path, stamp in stamps.items()
             if (stamp != before.get(path) or path in touched)
             and not self._program.home.belongs_to_library(path)
         }
-        self._has_unseen_writes |= bool(changed.keys() - writes.opened - writes.streams)
+        self._has_unseen_writes |= bool(changed.keys() - opened - writes.streams)
         self._track_open_streams({path: before[path] for path in changed if path in before})
         return {path: stamp.size - writes.offsets.get(path, 0) for path, stamp in changed.items()}
 
@@ -164,7 +170,7 @@ class AllWrittenFiles(CallFiles):
         *before* holds the previous state of each changed file.
         """
         writes = self._writes
-        paths: Iterable[str] = before.keys() & (writes.streams - writes.opened - writes.begun)
+        paths: Iterable[str] = before.keys() & (writes.streams - self._opened() - writes.begun)
         if os.name != "nt":
             paths = find_open({path: path for path in paths})
         for path in paths:

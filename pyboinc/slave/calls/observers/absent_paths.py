@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import sys
 
-from pyboinc.slave.calls.observers.unsent_files import path_exists
+from pyboinc.slave.stamps import path_exists
 from pyboinc.system import KERNEL_DIRECTORIES
 
 MAX_ABSENT_PATHS = 20
@@ -19,7 +19,10 @@ _OFTEN_SEARCHED = ("/etc/", "/opt/", "/usr/", *KERNEL_DIRECTORIES)
 
 
 class AbsentPaths:
-    """Those of the job in *slot*.  They count for its later calls too, which may share a cache."""
+    """The absent paths outside *slot*.
+
+    A path also counts for the job's later calls, because they may share a cache with the first.
+    """
 
     def __init__(self, slot: str) -> None:
         self._ignored = (os.path.join(slot, ""), *_OFTEN_SEARCHED)
@@ -37,6 +40,6 @@ class AbsentPaths:
 
 
 def _is_code(path: str) -> bool:
-    """Imports search for modules and metadata, and a traceback for the user's source files."""
+    """Whether an import or a traceback may have looked for *path*, rather than the call itself."""
     directories = tuple(os.path.join(entry, "") for entry in sys.path if entry)
     return path.endswith((".py", ".pyc")) or os.path.join(path, "").startswith(directories)

@@ -1,15 +1,14 @@
-"""Observes the commands that a job starts, since it cannot observe the programs themselves."""
+"""Finds the program, the files and the variables that a command line names."""
 
 from __future__ import annotations
 
 import os
 import re
-from typing import Any, Callable, NamedTuple, Sequence
+from typing import NamedTuple, Sequence
 
-from pyboinc import process_hooks
+from pyboinc.process_events import ProgramStart
 
 SHELLS = ("sh", "bash", "dash", "zsh")
-_WINDOWS_SHELL_PATTERN = re.compile(r'\S*cmd\.exe /c "(.*)"', re.IGNORECASE | re.DOTALL)
 _OUTPUT_REDIRECTIONS = (">", ">|", ">&", "&>")
 _APPEND_REDIRECTIONS = (">>", "&>>")
 
@@ -26,8 +25,26 @@ class ParsedCommand(NamedTuple):
     directory: str
     #: the program that Python starts itself; empty if a shell interprets the words
     executable: str = ""
+    #: the value of PATH that the command gets
     search_path: str = ""
     line: str = ""
+
+    @classmethod
+    def of(cls, start: ProgramStart) -> ParsedCommand:
+        """Interpret the command line of a program that is about to *start*."""
+        words = start.arguments or _split_line(start.line)
+        is_for_shell = start.arguments[1:2] == ["-c"] and os.path.basename(words[0]) in SHELLS
+        if is_for_shell:
+            words = _split_line(" ".join(words[2:]))
+        try:
+            directory = os.path.abspath(start.directory or os.curdir)
+        except FileNotFoundError:  # the working directory has been removed
+            directory = os.sep
+        return cls.parse(words, directory)._replace(
+            line=start.line,
+            executable="" if is_for_shell or not words else words[0],
+            search_path=os.pathsep.join(os.get_exec_path(start.environment)),
+        )
 
     @classmethod
     def parse(cls, words: Sequence[str], directory: str) -> ParsedCommand:
@@ -55,47 +72,9 @@ class ParsedCommand(NamedTuple):
         return command
 
 
-def observe_commands(callback: Callable[[ParsedCommand], None]) -> None:
-    """Call *callback* before each command.  If it raises, the command does not start."""
-
-    def hook(event: str, arguments: tuple[Any, ...]) -> None:
-        if event == "os.system":
-            callback(_parse_event(["sh", "-c", arguments[0]], None, None))
-        else:
-            callback(_parse_event(*arguments[1:]))
-
-    process_hooks.subscribe(hook, "os.system", "subprocess.Popen")
-
-
-def _parse_event(command: Any, directory: Any, environment: Any) -> ParsedCommand:
-    # Windows reports any command as one line.
-    if isinstance(command, str) and (match := _WINDOWS_SHELL_PATTERN.fullmatch(command)):
-        command = ["sh", "-c", match[1]]
-    words, is_for_shell = _words_of(command)
-    try:
-        start = os.path.abspath(os.fsdecode(directory or os.curdir))
-    except FileNotFoundError:  # the working directory has been removed
-        start = os.sep
-    parts = command if isinstance(command, (list, tuple)) else [command]
-    return ParsedCommand.parse(words, start)._replace(
-        line=" ".join(map(os.fsdecode, parts)),
-        executable="" if is_for_shell or not words else words[0],
-        search_path=os.pathsep.join(os.get_exec_path(environment)),
-    )
-
-
 def _path_in(directory: str, word: str) -> str:
     expanded = os.path.expanduser(word) if word.startswith("~/") else word
     return os.path.normpath(os.path.join(directory, expanded))
-
-
-def _words_of(command: Any) -> tuple[list[str], bool]:
-    """Return the words of *command*, and whether a shell interprets them."""
-    if not isinstance(command, (list, tuple)):
-        return _split_line(os.fsdecode(command)), False
-    words = list(map(os.fsdecode, command))
-    is_for_shell = words[1:2] == ["-c"] and os.path.basename(words[0]) in SHELLS
-    return _split_line(" ".join(words[2:])) if is_for_shell else words, is_for_shell
 
 
 def _split_line(line: str) -> list[str]:

@@ -16,50 +16,124 @@ from functools import partial
 from typing import Any, Callable, Mapping
 
 from pyboinc import file_events, process_hooks
-from pyboinc.slave.file_report import observer_modules
+from pyboinc.file_events import FileEvent
+from pyboinc.slave.calls import UnsuitableHost
+from pyboinc.slave.calls.observers.path_uses import PathUses
 from pyboinc.slave.files import problem_on_windows, read_bytes
 from pyboinc.slave.portable_paths import relative_name
-from pyboinc.slave.stamps import Stamp
-
-observer_modules.add(__name__)
-
-
-class UnsuitableHost(Exception):
-    """This host cannot run the job, although another may."""
+from pyboinc.slave.stamps import Stamp, path_exists
 
 
 class FileWrites:
-    """The writes below *root*.  *was_looked_for* tells whether the call has missed a file."""
+    """The writes below *root*.  With *observes_size*, a file that is found empty is begun too."""
 
-    def __init__(self, root: str, was_looked_for: Callable[[str], bool]) -> None:
+    def __init__(self, root: str, observes_size: bool = False) -> None:
         self._root = os.path.join(root, "")
-        self._was_looked_for = was_looked_for
+        self._observes_size = observes_size
+        self.uses = PathUses()
         self.offsets: dict[str, int] = {}
         """For each file that is appended to, how much of it is not to be returned (again)."""
         self.streams: set[str] = set()
         """The files that were ever opened only to write, and so may still grow."""
-        self.opened: set[str] = set()
-        """The files that the current call has opened to write, or has renamed something to."""
-        self.overwritten: set[str] = set()
-        """Those of them whose earlier content it has discarded."""
         self.begun: set[str] = set()
         """The files that this job has begun, and has not returned yet."""
+        self.partial: set[str] = set()
+        """The user's files of which this host has only what its calls have appended."""
         self.found: Mapping[str, Stamp | None] | None = None
         """The files as the current call has found them; None before the first call."""
-        self.watched: Mapping[str, Stamp | None] = {}
-        self.read: set[str] = set()
-        """Those of the watched files that the current call has read before they changed."""
+        self.possible_outputs: Mapping[str, Stamp | None] = {}
+        """The sent files that count as inputs only if a call reads them before they change."""
         self.has_started_program = False
+        self._created: set[str] = set()
         self._problem_with_name = ""
 
     def install(self) -> None:
-        operations = file_events.OPEN, file_events.RENAME, file_events.REMOVE
-        file_events.add_hook(self._on_file_event, *operations)
+        if self._observes_size:  # as by ``file.tell() == 0``
+            process_hooks.wrap(builtins, "open", self._open_observed)
 
-    def observe_size_checks(self) -> None:
-        """Also count a file as begun if a call finds it empty, as with ``file.tell() == 0``."""
-        process_hooks.wrap(builtins, "open", self._open_observed)
-        file_events.add_hook(lambda event: self._on_size_check(event.path), file_events.STAT)
+    def has_had(self, path: str) -> bool:
+        """Whether *path* exists, or the job's Python code has ever created it."""
+        return path in self._created or path_exists(path)
+
+    def begin_call(self) -> None:
+        self.uses.clear()
+
+    def begin_initializer(self) -> None:
+        """Leave out what the import has appended, because the program has appended that too."""
+        self.begin_call()
+        for path in self.offsets:
+            self.offsets[path] = _size(path)
+
+    def end_initializer(self) -> None:
+        self.begun.update(self.uses.where(lambda use: use.was_overwritten))
+
+    def take_appended(self, path: str) -> bytes:
+        """Return what has been added to the file since this was last called for it."""
+        content = read_bytes(path)[self.offsets[path] :]
+        self.offsets[path] += len(content)
+        return content
+
+    def require_valid_names(self) -> None:
+        """Raise if Windows has refused a name, or has made something other than a file of it."""
+        if self._problem_with_name:
+            raise UnsuitableHost(self._problem_with_name)
+
+    def on_file_event(self, event: FileEvent) -> None:
+        path = event.target or event.path
+        if not path.startswith(self._root):
+            return
+        if event.operation == file_events.OPEN:
+            self._on_open(event)
+        elif event.operation in (file_events.RENAME, file_events.REMOVE):
+            self.offsets.pop(event.path, None)
+            self._on_overwrite(path)
+            if event.target:
+                self._on_write(path)
+        elif event.operation == file_events.STAT and self._observes_size:
+            self._on_size_check(path)
+
+    def on_append(self, path: str) -> None:
+        """Record that Python code or a shell is about to append to *path*."""
+        if not path.startswith(self._root) or path in self.offsets or path in self.begun:
+            return
+        if self.uses[path].was_looked_for:
+            self.begun.add(path)
+        elif not self.uses[path].was_overwritten and self._is_as_found(path):
+            self.offsets[path] = _size(path)
+
+    def _on_open(self, event: FileEvent) -> None:
+        path = event.path
+        if event.flags & os.O_CREAT:
+            self._created.add(path)
+        if event.flags & os.O_APPEND:
+            self.on_append(path)
+        elif event.flags & (os.O_TRUNC | os.O_EXCL):
+            self._on_overwrite(path)
+        else:
+            if event.writes:
+                self.offsets.pop(path, None)
+            if path in self.possible_outputs and self.possible_outputs[path] == Stamp.of(path):
+                self.uses[path].was_read = True
+        if event.flags & os.O_WRONLY:
+            self.streams.add(path)
+        if event.writes:
+            self._on_write(path)
+
+    def _on_write(self, path: str) -> None:
+        self.uses[path].was_written = True
+        name = relative_name(path, self._root)
+        if os.name == "nt" and (problem := problem_on_windows(name)):
+            self._problem_with_name = f"a call writes {os.path.basename(name)!r}, but {problem}"
+
+    def _on_overwrite(self, path: str) -> None:
+        self.offsets.pop(path, None)
+        self.begun.discard(path)
+        self.uses[path].was_overwritten = True
+
+    def _is_as_found(self, path: str) -> bool:
+        """Whether the file has nothing that the call has written unseen, as by a subprocess."""
+        stamp = Stamp.of(path)
+        return stamp is None or self.found is None or stamp == self.found.get(path)
 
     def _open_observed(
         self, real_open: Callable[..., Any], file: Any, mode: str = "r", *args: Any, **kwargs: Any
@@ -81,82 +155,6 @@ class FileWrites:
         if self.offsets.get(path) == 0 and not _size(path):
             del self.offsets[path]
             self.begun.add(path)
-
-    def on_append_by_shell(self, path: str) -> None:
-        if path.startswith(self._root):
-            self._on_append(path)
-
-    def begin_call(self) -> None:
-        self.opened.clear()
-        self.overwritten.clear()
-        self.read.clear()
-
-    def begin_initializer(self) -> None:
-        """Leave out what the import has appended, because the program has appended that too."""
-        self.begin_call()
-        for path in self.offsets:
-            self.offsets[path] = _size(path)
-
-    def end_initializer(self) -> None:
-        self.begun.update(self.overwritten)
-
-    def take_appended(self, path: str) -> bytes:
-        content = read_bytes(path)[self.offsets[path] :]
-        self.offsets[path] += len(content)
-        return content
-
-    def require_valid_names(self) -> None:
-        """Raise if Windows has refused a name, or has made something other than a file of it."""
-        if self._problem_with_name:
-            raise UnsuitableHost(self._problem_with_name)
-
-    def _on_file_event(self, event: file_events.FileEvent) -> None:
-        path = event.target or event.path
-        if not path.startswith(self._root):
-            return
-        if event.operation != file_events.OPEN:
-            self.offsets.pop(event.path, None)
-            self._on_overwrite(path)
-        elif event.flags & os.O_APPEND:
-            self._on_append(path)
-        elif event.flags & (os.O_TRUNC | os.O_EXCL):
-            self._on_overwrite(path)
-        else:
-            self._on_read_or_update(event)
-        if event.writes or event.target:
-            self._on_write(path, event.flags)
-
-    def _on_read_or_update(self, event: file_events.FileEvent) -> None:
-        if event.writes:
-            self.offsets.pop(event.path, None)
-        if event.path in self.watched and self.watched[event.path] == Stamp.of(event.path):
-            self.read.add(event.path)
-
-    def _on_write(self, path: str, flags: int) -> None:
-        self.opened.add(path)
-        if flags & os.O_WRONLY:
-            self.streams.add(path)
-        name = relative_name(path, self._root)
-        if os.name == "nt" and (problem := problem_on_windows(name)):
-            self._problem_with_name = f"a call writes {os.path.basename(name)!r}, but {problem}"
-
-    def _on_append(self, path: str) -> None:
-        if path in self.offsets or path in self.begun:
-            return
-        if self._was_looked_for(path):
-            self.begun.add(path)
-        elif path not in self.overwritten and self._is_as_found(path):
-            self.offsets[path] = _size(path)
-
-    def _is_as_found(self, path: str) -> bool:
-        """Whether the file has nothing that the call has written unseen, as by a subprocess."""
-        stamp = Stamp.of(path)
-        return stamp is None or self.found is None or stamp == self.found.get(path)
-
-    def _on_overwrite(self, path: str) -> None:
-        self.offsets.pop(path, None)
-        self.begun.discard(path)
-        self.overwritten.add(path)
 
 
 def _size(path: str) -> int:

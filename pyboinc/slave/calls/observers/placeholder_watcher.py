@@ -4,6 +4,8 @@ It watches single files rather than directories, and each only until its verdict
 links and renamed directories, and a program's output causes no events.
 
 A prefetched file gets the same verdicts, but reading it does not stop the call.
+
+The events are those of the manual page inotify(7).
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from _thread import allocate_lock, start_new_thread
 from contextlib import suppress
 from typing import Callable
 
+from pyboinc.slave.calls.observers.job_events import OWN_ACCESS
 from pyboinc.slave.stamps import PLACEHOLDER_CONTENT, READ_MARK, Stamp, is_placeholder
 from pyboinc.system.inotify import Inotify, InotifyEvent, parse_events
 
@@ -26,11 +29,14 @@ _CHECKED_BYTES = 16  # at the end of the content, since a program may write over
 
 _EVENT_BUFFER_BYTES = 1 << 16
 
+_INTERVAL_SECONDS = 1.0
+"""The time before each call of ``on_read``: a program that copies a directory misses many files."""
+
 
 class PlaceholderWatcher:
-    """Calls *on_read* in a thread of its own when a placeholder has been read."""
+    """Once a placeholder has been read, calls *on_read* again and again, in a thread of its own."""
 
-    def __init__(self, on_read: Callable[[], None]) -> None:
+    def __init__(self, on_read: Callable[[], None] | None) -> None:
         self._inotify = Inotify()
         if self._inotify.descriptor < 0:
             raise OSError("this user has too many inotify instances")
@@ -45,7 +51,7 @@ class PlaceholderWatcher:
 
     def add(self, path: str) -> None:
         """Watch *path* if it is a placeholder.  If that fails, remove it and raise ``OSError``."""
-        with self._lock:
+        with self._lock, OWN_ACCESS:
             if not self._is_unchanged(path):
                 self._count_if_not_overwritten(path)
             elif os.lstat(path).st_mode & READ_MARK:
@@ -80,6 +86,7 @@ class PlaceholderWatcher:
             return set(self._read)
 
     def decide_open_cases(self) -> None:
+        """At the end of a call, judge the files that it has only opened or touched."""
         with self._lock:
             self._take_events()
             for watch in list(self._paths if self.has_lost_events else self._undecided):
@@ -133,15 +140,16 @@ class PlaceholderWatcher:
         ending = content[-_CHECKED_BYTES:]
         stamp = Stamp.of(path)
         if stamp and stamp.is_regular:  # opening a pipe could wait for ever
-            with suppress(OSError), open(path, "rb") as file:
+            with OWN_ACCESS, suppress(OSError), open(path, "rb") as file:
                 file.seek(len(content) - len(ending))
                 if file.read(len(ending)) == ending:
                     self._read.add(path)
 
-    def _wait_for_read(self, on_read: Callable[[], None]) -> None:
+    def _wait_for_read(self, on_read: Callable[[], None] | None) -> None:
         descriptors = [self._inotify.descriptor, self._closing]
         while self._closing not in select.select(descriptors, [], [])[0]:
-            if self.read():
-                on_read()
+            if self.read() and on_read is not None:
+                while not select.select([self._closing], [], [], _INTERVAL_SECONDS)[0]:
+                    on_read()
         for descriptor in descriptors:
             os.close(descriptor)

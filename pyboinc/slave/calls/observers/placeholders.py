@@ -10,8 +10,8 @@ read, executed, renamed or appended to                   has missed the file
 opened or touched, and keeps its content until the end   has missed the file, at its end
 =======================================================  ===============================
 
-Python code that asks for a file by name is observed by ``unsent_files.py``, which first removes the
-placeholder.  Without inotify there are none, because a program would take them for data unnoticed.
+Python code that asks for a file by name is observed by ``call_observer.py``, which first removes
+the placeholder.  A host without inotify has none, because a program would take them for data.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Callable
 
 from pyboinc import system
 from pyboinc.slave.calls.files.outline import Outline
+from pyboinc.slave.calls.observers.job_events import OWN_ACCESS
 from pyboinc.slave.stamps import (
     PLACEHOLDER_CONTENT,
     PLACEHOLDER_TIME,
@@ -35,9 +36,18 @@ if TYPE_CHECKING:
 
 
 class Placeholders:
-    """The placeholders for the *outline* of a job.  *path_of* makes a name an absolute path."""
+    """The placeholders for the *outline* of a job.  *path_of* makes a name an absolute path.
 
-    def __init__(self, outline: Outline | None, root: str, path_of: Callable[[str], str]) -> None:
+    Once a placeholder has been read, a thread calls *on_read* every second until :meth:`close`.
+    """
+
+    def __init__(
+        self,
+        outline: Outline | None,
+        root: str,
+        path_of: Callable[[str], str],
+        on_read: Callable[[], None] | None = None,
+    ) -> None:
         outline = outline or Outline()
         self.covers_all_files = outline.is_complete
         """Whether every file that this host could get is watched."""
@@ -47,21 +57,20 @@ class Placeholders:
         self._empty = set(map(path_of, outline.empty))
         self._process = os.getpid()
         self._watcher: PlaceholderWatcher | None = None
-        self.on_read: Callable[[], None] = lambda: None
-        """Called in a thread of its own when a placeholder has been read."""
+        self._on_read = on_read
 
     @property
     def are_watched(self) -> bool:
         return self._watcher is not None
 
     def remove_leftovers(self) -> None:
-        """Remove the unread ones of an interrupted attempt, which the import could read unseen."""
+        """Remove an interrupted attempt's unread placeholders, or the import could read them."""
         for path in filter(is_placeholder, self._to_create):
             if not os.lstat(path).st_mode & READ_MARK:
-                os.unlink(unobserved(path))
+                _unlink(path)
 
     def create(self) -> None:
-        """Create those that are not there yet.  Call this before each call."""
+        """Create the placeholders that are missing.  Call this before each call."""
         paths = self._to_create
         self._to_create = []
         try:
@@ -75,21 +84,21 @@ class Placeholders:
         if not os.path.lexists(path):
             content = b"" if path in self._empty else PLACEHOLDER_CONTENT
             create_file(path, content, PLACEHOLDER_TIME, path in self._executable)
-        watcher.add(unobserved(path))
+        watcher.add(path)
 
     def start_watching(self) -> PlaceholderWatcher:
-        """Raise ``OSError`` or ``ImportError`` if this host cannot watch files."""
+        """Return the watcher; raise ``OSError`` or ``ImportError`` if this host has none."""
         if self._watcher is None:
             if not system.CAN_WATCH_FILES:
                 raise OSError("this system has no inotify")
             from pyboinc.slave.calls.observers.placeholder_watcher import PlaceholderWatcher
 
-            self._watcher = PlaceholderWatcher(self.on_read)
+            self._watcher = PlaceholderWatcher(self._on_read)
         return self._watcher
 
     def watch_prefetched(self, path: str, content: bytes, stamp: Stamp) -> None:
         """Watch the real file at *path* instead of a placeholder."""
-        self.start_watching().add_prefetched(unobserved(path), content, stamp)
+        self.start_watching().add_prefetched(path, content, stamp)
         if path in self._to_create:
             self._to_create.remove(path)
 
@@ -102,7 +111,7 @@ class Placeholders:
             return
         with suppress(FileNotFoundError):  # another thread was first
             if self._process == os.getpid():
-                os.unlink(unobserved(path))
+                _unlink(path)
                 self._to_create.append(path)
             elif not is_for_write:  # what a fork misses, only the kernel can report
                 open_briefly(path)
@@ -111,11 +120,10 @@ class Placeholders:
         """Return the paths of the placeholders that have been read."""
         if self._watcher is None or self._process != os.getpid():
             return []
-        return [path[len(os.sep) :] for path in self._watcher.read()]
+        return self._watcher.read()
 
     def used_prefetched(self) -> list[str]:
-        paths = self._watcher.used_prefetched() if self._watcher else []
-        return [path[len(os.sep) :] for path in paths]
+        return self._watcher.used_prefetched() if self._watcher else []
 
     def end_call(self) -> list[str]:
         """Like :meth:`read`, but add those that the call has opened, and has not overwritten."""
@@ -134,25 +142,23 @@ def create_file(path: str, content: bytes, modified_at: int, is_executable: bool
     """Create a file unobserved.  *modified_at* is in nanoseconds."""
     os.makedirs(os.path.dirname(path), exist_ok=True)
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
-    descriptor = os.open(unobserved(path), flags, 0o755 if is_executable else 0o644)
+    with OWN_ACCESS:
+        descriptor = os.open(path, flags, 0o755 if is_executable else 0o644)
     try:
         with open(descriptor, "wb") as file:
             file.write(content)
         os.utime(path, ns=(modified_at, modified_at))
     except OSError:
-        os.unlink(unobserved(path))  # a program would take a part of it for the user's file
+        _unlink(path)  # a program would take a part of it for the user's file
         raise
 
 
 def open_briefly(path: str) -> None:
     """Make the kernel report a read of *path*."""
-    with suppress(OSError):  # a call has removed it
-        os.close(os.open(unobserved(path), os.O_RDONLY | getattr(os, "O_NONBLOCK", 0)))
+    with OWN_ACCESS, suppress(OSError):  # a call may have removed it
+        os.close(os.open(path, os.O_RDONLY | getattr(os, "O_NONBLOCK", 0)))
 
 
-def unobserved(path: str) -> str:
-    """Return another spelling of *path*, or the job's observers would blame the call for its use.
-
-    They compare paths with the job's directory, and ``abspath`` keeps two leading slashes.
-    """
-    return os.sep + path
+def _unlink(path: str) -> None:
+    with OWN_ACCESS:
+        os.unlink(path)

@@ -8,24 +8,12 @@ from __future__ import annotations
 
 import os
 from contextlib import contextmanager
-from typing import Any, Iterator, Sequence
+from typing import Iterator, Sequence
 
-from pyboinc import process_hooks
 from pyboinc.errors import SlaveError
+from pyboinc.slave.calls.observers.commands import ParsedCommand
 
 PATH_ADVICE = "put each into a global variable or an argument of its own, or use relative paths"
-
-_COMMAND_INDEX = {"subprocess.Popen": 1, "os.posix_spawn": 1, "os.system": 0}
-"""The audit events that start a process, and which of their arguments is the command."""
-
-
-def command_in(event: str, arguments: Sequence[Any]) -> str:
-    """Return the command line that an audit *event* starts; "" for any other event."""
-    if event not in _COMMAND_INDEX:
-        return ""
-    command = arguments[_COMMAND_INDEX[event]]
-    words = command if isinstance(command, (list, tuple)) else [command]
-    return " ".join(map(os.fsdecode, words))
 
 
 class SharedDirectories:
@@ -34,15 +22,12 @@ class SharedDirectories:
     def __init__(self, directories: Sequence[str]) -> None:
         self._directories = directories
         self._used: set[str] = set()
-        if directories:
-            process_hooks.subscribe(self._on_command, *_COMMAND_INDEX)
 
-    def _on_command(self, event: str, arguments: Sequence[Any]) -> None:
-        command = command_in(event, arguments)
-        self._used.update(path for path in self._directories if path in command)
+    def on_command(self, command: ParsedCommand) -> None:
+        self._used.update(path for path in self._directories if path in command.line)
 
     @contextmanager
-    def checking(self) -> Iterator[None]:
+    def watching(self) -> Iterator[None]:
         """Raise ``SlaveError`` if a command in the ``with`` block names a missing directory."""
         self._used.clear()
         try:

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Iterator
 
 from pyboinc.slave.calls.observers.commands import SHELLS, ParsedCommand
-from pyboinc.slave.calls.observers.unsent_files import path_exists
+from pyboinc.slave.stamps import path_exists
 
 _KEYWORDS = ("!", "{", "do", "elif", "else", "eval", "exec", "if", "then", "time", "until", "while")
 _BUILTINS = {

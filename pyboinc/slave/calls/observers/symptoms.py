@@ -15,7 +15,7 @@ from traceback import walk_tb
 from types import FrameType
 from typing import Any, Callable, Container, Iterable, NamedTuple, Sequence, Tuple
 
-from pyboinc import process_hooks
+from pyboinc import process_events, process_hooks
 from pyboinc.slave.calls.callers import is_called_by_user
 
 # The kinds of symptoms.
@@ -100,7 +100,7 @@ class SymptomWatch:
 
         process_hooks.wrap(logging.Logger, "callHandlers", self._call_handlers)
         process_hooks.wrap(os, "system", self._system)
-        process_hooks.subscribe(self._watch_popen, "subprocess.Popen")  # it is slow to import
+        process_hooks.subscribe(self._watch_popen, process_events.POPEN)  # slow to import
 
     def on_exception(self, error: BaseException) -> None:
         symptom = Symptom(RAISED, type(error).__name__[:_MAX_TEXT_LENGTH])

@@ -17,7 +17,7 @@ from pyboinc.process_hooks import WatchedArguments, wrap
 from pyboinc.slave.calls import CallStopped
 from pyboinc.slave.calls.callers import is_called_by_user
 from pyboinc.slave.calls.observers.commands import ParsedCommand
-from pyboinc.slave.calls.observers.unsent_files import hash_of_name, split_hashes
+from pyboinc.slave.calls.observers.hashed_names import hash_of_name, split_hashes
 
 UNSENT_VARIABLES_ATTACHMENT = "unsent variables"
 """The attachment of a job with the hashes of those variables' names."""

@@ -16,7 +16,7 @@ import time
 from contextlib import suppress
 from typing import Any, Callable, TextIO
 
-from pyboinc import process_hooks
+from pyboinc import process_events, process_hooks
 from pyboinc.slave.calls.results.call_report import MAX_REPORT_BYTES, left_out, stdout_left_out
 from pyboinc.slave.status_reports import requested_interval
 from pyboinc.slave.stdout import TAIL_FILE, ToStderr
@@ -27,7 +27,6 @@ _KEPT_BYTES = MAX_REPORT_BYTES // 5
 _CHUNK_BYTES = 1 << 16
 _COPY_SECONDS = 1.0
 _BINARY = getattr(os, "O_BINARY", 0)
-_SUBPROCESS_EVENTS = "subprocess.Popen", "os.system", "os.posix_spawn", "os.spawn"
 
 
 class _CapturedStream(io.RawIOBase):
@@ -133,7 +132,7 @@ class PrintedOutput:
         self._is_in_call = False
         self._printed_before_restart = self._take() if is_resumed else None
         sys.stdout, sys.stderr = self._streams
-        process_hooks.subscribe(self._on_subprocess, *_SUBPROCESS_EVENTS)
+        process_hooks.subscribe(self._on_subprocess, *process_events.START_EVENTS)
         if self.is_watched:
             _thread.start_new_thread(self._keep_copying, ())
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import sqlite3
-import subprocess
-import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -96,20 +94,3 @@ if __name__ == "__main__":
 def test_packages_that_only_calls_import_are_needed(tmp_path: Path) -> None:
     files = {"fit.py": LATE_PACKAGES, "helper.py": "import simpy\nNAME = simpy.__name__\n"}
     assert "  they need     simpy, tqdm\n" in run(Workdir(tmp_path, files), "fit.py").stderr
-
-
-MISSES_A_DATABASE = """
-import contextlib, os, sqlite3
-from pyboinc.slave.calls.observers.unsent_files import UnsentFiles, hash_of_name
-
-unsent = UnsentFiles(hash_of_name("my rates.db"), os.getcwd())
-unsent.install()
-with unsent.checking(), contextlib.suppress(sqlite3.OperationalError):
-    sqlite3.connect("file:my%20rates.db?mode=ro", uri=True)
-"""
-
-
-def test_call_fails_if_it_opens_a_database_that_was_not_sent(tmp_path: Path) -> None:
-    command = [sys.executable, "-c", MISSES_A_DATABASE]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert "the call looked for my rates.db, which exists on your computer" in done.stderr

@@ -11,13 +11,14 @@ import pytest
 from pyboinc import file_events
 from pyboinc.errors import EncodeError, SlaveError
 from pyboinc.slave.call_format import APPENDED, BEGUN, WRITTEN
+from pyboinc.slave.calls import UnsuitableHost
 from pyboinc.slave.calls.files import written_files
 from pyboinc.slave.calls.files.call_files import DeclaredFiles, limit_attachments
 from pyboinc.slave.calls.files.written_files import AllWrittenFiles
 from pyboinc.slave.calls.home import Home
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.observers import file_writes
-from pyboinc.slave.calls.observers.file_writes import FileWrites, UnsuitableHost
+from pyboinc.slave.calls.observers.file_writes import FileWrites
 from pyboinc.slave.files import problem_on_windows
 from pyboinc.slave.host_paths import HostPaths, restore_in_bytes
 
@@ -42,7 +43,8 @@ class Host:
             manifest={"name": "call"},
             path_of=lambda name: os.path.normpath(self.directory / name),
         )
-        self.writes = FileWrites(str(root), lambda path: looks_first)
+        self.writes = FileWrites(str(root))
+        self._looks_first = looks_first
         attachments = JobOptions(**options).as_attachments()
         self.files = collector(program, self.writes, attachments | limit_attachments(1000))
         self.files.begin_calls()
@@ -50,7 +52,8 @@ class Host:
     def open(self, name, mode):
         path = os.path.normpath(self.directory / name)
         event = file_events.FileEvent(file_events.OPEN, path, FLAGS[mode])
-        self.writes._on_file_event(event)
+        self.writes.uses[path].was_absent = self._looks_first
+        self.writes.on_file_event(event)
         return open(path, mode)
 
     def call(self, index, files, mode="wb", result=1):

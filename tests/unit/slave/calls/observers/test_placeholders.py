@@ -10,6 +10,7 @@ import pytest
 
 from pyboinc import system
 from pyboinc.slave.calls.files.outline import Outline
+from pyboinc.slave.calls.observers import placeholder_watcher
 from pyboinc.slave.calls.observers.placeholders import Placeholders, create_file
 from pyboinc.slave.stamps import Stamp
 
@@ -20,9 +21,10 @@ OUTLINE = Outline(["db/a.txt", "db/b.txt", "tool", "done"], ["tool"], ["done"], 
 def create(tmp_path):
     made = []
 
-    def create(outline=OUTLINE, on_read=lambda: None):
-        placeholders = Placeholders(outline, str(tmp_path), lambda name: str(tmp_path / name))
-        placeholders.on_read = on_read
+    def create(outline=OUTLINE, on_read=None):
+        placeholders = Placeholders(
+            outline, str(tmp_path), lambda name: str(tmp_path / name), on_read
+        )
         made.append(placeholders)
         placeholders.create()
         return placeholders
@@ -112,7 +114,8 @@ def test_mapping_that_outlives_the_call_is_a_read(tmp_path, create):
 
 
 @pytest.mark.linux
-def test_read_is_announced_while_the_call_runs(tmp_path, create):
+def test_read_is_announced_while_the_call_runs(tmp_path, create, monkeypatch):
+    monkeypatch.setattr(placeholder_watcher, "_INTERVAL_SECONDS", 0.01)
     was_read = threading.Event()
     create(on_read=was_read.set)
     (tmp_path / "tool").read_bytes()

@@ -1,0 +1,70 @@
+"""Records what the current call has done with each path, for all observers of files."""
+
+from __future__ import annotations
+
+from types import TracebackType
+from typing import Callable
+
+
+class PathUse:
+    """What one call has done with one path.  Every fact is false until an observer has seen it."""
+
+    #: Python code has looked for the file in vain, and the user does not have it either
+    was_absent = False
+    #: Python code has looked for the user's file in vain, or has read a partial copy of it
+    was_missed = False
+    #: where the call has first missed the file
+    traceback: TracebackType | None = None
+    #: the call has tried to read the missed file, rather than only testing for it
+    was_read_in_vain = False
+    #: Python code has read the file before it changed; recorded only for possible outputs
+    was_read = False
+    #: Python code has opened the file for writing, or has renamed something to it
+    was_written = False
+    #: that has discarded the earlier content
+    was_overwritten = False
+    #: Python code has unlinked the file, so that a later lookup is no miss
+    was_unlinked = False
+    #: Python code has removed or renamed a file that the user has
+    was_removed = False
+    #: a command has named the file, and so may have emptied or removed it
+    was_in_command = False
+    #: a command has named the file while it was missing, or the call's error names it
+    may_be_missed = False
+    #: a command has named this directory, whose files may not have been sent
+    may_lack_files = False
+
+    @property
+    def was_looked_for(self) -> bool:
+        """Whether Python code has found the file missing."""
+        return self.was_missed or self.was_absent
+
+
+def is_needed(use: PathUse, *, is_created: bool, is_continued: bool, is_begun: bool) -> bool:
+    """Whether a call's result may be wrong for lack of one of the user's files.
+
+    A missed file is needed, unless the job has created it again.  That is no excuse if the file
+    *is_continued*: it is an earlier call's output, or the host has only its end.  A call that has
+    *begun* a file has only tested for it, to decide on a header (see ``file_writes.py``).
+    """
+    if not use.was_missed or (is_begun and not use.was_read_in_vain):
+        return False
+    return is_continued or not is_created
+
+
+class PathUses:
+    """The :class:`PathUse` of each absolute path, since the current call began."""
+
+    def __init__(self) -> None:
+        self._uses: dict[str, PathUse] = {}
+
+    def __getitem__(self, path: str) -> PathUse:
+        return self._uses.setdefault(path, PathUse())
+
+    def where(self, condition: Callable[[PathUse], bool]) -> list[str]:
+        """Return the paths whose use meets the *condition*, in the order of their first use."""
+        # The copy is for the call's threads, which may still add paths.
+        return [path for path, use in self._uses.copy().items() if condition(use)]
+
+    def clear(self) -> None:
+        self._uses.clear()

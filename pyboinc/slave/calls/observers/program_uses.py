@@ -1,0 +1,74 @@
+"""Records how a call has met each program that its host lacks, and decides whether it needs it.
+
+A call needs a program that would have *handled data*: one of its streams is a pipe or a file, or an
+argument names a file.  Of any other, such as ``clear``, the call sees only the exit status.  A
+program that takes no input, such as ``nvidia-smi``, may be asked only for the record.  The call is
+then returned, so that the pool can compare its result with that of a local run.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Mapping, NamedTuple
+
+
+class Start(IntEnum):
+    """The most that a subprocess would have had a missing program do."""
+
+    NEVER = 0
+    WITHOUT_DATA = 1
+    WITH_OUTPUT = 2
+    WITH_INPUT = 3
+
+
+class ProgramUse:
+    """What one call has done with one missing program."""
+
+    def __init__(self) -> None:
+        self.start = Start.NEVER
+        self.commands: set[str] = set()
+        """The command lines for which the program had a shim."""
+        self.was_attempted = False
+        """Python has tried to start it, and has raised an error that the call may handle."""
+        self.was_named = False
+        """A command has named it, but whether that has started it is unknown."""
+        self.was_sought = False
+        """``shutil.which`` has not found it."""
+        self.has_fallback = False
+        """A command continues with ``||``, or the pool has declared the program optional."""
+        self.has_caused_failure = False
+
+
+class ProgramFindings(NamedTuple):
+    """The names of the missing programs, by what they mean for a call."""
+
+    #: the programs that the call has needed
+    missed: frozenset[str] = frozenset()
+    #: the programs that it has named or looked for, and may not need
+    absent: frozenset[str] = frozenset()
+    #: the missed programs that would have had no input, so that the result may still be right
+    queried: frozenset[str] = frozenset()
+
+
+def classify(
+    uses: Mapping[str, ProgramUse], has_failed: bool, can_report: bool
+) -> ProgramFindings:
+    """Decide which programs a call has needed.
+
+    A call that *has_failed* has not coped without any program that it started.  Unless its job
+    *can_report* to the pool, which warns or compares, a start without data counts too.
+    """
+    may_do_without = can_report and not has_failed
+    least_needed = Start.WITH_OUTPUT if may_do_without else Start.WITHOUT_DATA
+    missed = set()
+    absent = set()
+    queried = set()
+    for name, use in uses.items():
+        is_needed = use.start >= least_needed and (has_failed or not use.has_fallback)
+        if is_needed or use.has_caused_failure:
+            missed.add(name)
+        if use.was_named or (use.start is not Start.NEVER and not is_needed):
+            absent.add(name)
+        if is_needed and may_do_without and use.start is Start.WITH_OUTPUT:
+            queried.add(name)
+    return ProgramFindings(frozenset(missed), frozenset(absent), frozenset(queried))

@@ -1,0 +1,34 @@
+"""Tests when a call needs a program that its host lacks."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyboinc.slave.calls.observers.program_uses import ProgramUse, Start, classify
+
+
+@pytest.mark.parametrize(
+    ("start", "facts", "call", "expected"),
+    [
+        (Start.NEVER, "was_sought", "returns", ""),
+        (Start.NEVER, "was_attempted", "returns", ""),
+        (Start.NEVER, "was_named", "returns", "absent"),
+        (Start.NEVER, "was_attempted has_caused_failure", "fails", "missed"),
+        (Start.WITHOUT_DATA, "", "returns", "absent"),
+        (Start.WITHOUT_DATA, "", "fails", "missed"),
+        (Start.WITHOUT_DATA, "", "returns to a quorum", "missed"),
+        (Start.WITH_OUTPUT, "", "returns", "missed queried"),
+        (Start.WITH_OUTPUT, "", "fails", "missed"),
+        (Start.WITH_OUTPUT, "", "returns to a quorum", "missed"),
+        (Start.WITH_INPUT, "", "returns", "missed"),
+        (Start.WITH_INPUT, "has_fallback", "returns", "absent"),
+        (Start.WITH_INPUT, "has_fallback", "returns to a quorum", "absent"),
+        (Start.WITH_INPUT, "has_fallback", "fails", "missed"),
+    ],
+)
+def test_program_is_missed_if_it_would_have_handled_data(start, facts, call, expected):
+    use = ProgramUse()
+    use.start = start
+    vars(use).update(dict.fromkeys(facts.split(), True))
+    findings = classify({"solver": use}, call == "fails", can_report="quorum" not in call)
+    assert [kind for kind, names in findings._asdict().items() if names] == expected.split()
