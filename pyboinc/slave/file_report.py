@@ -1,8 +1,11 @@
-"""Reports where a job has searched for files, and which of the user's files it has changed.
+"""Reports where a job has searched for files, and which it has changed or left behind.
 
 A host has only some of the user's files, so it cannot tell whether a ``glob`` has missed one.  It
-writes a line to the job's stderr instead, and the user's computer compares that with the real
-files (``shipping/analysis/missed_files.py``).
+reports the pattern instead, and the user's computer compares that with the real files
+(``shipping/analysis/missed_files.py``).
+
+The report is written to the job's stderr, not to its output, because the hosts of a quorum may
+differ in it.  It is one line of JSON, and one for the warning about files that stay on the host.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from types import FrameType
 from typing import Collection, Mapping, NamedTuple
 
 from pyboinc import file_events, process_hooks
+from pyboinc.slave.files_left import warning_in, write_to_stderr
 
 _PREFIX = "files that the job has used: "
 _MAX_CHARACTERS = 1_500  # of the patterns; only the end of a job's stderr is stored
@@ -47,6 +51,8 @@ class FileReport(NamedTuple):
     widened: Collection[str] = ()
     #: the returned files that contain an absolute path of the host
     with_host_paths: Collection[str] = ()
+    #: the warning about the files that stay on the host; see ``files_left.py``
+    left_warning: str = ""
 
     def exact(self) -> FileReport:
         """Return the report without the patterns that were widened."""
@@ -56,8 +62,12 @@ class FileReport(NamedTuple):
         )
 
     def write(self) -> None:
-        if not any(self):
-            return
+        """Append the report to the job's stderr."""
+        if any(self._replace(left_warning="")):
+            write_to_stderr(_PREFIX + json.dumps(self._as_stored()))
+        write_to_stderr(self.left_warning)
+
+    def _as_stored(self) -> dict[str, list[str]]:
         report = {"searched": _fitted(self.searched), "removed": sorted(self.removed)[:_MAX_NAMES]}
         if self.extended:
             report["extended"] = sorted(self.extended)[:_MAX_NAMES]
@@ -68,20 +78,20 @@ class FileReport(NamedTuple):
         widened = [name for name in ("searched", "absent") if not _fits(getattr(self, name))]
         if widened:
             report["widened"] = widened
-        # The user's function may have closed stderr, replaced it, or set it to None.
-        with suppress(AttributeError, OSError, ValueError):
-            sys.stderr.write(f"{_PREFIX}{json.dumps(report)}\n")
+        return report
 
     @classmethod
     def read(cls, stderr: str) -> FileReport:
         """Return the report in a host's untrusted *stderr*; an empty one if there is none."""
+        left_warning = warning_in(stderr) or ""
         _, found, rest = stderr.rpartition(_PREFIX)
         with suppress(ValueError, TypeError, RecursionError):
-            report = cls(**json.loads(rest.partition("\n")[0] if found else ""))
+            stored = json.loads(rest.partition("\n")[0] if found else "")
+            report = cls(**stored, left_warning=left_warning)
             is_small = _fits(report.searched) and _fits(report.absent)
             if is_small and all(type(name) is str for names in report for name in names):
                 return report
-        return cls()
+        return cls(left_warning=left_warning)
 
 
 class FileSearches:

@@ -191,24 +191,30 @@ def _leads_downward(file: object) -> bool:
 
 
 def warning_in(stderr: str) -> str | None:
-    """Return the line that :func:`report_files_left` has written to *stderr*, if there is one."""
+    """Return the line of :func:`describe_files_left` in *stderr*, if there is one."""
     return next((line for line in stderr.splitlines() if _STAYS in line), None)
 
 
-def report_files_left(written: Sequence[str], is_slave: bool = True, reason: str = "") -> None:
-    """Print a warning on stderr about the files with these names, if there are any.
+def describe_files_left(written: Sequence[str], is_slave: bool = True, reason: str = "") -> str:
+    """Return the warning about the files with these names; "" if there are none.
 
     A *reason* for which they could not be returned replaces the advice to ask for them.
     """
-    if written:
-        not_shown = len(written) - _MAX_FILES_SHOWN
-        listing = ", ".join(written[:_MAX_FILES_SHOWN])
-        if not_shown > 0:
-            listing += f" and {not_shown} more"
-        if is_slave and written[0].startswith("../"):
-            listing += " (outside the working directory, to which outputs is limited)"
-        ending = _STAYS + reason if reason else FILES_LEFT_ADVICE
-        try:
-            sys.stderr.write(f"wrote {listing}, {ending}\n")
-        except (AttributeError, OSError, ValueError):
-            pass  # the user's function closed stderr, replaced it, or set it to None
+    if not written:
+        return ""
+    not_shown = len(written) - _MAX_FILES_SHOWN
+    listing = ", ".join(written[:_MAX_FILES_SHOWN])
+    if not_shown > 0:
+        listing += f" and {not_shown} more"
+    if is_slave and written[0].startswith("../"):
+        listing += " (outside the working directory, to which outputs is limited)"
+    return f"wrote {listing}, {_STAYS + reason if reason else FILES_LEFT_ADVICE}"
+
+
+def write_to_stderr(line: str) -> None:
+    """Write a *line* of a job's report, unless it is empty."""
+    try:
+        if line:
+            sys.stderr.write(f"{line}\n")
+    except (AttributeError, OSError, ValueError):
+        pass  # the user's function closed stderr, replaced it, or set it to None

@@ -23,7 +23,12 @@ from pyboinc import slave
 from pyboinc.errors import ConfigurationError, PyboincError, SlaveError
 from pyboinc.slave import job_environment, stdout
 from pyboinc.slave.files import has_content_of, is_unchanged, large_files_beside, unpack
-from pyboinc.slave.files_left import FilesAbove, report_files_left, stamps_of_files
+from pyboinc.slave.files_left import (
+    FilesAbove,
+    describe_files_left,
+    stamps_of_files,
+    write_to_stderr,
+)
 from pyboinc.slave.program import SlaveProgram, place_data
 from pyboinc.slave.remedies import remedy
 from pyboinc.slave.stamps import Stamp
@@ -163,7 +168,7 @@ def _return_files(
             return 1
     unchanged = (path for path, original in given.items() if not _has_changed(path, original))
     left = stamps_of_files(directory, excluded={*unchanged, *paths.values()})
-    report_files_left([*above.names(), *left])
+    write_to_stderr(describe_files_left([*above.names(), *left]))
     return 0
 
 

@@ -268,8 +268,7 @@ class RemoteCallQueue(CallQueue):
         job = self._log.sent_job(sequence)
         if job is None:
             return None
-        stderr = stderr_of_success(details.attempts)
-        report = FileReport.read(stderr)
+        report = FileReport.read(stderr_of_success(details.attempts))
         requirements = job.requirements
         if any(report):
             requirements = job.requirements_given(output.reports.values())
@@ -277,7 +276,7 @@ class RemoteCallQueue(CallQueue):
         verdicts = (self._log.verdict_on(sequence, position) for position in output.reports)
         kept = [] if CallVerdict.RESEND in verdicts else calls
         self._batch.show_notes(
-            *self._reports.of_job(job.archive, requirements, kept, output, stderr)
+            *self._reports.of_job(job.archive, requirements, kept, output, report)
         )
         return report
 

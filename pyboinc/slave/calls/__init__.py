@@ -61,7 +61,7 @@ where an item counts again for each reference that leads to it.
 
 
 class CallStopped(BaseException):
-    """Ends a call that lacks an input.  It is no ``Exception``, which the call might catch."""
+    """Ends a call that lacks an input.  The call's own ``except Exception`` does not catch it."""
 
 
 class UnsuitableHost(Exception):

@@ -1,8 +1,8 @@
 """The entry point of an ``Executor`` job: runs its calls with the PyBOINC shipped in the archive.
 
 This file is put at the top of a pool's archive, as its slave.  The archive's ``.parts/library`` has
-the PyBOINC version that submitted the calls.  The PyBOINC installed on the host may
-be years older, and is used only to read the input and write the output.
+the PyBOINC version that submitted the calls.  The PyBOINC installed on the host may be years older,
+and is used only to read the input and write the output.
 """
 
 from __future__ import annotations

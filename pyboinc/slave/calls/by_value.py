@@ -244,7 +244,8 @@ class VariableReader:
 
     def load_file(self, file: IO[bytes]) -> Any:
         """Load any pickle of the submitting program."""
-        load_once = functools.lru_cache(maxsize=None)(self._load_named)  # it keeps its identity
+        # A value that the pickle names twice must be the same object.
+        load_once = functools.lru_cache(maxsize=None)(self._load_named)
         unpickler: Any = _DefinitionsUnpickler(file)
         unpickler.persistent_load = lambda reference: (
             load_once(reference) if type(reference) is str else self._resolve(reference)

@@ -1,4 +1,8 @@
-"""Decodes the calls in a job's input, which is not signed, and therefore runs no code."""
+"""Decodes the calls in a job's input.
+
+The input is not signed, so decoding it must run no code from it.  A call can only name functions,
+classes and pickles that the signed archive has or lists.
+"""
 
 from __future__ import annotations
 
@@ -19,15 +23,15 @@ from pyboinc.slave.random_streams import reseed_arguments
 
 
 class ArgumentForm:
-    """What an encoded call has for its arguments."""
+    """How the arguments of a call are encoded."""
 
     PLAIN = 0
-    STAND_INS = 1  # some are an `EncodedNamespace`
-    ONE_VALUE = 2  # the only one is the pair of the real args and kwargs
+    STAND_INS = 1  # some arguments are, or contain, an `EncodedNamespace`
+    ONE_VALUE = 2  # there is a single argument, which is the pair of the real args and kwargs
 
 
 class EncodedNamespace:
-    """A placeholder for an argument that is a ``types.SimpleNamespace``."""
+    """The encoded form of an argument that is a ``types.SimpleNamespace``."""
 
     def __init__(self, value: dict[str, Any]) -> None:
         self.value = value
@@ -49,7 +53,7 @@ def replace_items(value: Any, replace: Callable[[Any], Any]) -> Any:
 
 
 def _restore(value: Any) -> Any:
-    """Return the argument that the placeholder *value* stands for, or else *value* itself."""
+    """Return the argument that an ``EncodedNamespace`` stands for, or else *value* itself."""
     if type(value) is EncodedNamespace:
         return SimpleNamespace(**replace_items(value.value, _restore))
     return value
@@ -123,7 +127,7 @@ class CallDecoder(ModuleRegistry):
 
 
 class CheckpointDecoder(CallDecoder):
-    """Allows every loaded class, and its ``__setstate__``: a checkpoint never leaves its host."""
+    """Decodes a call's checkpoint.  That never leaves its host, so any loaded class is allowed."""
 
     def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
         cls = imported_attribute(module, name)

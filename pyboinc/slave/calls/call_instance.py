@@ -9,11 +9,13 @@ from pyboinc.errors import SlaveError
 
 
 class CallInstance(slave.Instance):
-    """The call with this *index* among the *total* calls of *job*.
+    """What the slave functions use during the call *index* among the *total* calls of *job*.
 
-    Its progress is scaled to its share of the job.  The job has one checkpoint file.  Calls after
-    the first label it with their index, so no call loads another's state.  *classes* are allowed
-    in a checkpoint.  *on_checkpoint* is called before each one is written, to save the job's state.
+    The call's progress is scaled to its share of the job.  The calls share the job's checkpoint
+    file, so each after the first labels it with its index, and no call loads another's state.
+
+    *classes* are the classes that a checkpoint may contain.  *on_checkpoint* is called before each
+    checkpoint is written, to save the job's own state.
     """
 
     def __init__(

@@ -52,7 +52,7 @@ from pyboinc.slave.calls.script import ImportedProgram, as_import_error
 from pyboinc.slave.calls.worker_name import name_as_worker
 from pyboinc.slave.current_call import CurrentCall
 from pyboinc.slave.files import read_bytes
-from pyboinc.slave.files_left import report_files_left
+from pyboinc.slave.files_left import describe_files_left
 from pyboinc.slave.needed_programs import exit_for_missing
 from pyboinc.slave.raised_calls import IMPORT_FAILED, report_raised_calls
 from pyboinc.slave.random_streams import move_into_closure, restore_states
@@ -230,7 +230,7 @@ class _CallRunner:
         return index
 
     def _is_fault_of_host(self, error: BaseException) -> bool:
-        """A missing system library is reported instead, so that later jobs check for it."""
+        """Whether *error* must fail the job.  A missing system library is reported instead."""
         is_reported = self._options.reports and bool(libraries_behind(error))
         return isinstance(error, _HOST_ERRORS) and not is_reported
 
@@ -267,9 +267,10 @@ class _CallRunner:
         self._files.end_calls(last_index)
         value = self._output.finish()
         report_raised_calls(self._results.describe_exceptions(self._to_be_resent))
-        file_report = self._observer.unsent.report()
-        file_report._replace(with_host_paths=self._files.names_with_host_paths()).write()
-        report_files_left(self._files.names_left(), is_slave=False, reason=self._files.reason_left)
+        files = self._files
+        left = describe_files_left(files.names_left(), is_slave=False, reason=files.reason_left)
+        report = self._observer.unsent.report()
+        report._replace(with_host_paths=files.names_with_host_paths(), left_warning=left).write()
         return value
 
 

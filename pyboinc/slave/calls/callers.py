@@ -17,7 +17,7 @@ def is_in_this_package(frame: FrameType) -> bool:
 
 
 def is_called_by_user(root: str) -> bool:
-    """Whether the code that has triggered the calling observer is below *root*."""
+    """Whether the current event comes from the user's code, which is below *root*."""
     for frame in process_hooks.walk_stack(sys._getframe()):
         if not (is_in_this_package(frame) or frame.f_globals.get("__name__") in _INTERMEDIARIES):
             break

@@ -1,8 +1,8 @@
 """Finds, checks and loads the *separate values* to which a job's calls and variables refer.
 
-Such a value is large, or needs ``pickle``.  Its name is its type and a hash of its bytes, which
-are an array in NumPy's format, a pickle behind ``PICKLE_MARK``, or else the codec's encoding.
-It comes in one of three ways:
+A value is stored separately if it is large, or needs ``pickle``.  Its name consists of its type and
+a hash of its bytes.  The bytes are an array in NumPy's format, a pickle that follows
+``PICKLE_MARK``, or else the codec's encoding.  They reach the host in one of three ways:
 
 * as an attachment of the job's input;
 * as a file of the archive, which may be a large file;
@@ -71,7 +71,8 @@ class JobValues:
     ) -> Any:
         """Return a new copy of the value with this *reference*.
 
-        That is its name, perhaps behind a number that tells equal objects apart.
+        A reference is the value's name.  If a call has equal but distinct objects, each reference
+        begins with a number of its own.
         """
         name = "-".join(reference.split("-")[-2:])
         with self.open(name) as file:
@@ -98,6 +99,7 @@ class JobValues:
         return BytesIO(data)
 
     def require_signed(self, digest: bytes, description: str) -> None:
+        """Raise :class:`UnsignedInput` unless the archive lists this SHA-256 *digest*."""
         if digest not in self._signed_digests:
             raise UnsignedInput(f"the archive's signature does not cover {description}")
 
@@ -108,7 +110,7 @@ class JobValues:
 
     @cached_property
     def _packs(self) -> dict[str, ZipFile]:
-        """The pack of each value that is in one."""
+        """The open packs, by the names of the values in them."""
         from zipfile import ZipFile
 
         packs = {}
@@ -120,7 +122,7 @@ class JobValues:
 
 
 def _load_array(file: IO[bytes], is_on_disk: bool) -> Any:
-    """Map a large array copy-on-write, so that a call pays only for the pages that it uses."""
+    """Load an array.  A large one is mapped copy-on-write, so only used pages take memory."""
     import mmap
 
     import numpy

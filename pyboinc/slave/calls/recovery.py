@@ -46,6 +46,8 @@ class SavedCall(NamedTuple):
     has_checkpoint: bool = False
 
     def moved_to(self, root: str) -> SavedCall:
+        """Return this state with its paths below the new *root*."""
+
         def move(path: str) -> str:
             return root + path[len(self.root) :] if path.startswith(self.root) else path
 
@@ -58,7 +60,7 @@ class SavedCall(NamedTuple):
         )
 
     def has_rewritten_input(self) -> bool:
-        """A call that starts again would apply its change twice."""
+        """Whether the call has changed a file that it found; starting again would repeat that."""
         return any(
             path not in self.offsets and Stamp.of(path) != Stamp(*stamp)
             for path, stamp in self.found.items()
@@ -85,7 +87,7 @@ def prepare_slot(job: slave.Instance, call_count: int, root: str) -> SavedCall |
 
 
 def _may_resume_elsewhere(saved: SavedCall, slot: str) -> bool:
-    """Whether the checkpoint still holds after its slot was moved, as with its job directory."""
+    """Whether a checkpoint is still valid after its slot has moved with the job directory."""
     old_slot = os.path.dirname(saved.root)
     if os.fsencode(old_slot) not in read_bytes(f"{slot}/{slave.CHECKPOINT}"):
         return True
@@ -162,6 +164,7 @@ class Recovery:
                     os.unlink(f"{self._slot}/{_CURRENT_CALL_FILE}")
 
     def on_checkpoint(self) -> None:
+        """Save the job's state with a call's first checkpoint, and keep it current from then on."""
         if self._saved_call is None:
             self._save_call()
             self._observe_files()

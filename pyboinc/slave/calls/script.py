@@ -184,14 +184,13 @@ skipped_statements: list[str] = []
 """The location and error of each statement that `_run_statements` skipped."""
 
 libraries_of_skipped: set[str] = set()
-"""The system libraries for lack of which such statements have failed."""
-
+"""The missing system libraries that have made such statements fail."""
 
 _failed_imports: list[str] = []
-"""Those of them that could not import something."""
+"""The skipped statements that could not import something."""
 
 _undefined_names: set[str] = set()
-"""The names that they would have defined; ``*`` stands for any."""
+"""The names that skipped statements would have defined; ``*`` stands for any."""
 
 
 def may_follow_from_skipped(error: BaseException) -> bool:

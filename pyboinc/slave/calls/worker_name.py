@@ -9,7 +9,10 @@ from multiprocessing import current_process
 
 
 def name_as_worker(number: int = 1) -> None:
-    """A job that has files of its own is alone in its process, and must not differ by host."""
+    """Give this process the name and the identity of a pool's worker with this *number*.
+
+    A job on a host is always worker 1, so that its results do not depend on the host.
+    """
     process = current_process()
     process.name = f"ForkPoolWorker-{number}"
     vars(process)["_identity"] = (number,)

@@ -3,6 +3,7 @@
 import pytest
 
 from pyboinc.slave.file_report import FileReport
+from pyboinc.slave.files_left import describe_files_left
 
 
 def through_stderr(capsys, report):
@@ -13,6 +14,13 @@ def through_stderr(capsys, report):
 def test_report_survives_among_other_output(capsys):
     report = FileReport(["a b/*.csv", "c/**/\u00e9\n"], ["old.txt"])
     assert through_stderr(capsys, report) == report
+
+
+@pytest.mark.parametrize("searched", [(), ["*.csv"]])
+def test_report_includes_the_warning_about_files_left(capsys, searched):
+    warning = describe_files_left(["a.png"])
+    report = through_stderr(capsys, FileReport(searched, left_warning=warning))
+    assert (report.searched, report.left_warning) == (searched, warning)
 
 
 def test_job_that_has_used_no_files_writes_nothing(capsys):

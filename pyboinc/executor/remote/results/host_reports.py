@@ -1,8 +1,7 @@
 """Warns when a job's use of files on a host differs from what it would be locally.
 
-Trials cover only a few calls.  For the others, the evidence is what their job writes to its stderr:
-the files that it leaves behind, and its ``FileReport``.  The warnings are stored, so that a run
-which reuses the results repeats them.
+Trials cover only a few calls.  For the others, the warnings are derived from their job's
+``FileReport``.  They are stored, so that a run which reuses the results repeats them.
 
 A search that misses an output file gets no warning in these cases:
 
@@ -30,7 +29,6 @@ from pyboinc.shipping.analysis.missed_files import find_missed_files
 from pyboinc.shipping.analysis.send_policy import may_name_a_secret
 from pyboinc.slave.calls.files.call_files import path_of
 from pyboinc.slave.file_report import FileReport
-from pyboinc.slave.files_left import warning_in
 from pyboinc.utils.messages.formatting import Alert, excerpt_line, shorten_list
 
 _MAX_WARNING_CHARACTERS = 400
@@ -92,9 +90,9 @@ class HostReports:
         """Copy the doubts about *archive* to its *replacement*."""
         self.doubts_about(replacement).update(self.doubts_about(archive).warnings())
 
-    def of_trial(self, archive: str, stderr: str, removed: Sequence[str]) -> list[str]:
-        """Return the new warnings about a trial, whose local call has *removed* these files."""
-        return self.store(archive, self._changes_not_returned(stderr, removed))
+    def of_trial(self, archive: str, report: FileReport) -> list[str]:
+        """Return the new warnings about the changes that a trial's job could not return."""
+        return self.store(archive, _changes_not_returned(report))
 
     def of_missing_files(self, archive: str, warning: str) -> list[str]:
         return self.store(archive, {Doubt.MISSING_OUTPUTS: warning})
@@ -132,11 +130,10 @@ class HostReports:
         requirements: Requirements,
         calls: Sequence[RemoteCall],
         output: JobOutput,
-        stderr: str,
+        report: FileReport,
     ) -> list[str]:
-        """Return the new warnings about a job that ran *calls* and wrote *stderr*."""
-        report = FileReport.read(stderr)
-        warnings = self._changes_not_returned(stderr, [*report.removed])
+        """Return the new warnings about a job that ran *calls* and sent this *report*."""
+        warnings = _changes_not_returned(report)
         if extended := self._existing_outputs(requirements, report.extended):
             warnings[Doubt.EXTENDED_FILES] = _APPENDED_TO_EMPTY.format(files=shorten_list(extended))
         if disputed := _disputed_files(output):
@@ -154,14 +151,6 @@ class HostReports:
             if missed := self.describe_missed_files(requirements, calls, report, returned):
                 warnings[Doubt.MISSING_INPUTS] = missed
         return self.store(archive, warnings)
-
-    def _changes_not_returned(self, stderr: str, removed: Sequence[str]) -> dict[Doubt, str]:
-        warnings = {}
-        if files_left := warning_in(stderr):
-            warnings[Doubt.LEFT_FILES] = files_left
-        if removed:
-            warnings[Doubt.REMOVED_FILES] = _REMOVED_FILES.format(files=shorten_list(removed))
-        return warnings
 
     def _existing_outputs(self, requirements: Requirements, names: Iterable[str]) -> list[str]:
         """Return the *names* that are outputs and already exist locally."""
@@ -256,6 +245,15 @@ class HostReports:
         ]
         self._reported.update(warnings)
         return new
+
+
+def _changes_not_returned(report: FileReport) -> dict[Doubt, str]:
+    warnings = {}
+    if report.left_warning:
+        warnings[Doubt.LEFT_FILES] = report.left_warning
+    if removed := [*report.removed]:
+        warnings[Doubt.REMOVED_FILES] = _REMOVED_FILES.format(files=shorten_list(removed))
+    return warnings
 
 
 def _disputed_files(output: JobOutput) -> list[str]:

@@ -16,6 +16,7 @@ from pyboinc.executor.remote.trials.launcher import Trial, TrialPair
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.shipping.archive.conda_environments import owner_of
 from pyboinc.slave.calls.observers.shared_directories import PATH_ADVICE
+from pyboinc.slave.file_report import FileReport
 from pyboinc.utils.messages.formatting import Alert, Detail, Remark, shorten_list
 
 _MAX_PATTERNS_SHOWN = 8
@@ -135,7 +136,8 @@ def _about_files(
     digest = archive.packed.digest
     first = tried[0].comparison.trials
     removed = trial_files.removed_locally(context.function, first.local)
-    yield from context.reports.of_trial(digest, first.remote.stderr, removed)
+    report = FileReport.read(first.remote.stderr)._replace(removed=removed)
+    yield from context.reports.of_trial(digest, report)
     unobserved = trial_files.unobserved_inputs(archive, tried[0].calls[0], first.local)
     for calls, comparison in tried[1:]:  # what both calls read is a common input
         unobserved -= trial_files.unobserved_inputs(archive, calls[0], comparison.trials.local)

@@ -110,7 +110,7 @@ class CallFiles:
         content = self._writes.take_appended(path) if is_append else read_bytes(path)
         if is_append and not content and not self._writes.uses[path].was_written:
             return
-        name = relative_name(path, self._program.directory)
+        name = self._program.name_of(path)
         content = self._program.paths.mark_file(content)
         kind = BEGUN if path in self._writes.begun else WRITTEN
         self._writes.begun.discard(path)

@@ -24,7 +24,10 @@ _PROBLEM = (
 
 
 class LeftoverFiles:
-    """The files below *root* that differ from what *writes* says that the call first found."""
+    """Watches the files below *root* that an interrupted attempt has changed.
+
+    *writes* has the files as that attempt found them, and where its appends began.
+    """
 
     def __init__(self, root: str, writes: FileWrites) -> None:
         found = writes.found or {}
@@ -39,6 +42,7 @@ class LeftoverFiles:
         observe_commands(self._on_command)
 
     def on_file_event(self, event: file_events.FileEvent) -> None:
+        """Decide at a leftover's first use whether the call continues from it, or starts afresh."""
         path = event.target or event.path
         if path not in self._unused:
             return
@@ -47,7 +51,7 @@ class LeftoverFiles:
         if event.operation not in (file_events.OPEN, file_events.DATABASE) or is_replaced:
             return
         if not event.flags & (os.O_WRONLY | os.O_APPEND):
-            self._unused.clear()
+            self._unused.clear()  # a read: the call continues from its files
         elif path in self._writes.offsets:
             os.truncate(path, self._writes.offsets[path])
             self._has_discarded_rows = True

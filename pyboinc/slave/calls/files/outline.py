@@ -1,7 +1,8 @@
-"""Defines the *outline*: the names of the files that a private host may get, but has not got.
+"""Defines the *outline*: the names of the unsent files that a private host may request.
 
-It is part of a job's input, so each round of calls has a current one.  ``placeholders.py`` uses it.
-Small files come with it; see ``prefetched_files.py``.
+The outline is part of a job's input, so it is current for each round of calls.  The host creates a
+placeholder for each name (``placeholders.py``), except for the small files whose content comes with
+the outline (``prefetched_files.py``).
 """
 
 from __future__ import annotations
@@ -14,13 +15,13 @@ _PREFETCHED_PREFIX = "prefetched "  # begins the name of an attachment that is s
 
 
 class Outline(NamedTuple):
-    """Names are relative to the job directory, and those nearest the top come first."""
+    """The files of an outline.  Names are relative to the job directory, the shallowest first."""
 
     names: Sequence[str] = ()
     executable: Sequence[str] = ()
-    #: those whose placeholders are empty, so that a call may touch them or append to them
+    #: the files whose placeholders are empty, so that a call may touch them or append to them
     empty: Sequence[str] = ()
-    #: whether there is no further file in or near the working directory that a host may get
+    #: whether it has every file in or near the working directory that a host may request
     is_complete: bool = False
     #: the modification time of each prefetched file, in seconds
     modified_at: Mapping[str, int] = {}

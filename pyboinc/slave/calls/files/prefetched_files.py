@@ -35,7 +35,7 @@ class PrefetchedFiles:
         """The files that this host has, by path."""
 
     def write(self) -> None:
-        """Call this after all other files are written, since it replaces none."""
+        """Write the files that do not exist yet.  Call this after all others are written."""
         with suppress(OSError, ImportError):  # without inotify, calls request what they miss
             for name, content in self._contents.items():
                 self._write(name, content)
@@ -44,8 +44,8 @@ class PrefetchedFiles:
         program = self._program
         path = program.path_of(name)
         # A restarted job has its files already, unless a call has removed them.
-        is_due = bool(Stamp.of(path)) if program.is_resumed else not os.path.lexists(path)
-        if not (is_due and program.contains(path)):
+        is_wanted = bool(Stamp.of(path)) if program.is_resumed else not os.path.lexists(path)
+        if not (is_wanted and program.contains(path)):
             return
         self._placeholders.start_watching()
         stamp = Stamp(len(content), self._outline.modified_at[name] * 10**9, is_regular=True)
@@ -56,12 +56,12 @@ class PrefetchedFiles:
         self.names[path] = name
 
     def on_test(self, path: str) -> None:
-        """Count a test for *path* as a use.  The kernel also reports that of a fork."""
+        """Count a test for *path* as a use, by opening the file, which works in a fork too."""
         if path in self.names:
             open_briefly(path)
 
     def used(self, searches: Iterable[str]) -> list[str]:
-        """Return the names of those that have been used, given the last call's *searches*."""
+        """Return the files that the job has used so far, given the last call's *searches*."""
         for pattern in searches if self.names else ():
             self._searched_for.update(n for n in self.names.values() if matches_glob(pattern, n))
         read = (self.names[path] for path in self._placeholders.used_prefetched())

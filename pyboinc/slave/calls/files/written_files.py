@@ -45,7 +45,7 @@ class AllWrittenFiles(CallFiles):
         self._has_deferred_call = False
         self._last_result_was_none = False
         self._early_streams: set[str] | None = None  # the streams known after the first call
-        self._left: dict[str, None] = {}
+        self._left: dict[str, None] = {}  # an ordered set of the files that stay on the host
 
     def begin_calls(self) -> None:
         self._scan()
@@ -101,7 +101,7 @@ class AllWrittenFiles(CallFiles):
             self.must_end_job = True
             if sum(sizes.values()) <= self.max_bytes:
                 return False
-        if problem := _problem_with_names(self._name_of(path) for path in sizes):
+        if problem := _problem_with_names(self._program.name_of(path) for path in sizes):
             problems.update(dict.fromkeys(sizes, problem))
             sizes = {}
         for path in sorted(sizes, key=sizes.__getitem__):
@@ -111,7 +111,7 @@ class AllWrittenFiles(CallFiles):
                 megabytes = 2 * sum(sizes.values()) // 10**6 + 1
                 problems[path] = f'is too large to return; give the pool max_output="{megabytes}MB"'
         left = {path: problem for path, problem in problems.items() if problem is not None}
-        self.left_by_call = {self._name_of(path): left[path] for path in left}
+        self.left_by_call = {self._program.name_of(path): left[path] for path in left}
         self._leave_on_host(left)
         for path, problem in left.items():
             name = self._display_name(path)
@@ -178,7 +178,7 @@ class AllWrittenFiles(CallFiles):
 
     def _problem_with(self, path: str) -> str | None:
         """Return why a file cannot be returned ("" for a scratch file), or None if it can."""
-        name = self._name_of(path)
+        name = self._program.name_of(path)
         if name in self._options.skipped:
             return ""
         if not self._stamps[path].is_regular:
@@ -189,9 +189,6 @@ class AllWrittenFiles(CallFiles):
         if only is not None and not any(covers(pattern, name) for pattern in only):
             return "is not known to be the same on all hosts, as a quorum needs; name it in outputs"
         return None
-
-    def _name_of(self, path: str) -> str:
-        return relative_name(path, self._program.directory)
 
     def _display_name(self, path: str) -> str:
         return relative_name(path, self._working_directory)

@@ -1,6 +1,6 @@
 """Finds the words in a command that may be started as programs.
 
-This is no parser of a shell's language.  It only proposes words for ``missed_programs.py`` to
+This is not a parser of a shell's language.  It only proposes words for ``missed_programs.py`` to
 observe, so a wrong one does no harm.
 """
 

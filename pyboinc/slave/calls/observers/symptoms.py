@@ -25,7 +25,7 @@ PROGRAM_FAILED = "program"
 ENDED = "ended"
 """The call has returned, which is a symptom only if it had run much longer in a trial."""
 LACKED_PATH = "path"
-"""The pool derives this one from ``absent_paths.py``: only it knows what the user has."""
+"""The call has looked for a path that only the user has.  The pool derives this from a report."""
 
 MAX_IN_CALL = 4
 _MAX_TEXT_LENGTH = 200
@@ -37,6 +37,8 @@ Stack = Sequence[Tuple[FrameType, int]]
 
 
 class Symptom(NamedTuple):
+    """One sign that a call may have gone wrong.  ``kind`` is one of the constants above."""
+
     kind: str
     #: the class of the exception that was raised or was being handled; a program and its status;
     #: or the directory of a path
@@ -77,7 +79,7 @@ def place_of(frame: FrameType, line: int) -> str:
 
 
 def _program_in(command: Any) -> str:
-    """Any part of a shell's command line may have failed, so that is not named."""
+    """Return the program of *command*; "a command" for a shell's, of which any part may fail."""
     if isinstance(command, (str, bytes)) and len(command.split()) > 1:
         return "a command"
     first = command if isinstance(command, (str, bytes, os.PathLike)) else [*command, ""][0]
@@ -165,7 +167,7 @@ class CallSymptoms:
         self._first_call_began_at = self._first_call_began_at or self._call_began_at
 
     def end_call(self, is_timed: bool) -> list[str]:
-        """Return the encoded symptoms.  A call that has raised has only that one."""
+        """Return the call's encoded symptoms; only its exception, if it has raised one."""
         symptoms = [self._timed(symptom) for symptom in self._found.values()]
         if is_timed:
             earlier_calls = self._call_began_at - self._first_call_began_at

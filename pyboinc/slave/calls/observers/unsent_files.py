@@ -42,7 +42,11 @@ _REMOVALS = file_events.REMOVE, file_events.RENAME, file_events.REMOVE_TREE
 
 
 def describe_unsent_file(name: str, was_returned: bool = False) -> str:
-    """A file that *was_returned* by an earlier call may not exist when ``include`` is matched."""
+    """Return the error message for a call that has missed the file *name*.
+
+    ``include`` is no remedy for a file that an earlier call has returned: it may not exist yet when
+    the patterns are matched.
+    """
     include = f"give the pool include=[{os.path.dirname(name) or name!r}]"
     return (
         f"the call looked for {name}, which exists on your computer but was not sent: "
@@ -137,7 +141,7 @@ class UnsentFiles:
                 os.mkdir(path)  # this event makes its parents first
 
     def _may_be_unlisted(self, directory: str) -> bool:
-        """Without a complete trial, the user is assumed to have any outside the known ones."""
+        """Whether the user may have *directory*, although neither the list nor a trial shows it."""
         names = self._options.work_directories if self._options.is_trial_incomplete else ()
         known = tuple(os.path.join(self._program.path_of(name), "") for name in names)
         return bool(known) and not os.path.join(directory, "").startswith(known)

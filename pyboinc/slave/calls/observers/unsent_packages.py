@@ -5,7 +5,8 @@ it is imported: ``find_spec`` finds it, and ``importlib.metadata`` has its versi
 A library that only asks therefore costs no download, and decides as on the user's computer.
 
 Before the first call, a failed import could not be reported.  So the package is absent then.  If a
-library looks for one that the user's program has imported, the job's calls report it unrun.
+library looks for one that the user's program has imported, each call reports that package,
+and does not run.
 
 Subprocesses and forks of the job do not see these packages.
 """
@@ -29,11 +30,11 @@ from pyboinc.slave.files import read_bytes
 class Listing(NamedTuple):
     """What an archive says about the user's packages."""
 
-    #: the name, the version, the top-level modules and the entry points of each
+    #: each distribution's name, version, top-level modules and entry points
     distributions: Sequence[tuple[str, str, Sequence[str], str]] = ()
     #: the modules that the archive's code imports, without which no host gets the job
     required: Sequence[str] = ()
-    #: those that calls have missed before; a host that still lacks one cannot get it
+    #: the modules that calls have missed before; a host that still lacks one cannot get it
     requested: Sequence[str] = ()
 
     @classmethod
@@ -45,9 +46,9 @@ class Listing(NamedTuple):
 
 
 class UnsentPackages:
-    """The last import finder, which is asked only for what this host lacks.
+    """An import finder for the packages of *listing*.  It comes last, so this host lacks them.
 
-    The user's program has *imported* these modules.
+    *imported* has the modules that the submitting program has imported.
     """
 
     def __init__(self, listing: Listing, imported: Container[str]) -> None:
@@ -56,7 +57,9 @@ class UnsentPackages:
         self._optional = listed.difference(listing.required)
         self._available = self._optional.difference(listing.requested)
         self._distributions = [
-            each for each in listing.distributions if each[2] and self._available >= set(each[2])
+            (name, version, modules, entry_points)
+            for name, version, modules, entry_points in listing.distributions
+            if modules and self._available.issuperset(modules)
         ]
         self._process: int | None = None
         self._is_in_call = False

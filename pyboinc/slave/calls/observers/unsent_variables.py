@@ -52,7 +52,7 @@ class UnsentVariables:
             sys.argv = WatchedArguments(sys.argv, lambda: self._on_unset(COMMAND_LINE))
 
     def on_command(self, command: ParsedCommand) -> None:
-        """The command may set a variable itself, so its reads are only reported."""
+        """Record the unsent variables in a command, but do not stop it: it may set them itself."""
         unset = set(command.variables).difference(os.environ)  # a lookup would count as a read
         self.read_by_libraries.update(name for name in unset if hash_of_name(name) in self._hashes)
 
@@ -62,7 +62,7 @@ class UnsentVariables:
 
     @contextmanager
     def watching_initializer(self) -> Iterator[None]:
-        """Stop the initializer like a call.  Only calls have reports, so each of them fails."""
+        """Stop the initializer like a call.  It has no report, so each call then fails instead."""
         try:
             with self.watching():
                 yield

@@ -25,7 +25,11 @@ _FIELDS_BY_KEY = {key: field for field, key in _STORED_KEYS.items()}
 
 
 class CallReport(NamedTuple):
-    """One call's report, which is stored as JSON.  Names are relative to the job directory."""
+    """What one call has printed, used and missed.  File names are relative to the job directory.
+
+    The report is stored as JSON in the job's output, so the hosts of a quorum must agree on it.
+    What concerns the job as a whole is in its ``FileReport``.  Below, "it" is the call.
+    """
 
     stdout: str = ""
     stderr: str = ""
@@ -41,14 +45,13 @@ class CallReport(NamedTuple):
     optional_files: Sequence[str] = ()
     #: the files that it was stopped for, or that it has named in a command and did not have
     missing_inputs: Sequence[str] = ()
-    #: those of the job's possible outputs and prefetched files that its Python code has read
+    #: the job's possible outputs and prefetched files that its Python code has read
     outputs_read: Sequence[str] = ()
     #: the programs that it has started
     started_programs: Sequence[str] = ()
     #: the user's environment variables that its libraries have found unset
     unset_variables: Sequence[str] = ()
-    #: the programs that its subprocesses have not found; programs and system libraries for lack of
-    #: which it has failed
+    #: the programs and system libraries that it has needed, and that its host does not have
     missing_programs: Sequence[str] = ()
     #: other programs that it has named or looked for, and that its host does not have
     absent_programs: Sequence[str] = ()
@@ -60,7 +63,7 @@ class CallReport(NamedTuple):
     missing_modules: Sequence[str] = ()
     #: the files whose placeholders it has read, so that its outcome is worthless
     read_placeholders: Sequence[str] = ()
-    #: those of the started programs that could not have missed a requestable file unnoticed
+    #: the started programs, if a placeholder stood for every file that they could have missed
     watched_programs: Sequence[str] = ()
     #: the prefetched files that its job has used so far
     used_prefetched: Sequence[str] = ()
@@ -84,6 +87,7 @@ class CallReport(NamedTuple):
         return b""
 
     def _shortened(self, keep: int) -> CallReport:
+        """Return the report with at most *keep* characters or items in each field."""
         notes = stdout_left_out(len(self.stdout) - keep)
         notes += records_left_out(len(self.records) - keep)
         head = keep - keep // 2
@@ -143,7 +147,7 @@ def left_out(count: int) -> str:
 
 
 def stdout_left_out(count: int) -> str:
-    """Return a note for stderr, because stdout may go to a file that nobody looks at."""
+    """Return the note that stdout was cut.  It goes to stderr, since stdout may be redirected."""
     return f"[... {count:,} characters of stdout left out ...]\n" if count > 0 else ""
 
 

@@ -85,6 +85,7 @@ class CallResults:
         self._encoded_bytes = 0
 
     def add_result(self, result: Any) -> None:
+        """Add the next call's *result*, or an exception in its place if it is too large."""
         size = _array_bytes_in(result)
         if size > self._max_output:
             self.add_exception(self._too_large_error(size))
@@ -177,6 +178,7 @@ class CallResults:
         return results if plain else data
 
     def _replace_unsendable_results(self, first: int = 0) -> None:
+        """Replace each result that the codec refuses with its pickle, or with an exception."""
         for index, result in enumerate(self._results[first:], first):
             try:
                 if data := self._pickle_if_needed(result):
@@ -187,7 +189,7 @@ class CallResults:
                 self._exceptions[index] = self._encode_exception(error)
 
     def _pickle_if_needed(self, result: Any) -> bytes | None:
-        """Return None if the codec can send *result*; raise ``EncodeError`` if nothing can."""
+        """Pickle *result* unless the codec can send it; raise ``EncodeError`` if neither can."""
         registry = self._object_registry
         if data := codec.try_encode(result, registry, self._budget):
             self._check_size(data)
@@ -201,6 +203,7 @@ class CallResults:
         return None
 
     def _refuse(self, result: Any, can_be_pickled: bool) -> None:
+        """Raise the ``EncodeError`` that explains why *result* cannot be sent."""
         from pyboinc.slave.calls.results.result_refusals import unsendable  # slow to import
 
         registry = self._object_registry

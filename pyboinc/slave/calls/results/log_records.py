@@ -72,6 +72,7 @@ def describe_loggers() -> dict[str, Sequence[int]]:
 
 
 def _may_redact(handler: logging.Handler) -> bool:
+    """Whether *handler* has code of the user's that could remove a secret from a record."""
     return bool(handler.filters) or type(handler.formatter) not in (logging.Formatter, type(None))
 
 
@@ -131,6 +132,7 @@ class RecordCollector:
         self._last.append(encoded)
 
     def _may_show(self, origin: str) -> bool:
+        """Whether neither the logger *origin* nor an ancestor may redact its records."""
         return not any(not name or f"{origin}.".startswith(f"{name}.") for name in self._redacting)
 
     def _encode(self, logger: str, record: logging.LogRecord) -> dict[str, Any]:

@@ -30,7 +30,7 @@ _BINARY = getattr(os, "O_BINARY", 0)
 
 
 class _CapturedStream(io.RawIOBase):
-    """The raw file of the standard stream *descriptor*, which is captured in the file *path*."""
+    """A raw stream that replaces the standard stream *descriptor*, and collects it in *path*."""
 
     def __init__(self, path: str, descriptor: int, job_stderr: io.RawIOBase) -> None:
         super().__init__()
@@ -137,7 +137,11 @@ class PrintedOutput:
             _thread.start_new_thread(self._keep_copying, ())
 
     def _keep_copying(self, sleep: Callable[[float], None] = time.sleep) -> None:
-        """Take no lock, which a fork could inherit.  A call may replace ``time.sleep``."""
+        """Copy both streams to the job's stderr at intervals, in a thread of its own.
+
+        The thread takes no lock, which a fork could inherit.  *sleep* is bound early, because a
+        call may replace ``time.sleep``.
+        """
         with suppress(OSError):  # a call has closed the descriptors
             while True:
                 sleep(_COPY_SECONDS)

@@ -1,4 +1,4 @@
-"""Says why a call's result cannot be returned, and names one change with which it can."""
+"""Explains why a call's result cannot be returned, and suggests one change that would help."""
 
 from __future__ import annotations
 
