@@ -1,6 +1,6 @@
 """Mutation testing: the code is changed in one place, and some test has to notice.
 
-``make mutants`` changes the code of four targets in every way that mutmut knows, one at a time,
+``make mutants`` changes the code of each target in every way that mutmut knows, one at a time,
 and runs the tests that reach the changed lines until one fails.  A mutant that no test
 kills is a survivor: a promise that nothing holds the code to, or code that nothing needs.
 At least 90 % of each target are to be killed.  ``results.json`` has the last scores and survivors;
@@ -103,6 +103,21 @@ TARGETS = {
             "tests/programs/e2e/test_changed_programs.py",
             "tests/programs/e2e/test_recovery.py",
         ),
+    ),
+    "cache": Target(
+        files=("pyboinc/executor/cache/**/*.py",),
+        quick=("tests/unit/executor/cache/test_*.py",),
+        slow=("tests/programs/executor/cache/test_*.py",),
+    ),
+    "remote": Target(
+        files=("pyboinc/executor/remote/**/*.py",),
+        quick=("tests/unit/executor/remote/**/test_*.py",),
+        slow=("tests/programs/executor/remote/**/test_*.py",),
+    ),
+    "checks": Target(
+        files=("simulator/pyboinc_simulator/checks/**/*.py",),
+        quick=("tests/unit/simulator/checks/**/test_*.py",),
+        slow=("tests/programs/simulator/checks/**/test_*.py",),
     ),
 }
 """What is mutated, by the name that ``make mutants ONLY=...`` takes."""

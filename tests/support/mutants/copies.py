@@ -34,7 +34,7 @@ def fresh(name: str) -> Path:
 def digest(copy: Path, target: Target) -> str:
     """A name for what *copy* has of a target, and of the tests beside it."""
     found = hashlib.sha256(repr(target).encode())
-    for path in sorted([*copy.glob("pyboinc/**/*.py"), *copy.glob("tests/**/*.py")]):
+    for path in sorted(copy.rglob("*.py")):
         found.update(f"{path.relative_to(copy)}\n".encode() + path.read_bytes())
     return found.hexdigest()[:12]
 
@@ -43,10 +43,11 @@ def pytest(copy: Path, *arguments: str, **environ: str) -> subprocess.Popen[str]
     """Start pytest in *copy*, whose package wins over any that is installed."""
     clean = {name: text for name, text in os.environ.items() if not name.startswith("PYBOINC_")}
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "no:xdist"]
+    search_path = f"{copy}:{copy}/simulator:{copy}/tests/support"
     return subprocess.Popen(
         [*command, *arguments],
         cwd=copy,
-        env={**clean, "CI": "1", "PYTHONPATH": f"{copy}:{copy}/tests/support", **environ},
+        env={**clean, "CI": "1", "PYTHONPATH": search_path, **environ},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

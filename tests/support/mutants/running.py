@@ -54,9 +54,8 @@ class Runner:
         self.told = plan.with_suffix(".told")
         self.measured = Path(self.plan["measured"])
         self.kills: Counter[str] = Counter()
-        self.coverage = coverage.Coverage(
-            data_file=None, config_file=False, source=[str(self.root / "pyboinc")]
-        )
+        packages = [str(self.root / name) for name in ("pyboinc", "simulator")]
+        self.coverage = coverage.Coverage(data_file=None, config_file=False, source=packages)
 
     # What pytest calls.
 
@@ -80,7 +79,7 @@ class Runner:
         assert Path(pyboinc.__file__).is_relative_to(self.root), "another package is under test"
         self.items = {item.nodeid: item for item in session.items}
         reach = self._reach()
-        self.functions = Functions(str(self.root / "pyboinc"))
+        self.functions = Functions(str(self.root))
         with self.results.open("a") as results:
             for mutant in self.plan["mutants"]:
                 verdict = self._try(mutant, reach)
