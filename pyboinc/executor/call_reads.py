@@ -41,7 +41,7 @@ from pyboinc.utils.introspection.user_code import users_file
 
 
 class Dependency(NamedTuple):
-    """One thing that a call depends on.  Its *name* is a path, a pattern, a variable or such."""
+    """One thing that a call depends on.  *name* is its path, glob pattern or variable name."""
 
     kind: ReadKind
     name: str = ""
@@ -53,7 +53,7 @@ ARGUMENTS = Dependency(ReadKind.ARGUMENTS)
 WORKING_DIRECTORY = Dependency(ReadKind.WORKING_DIRECTORY)
 EARLIER_READS = Dependency(ReadKind.EARLIER_READS)
 UNWATCHED = Dependency(ReadKind.UNKNOWN)
-"""Whatever C code has opened, if the program's directories could not be watched."""
+"""Stands for any file that C code has opened, when the directories could not be watched."""
 
 # States that are not digests.
 MISSING = "missing"
@@ -106,7 +106,7 @@ def reads_in(record: Mapping[str, Any]) -> Reads:
 
 
 def key_name_of_file(name: str) -> str:
-    """Return the *name* of a file as earlier releases stored it.  The keys of calls include it."""
+    """Return a file's *name* in the flat format of earlier releases, which cache keys still use."""
     is_ambiguous = name.startswith(tuple(filter(None, _RELEASED_PREFIXES)))
     return f"./{name}" if is_ambiguous else name
 
@@ -121,7 +121,7 @@ def without_kind(reads: Reads, *kinds: ReadKind) -> Reads:
 
 
 def with_kind(kind: ReadKind, states: Mapping[str, str]) -> Reads:
-    """The inverse of :func:`of_kind`."""
+    """Return *states*, which are keyed by name, as dependencies of one *kind*."""
     return {Dependency(kind, name): state for name, state in states.items()}
 
 
@@ -153,7 +153,10 @@ def reads_of_modules(names: Iterable[str], job_directory: str) -> Reads:
 
 
 def name_of_program(path: str, job_directory: str) -> str:
-    """Return a name for the executable at *path* that is not taken for a command on ``PATH``."""
+    """Return the recorded name of an executable, with "./" if it is in the job directory.
+
+    Without that prefix, the name would be looked up on ``PATH``.
+    """
     root = os.path.join(job_directory, "")
     return f"./{path.removeprefix(root)}" if path.startswith(root) else path
 

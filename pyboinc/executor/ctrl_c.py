@@ -1,8 +1,8 @@
-"""Remembers that the user has pressed Ctrl-C, so that ending a pool then cancels no job on hosts.
+"""Detects Ctrl-C, so that a pool that is shut down after it does not cancel its jobs on hosts.
 
 A script may catch the ``KeyboardInterrupt``, or have a signal handler of its own, and terminate its
-pool only later.  So the signal itself is observed, through Python's wakeup descriptor, which leaves
-the script's handlers alone.  Where that is impossible, only the exception is noticed.
+pool only later.  So the signal itself is observed, through ``signal.set_wakeup_fd``, which leaves
+the script's handlers alone.  If that descriptor is in use, only the exception is detected.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class _CtrlC:
         os.register_at_fork(after_in_child=self._stop_watching)
 
     def watch(self) -> None:
-        """Observe the signal from now on, unless an event loop has the wakeup descriptor."""
+        """Start watching for SIGINT, unless an event loop already uses the wakeup descriptor."""
         if self._pipe or not _is_main_thread():
             return
         self._pipe = os.pipe()
@@ -33,7 +33,7 @@ class _CtrlC:
             signal.set_wakeup_fd(previous)
 
     def _stop_watching(self) -> None:
-        """In a fork: do not report its signals to the program, nor take the program's."""
+        """Close the pipe in a forked child, whose signals must not mix with the parent's."""
         self._lock = threading.RLock()
         if self._pipe:
             current = signal.set_wakeup_fd(-1)
@@ -44,7 +44,7 @@ class _CtrlC:
             self._pipe = None
 
     def forget(self) -> None:
-        """If called in the main thread, take it that the program has gone on after any Ctrl-C."""
+        """Clear the flag when the main thread calls this: the program has recovered from Ctrl-C."""
         if _is_main_thread():
             self._read_signals()
             self._was_pressed = False
@@ -52,7 +52,7 @@ class _CtrlC:
     def was_pressed(self) -> bool:
         """Whether Ctrl-C was pressed.  Once one thread has noticed that, all threads know it."""
         self._read_signals()
-        # At a prompt, an uncaught exception may be long past.
+        # At an interactive prompt, `sys.last_value` may be left over from a much earlier command.
         uncaught = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
         if is_caused_by_interrupt(sys.exc_info()[1]) or is_caused_by_interrupt(uncaught):
             self._was_pressed = True

@@ -1,12 +1,12 @@
 """Names the effects of a call that its cached result cannot reproduce.
 
-A cached result stands for the value that a call returned, for what it printed, and for the files
-that it wrote.  A call that had any other *effect* acts on the world, so it is made again when a
-finished run is repeated.
+A cached result holds the value that a call returned, what it printed, and the files that it wrote.
+Any other side effect is called an *effect* here.  A call that had one is made again when a finished
+run is repeated; ``cache/rules.py`` has the exact rules.
 
 The effect is stored in the call's ``CallRecord``, so the values of these constants must not change.
 
-These effects are not seen:
+These effects are not detected:
 
 * What a subprocess, a daemon thread or a ``ThreadPoolExecutor`` does after the call has returned.
 * What C code or a subprocess sends or removes, and an empty directory that it creates.
@@ -24,7 +24,7 @@ LOCKED_UPDATE = "locked update"
 """A call with private files read and rewrote a real file, which its result cannot restore."""
 
 UPDATE = "update"
-"""The call looked at a file and then wrote it.  Alone, this never makes it run again."""
+"""The call read or tested for a file, and then wrote it.  This alone does not make it run again."""
 
 REMOVAL = "removal"
 CHANGED_VARIABLES = "variables"
@@ -49,4 +49,4 @@ PHRASES = {
     UNSEEN: "returned None and wrote no file",
     UPDATE: "read or looked for a file and then wrote it",
 }
-"""Each completes the words "calls that".  A message names the first that applies."""
+"""Each phrase completes "calls that ..." in a message, which uses the first that applies."""

@@ -44,9 +44,10 @@ class _EncodedException(NamedTuple):
     module: str
     class_name: str
     arguments: Any
-    """Its ``args``; for a group, its message and a tuple of fields for each inner exception.
+    """The exception's ``args``.  A group has its message and the fields of each inner exception.
 
-    If they or the attributes are more than plain values, this is the pair of both, as bytes.
+    If the arguments or attributes are not all plain values, this is ``(args, attributes)`` encoded
+    as bytes.
     """
     attributes: dict[str, Any]
     traceback: str

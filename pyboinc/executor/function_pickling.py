@@ -84,7 +84,7 @@ def reduce_function(
 
 
 def reduce_method(value: Any) -> Any:
-    """Reduce a bound method that its name would not find; ``NotImplemented`` for other values."""
+    """Reduce a bound method that cannot be looked up by name; else return ``NotImplemented``."""
     function = hidden_function(value)
     if function is None:
         return NotImplemented
@@ -92,10 +92,9 @@ def reduce_method(value: Any) -> Any:
 
 
 def reduce_identity(value: Any) -> Any:
-    """Reduce a value that ``pickle`` would confuse with another one, or could not store.
+    """Reduce a value whose identity ``pickle`` would lose; else return ``NotImplemented``.
 
-    That is a closure's cell, a sentinel, or a method such as ``super().fit``.  Return
-    ``NotImplemented`` for the rest.
+    Such values are closure cells, sentinels, and overridden methods such as ``super().fit``.
     """
     if type(value) is CellType:
         # The cell starts out empty.  Each function that has it in its closure sets its value.

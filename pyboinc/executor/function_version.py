@@ -1,7 +1,7 @@
-"""Reads the *version* of a pool's function, a text that is stored in each of its archives.
+"""Parses the *version* of a pool's function: the hashes that tell whether it has been edited.
 
-Its first line has the fields of :class:`VersionHeader`.  Each further line has the name of a
-dependency and its hash.
+The version is a text that is stored in each of the function's archives.  The first line has the
+fields of :class:`VersionHeader`.  Each further line has the name of a dependency and its hash.
 """
 
 from __future__ import annotations
@@ -10,7 +10,9 @@ from typing import NamedTuple
 
 
 class VersionHeader(NamedTuple):
-    """*number* distinguishes functions with the same name.  Earlier releases wrote fewer fields.
+    """The first line of a version.
+
+    *number* distinguishes functions with the same name.  Earlier releases wrote fewer fields.
 
     >>> VersionHeader.of("9f 0 c4 2\\nmodel 7a\\n").program_digest
     'c4'

@@ -50,7 +50,7 @@ class LogCapture:
     """Redirects the write-only files of this process into memory.
 
     Files that are also open for reading, such as databases, stay shared with the program.  On a
-    system without files in memory, the buffers are nameless files in *directory*.
+    system without ``memfd_create``, the buffers are unlinked files in *directory*.
     """
 
     def __init__(self, directory: str) -> None:

@@ -43,7 +43,7 @@ from pyboinc.slave.calls.results.call_report import CallReport
 
 
 class UnloadedPickle(EncodeError):
-    """The outcome of a call whose result is a host's pickle, unless that is found to be trusted."""
+    """Raised for a call whose result is a pickle from a host that is not trusted."""
 
 
 class JobOutput(NamedTuple):
@@ -61,9 +61,9 @@ class JobOutput(NamedTuple):
     returned_files: Mapping[int, Sequence[ReturnedFile]] = {}
     """The files that calls have written on another computer."""
     reports: Mapping[int, CallReport] = {}
-    """What they have printed, logged and searched for there."""
+    """What calls have printed, logged and searched for on another computer."""
     pickles: Mapping[int, bytes] = {}
-    """What they have returned there as ordinary pickles."""
+    """The results that another computer has returned as ordinary pickles, not yet loaded."""
 
     def report(self, position: int) -> CallReport:
         return self.reports.get(position, CallReport())
@@ -76,8 +76,8 @@ class JobOutput(NamedTuple):
     def file_digests(self, position: int) -> dict[str, bytes]:
         """Return hashes of the files that the call at *position* wrote.
 
-        If the call returned None and wrote no files, what it printed is hashed instead, because
-        that is then all it has left.
+        If the call returned None and wrote no files, hash what it printed and logged instead,
+        because that is its only output.
         """
         result = self.result_or_error(position)
         files = self.private_writes(position)
@@ -102,7 +102,7 @@ class JobOutput(NamedTuple):
         return [change for change in self.file_changes if is_last and change.kind != "folder"]
 
     def effects_of(self, position: int) -> frozenset[str]:
-        """Return what a local call did that its result does not repeat."""
+        """Return the side effects of a local call that a cached result would not reproduce."""
         found = set()
         if self.records:
             record = self.records[position]
@@ -117,7 +117,7 @@ class JobOutput(NamedTuple):
         return frozenset(found - {""})
 
     def can_be_verified(self, position: int) -> bool:
-        """Whether a local call has a result to compare, and can be repeated without a write.
+        """Whether a local call suits a spot check: it has a result, and writes no real file.
 
         The private files of a repeated call are discarded, so they do not count as writes.
         """
@@ -177,7 +177,7 @@ def unpack_output(
 def _checked_reports(reports: dict[Any, Any], max_output: int) -> dict[int, CallReport]:
     if not all(type(position) is int and type(reports[position]) is bytes for position in reports):
         raise RejectedResult("a call's messages are malformed")
-    # A pickle can refer to one report many times, so its own size proves nothing.
+    # A pickle can refer to one report many times, so the output's size does not bound this sum.
     if sum(map(len, reports.values())) > max_output:
         raise RejectedResult(f"its messages have more than {max_output:,} bytes (max_output)")
     return {position: CallReport.decode(data) for position, data in reports.items()}
@@ -188,12 +188,12 @@ def _checked_files(files_by_call: dict[Any, Any]) -> dict[int, list[ReturnedFile
     if not are_files_by_call(files_by_call):
         raise RejectedResult("its list of files is malformed")
     for files in files_by_call.values():
-        names_by_place = defaultdict(list)
+        names_by_base = defaultdict(list)  # by the directory that they are relative to
         for kind, name, _ in files:
             levels, rest = split_parents(name) if kind >= WRITTEN else (0, name)
-            names_by_place[min(kind, WRITTEN), levels].append(rest)
-        # A hidden file is put in place only if a trial has written one like it.
-        for (root, _), names in names_by_place.items():
+            names_by_base[min(kind, WRITTEN), levels].append(rest)
+        # Hidden names pass here, but such a file is saved only if a trial has written one like it.
+        for (root, _), names in names_by_base.items():
             check_names(names, allows_hidden=root == WRITTEN)
     if sum(map(len, files_by_call.values())) > MAX_FILES:
         raise RejectedResult(f"it has more than {MAX_FILES:,} files")

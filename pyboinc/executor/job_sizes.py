@@ -92,7 +92,7 @@ class CallTime:
         self._seconds_by_job_size[call_count] = seconds
 
     def record_trial(self, call_count: int, seconds: float, was_cut_short: bool) -> None:
-        """Record a trial.  If no call at all has been seen to end, one may take any time."""
+        """Record a trial's timing, unless its first call was cut short and so may take any time."""
         self.was_tried = True
         if self._seconds_by_job_size or call_count > 1 or not was_cut_short:
             self.record(max(1, call_count), seconds)
@@ -121,9 +121,9 @@ class CallTime:
 class JobSizes:
     """Chooses the sizes and limits of jobs for remote computers.
 
-    *hosts* describes those, and *count_cores* returns their total number of cores, or 0 if that is
-    unknown.  *host_cores* returns that of a typical one.  None of them is called before the first
-    job is sized, when the backend is open.
+    *hosts* describes the computers.  *count_cores* returns their total number of cores, or 0 if
+    that is unknown, and *host_cores* returns the cores of a typical one.  These are functions
+    because the backend opens only later, before the first job is sized.
     """
 
     are_local = False
@@ -142,12 +142,12 @@ class JobSizes:
     # A client notices the end of only one job each second.  So the more cores it has, the longer
     # its jobs must be.
     _SECONDS_PER_HOST_CORE = 4.0
-    _REQUEST_SECONDS = 6.0  # between two requests of a client
+    _REQUEST_SECONDS = 6.0  # the interval between a client's scheduler requests
     _MIN_GAIN = 10.0  # about the time that a new job needs to reach a host
     # Shorter times are mostly noise.  Even a job with `_MAX_CALLS` such calls takes only seconds.
     _MIN_CALL_SECONDS = 0.005
     _CORES_IF_UNKNOWN = 32
-    _MIN_CORES_IF_OPEN = 8  # where more hosts may be about to attach
+    _MIN_CORES_IF_OPEN = 8  # for a project to which more hosts may still attach
 
     def __init__(
         self,
@@ -167,7 +167,7 @@ class JobSizes:
 
     @property
     def min_gain(self) -> float:
-        """A job is split only if the calls that it has not begun would take so many seconds."""
+        """The seconds of unstarted work that a job must have left to be worth splitting."""
         return max(self._MIN_GAIN, self._host_cores())
 
     def _estimates_work(self) -> bool:
@@ -183,7 +183,7 @@ class JobSizes:
         return True
 
     def has_enough_for_now(self, pending_jobs: int) -> bool:
-        """Whether so many jobs keep all hosts busy, while more is learned about their calls."""
+        """Whether *pending_jobs* keep all hosts busy, so that further calls can be held back."""
         return pending_jobs >= 2 * self._expected_cores()
 
     def needs_timing(self, waiting: int) -> bool:
@@ -207,12 +207,12 @@ class JobSizes:
         target = self._LAB_JOB_SECONDS if hosts.are_managed else self._VOLUNTEER_JOB_SECONDS
         longest = self._settings.delay_bound / self._JOBS_PER_DEADLINE
         shortest = self._SECONDS_PER_HOST_CORE * self._host_cores() if hosts.are_private else 0.0
-        most = call_time.calls_within(min(max(target, shortest), longest))
+        max_calls = call_time.calls_within(min(max(target, shortest), longest))
         seconds = call_time.expected_seconds
         if call_time.seconds is None and self._may_guess(call_time, pending_jobs):
-            most = max(1, int(shortest / seconds))
-        if most == 1 or seconds < self._MIN_CALL_SECONDS:
-            return most
+            max_calls = max(1, int(shortest / seconds))
+        if max_calls == 1 or seconds < self._MIN_CALL_SECONDS:
+            return max_calls
         cores = self._expected_cores()
         made = self._count_jobs_in_round(waiting, cores)
         share = math.ceil(waiting / (cores - made))
@@ -220,8 +220,8 @@ class JobSizes:
             share = math.ceil(waiting / (2 * cores - made))
         if made == 0 and call_time.has_finished_jobs and hosts.are_private:
             self._min_calls_in_round = self._min_calls(waiting / cores, seconds)
-        least = self._min_calls_in_round if call_time.has_finished_jobs else 1
-        size = min(most, max(share, least, int(self._MIN_JOB_SECONDS / seconds)))
+        min_calls = self._min_calls_in_round if call_time.has_finished_jobs else 1
+        size = min(max_calls, max(share, min_calls, int(self._MIN_JOB_SECONDS / seconds)))
         return self._add_to_round(size, waiting, made)
 
     def _min_calls(self, calls_per_core: float, seconds: float) -> int:
@@ -236,15 +236,15 @@ class JobSizes:
         return max(1, round(calls / (half + math.sqrt(half**2 + calls * seconds))))
 
     def _may_guess(self, call_time: CallTime, pending_jobs: int) -> bool:
-        """Whether calls that have outlasted their trial so far may be grouped all the same.
+        """Whether calls may be grouped by a guessed duration, as none ended during the trial.
 
-        They may take hours.  So only the first job of each core is risked, which soon shows that,
-        and is then split.  That is impossible with a quorum, and may be too late for a deadline.
+        They may take hours, so only the first job of each core takes that risk.  A job that proves
+        too long is split, which is impossible with a quorum and may be too late for a deadline.
         """
         settings = self._settings
         may_split = settings.limits.quorum == 1 and settings.origin("delay_bound") == "default"
-        is_open = call_time.was_tried and not call_time.has_outlasted_estimate
-        return may_split and is_open and pending_jobs < self._count_cores()
+        is_guess_plausible = call_time.was_tried and not call_time.has_outlasted_estimate
+        return may_split and is_guess_plausible and pending_jobs < self._count_cores()
 
     def _count_jobs_in_round(self, waiting: int, cores: int) -> int:
         return self._jobs_in_round % cores if waiting == self._calls_left else 0
@@ -274,16 +274,16 @@ class JobSizes:
 
 
 class InPlaceJobSizes(JobSizes):
-    """The sizes and limits of jobs that run in place.
+    """The sizes and limits of jobs that run in place, on hosts that share the user's disk.
 
-    No trial has timed their calls.  But they pass on each result at once, and calls that have not
-    begun can be taken back.  So each core gets an equal share, which is split again if one idles.
+    No trial has timed their calls.  But such a job reports each result at once, and its unstarted
+    calls can be taken back.  So each core gets an equal share, which is split if a core is idle.
     """
 
     _JOB_SECONDS = 300.0
     _MIN_JOB_SECONDS = 3.0
     _JOBS_PER_CORE = 2
-    _CORES_IF_UNKNOWN = 4  # a job can be split when more appear, but small ones cannot be joined
+    _CORES_IF_UNKNOWN = 4  # low, because large jobs can be split but small ones cannot be joined
 
     def has_room(self, call_time: CallTime, pending_jobs: int) -> bool:
         return pending_jobs < self._JOBS_PER_CORE * self._expected_cores()
@@ -303,12 +303,12 @@ class InPlaceJobSizes(JobSizes):
         return self._MIN_JOB_SECONDS if has_idle_core else 2 * self._JOB_SECONDS
 
     def limits(self, call_time: CallTime, call_count: int) -> dict[str, float]:
-        """Such a job may end after any call, so a host needs time for only one."""
+        """Return the limits for a single call, because an in-place job may end after any call."""
         return super().limits(call_time, 1)
 
 
 class LocalJobSizes(JobSizes):
-    """The sizes and limits of jobs on this computer; *workers* overrides that setting."""
+    """The sizes and limits of jobs on this computer; *workers* overrides the setting."""
 
     are_local = True
     max_wait = 0.1
@@ -348,7 +348,7 @@ class LocalJobSizes(JobSizes):
         return min(share, call_time.calls_within(self._JOB_SECONDS))
 
     def seconds_until_split(self, pending_jobs: int) -> float:
-        if self._workers == 1:  # there is no other, and the calls should stay in order
+        if self._workers == 1:  # no other worker could take the calls, which should stay in order
             return math.inf
         has_idle_worker = pending_jobs < self._workers
         return self._MIN_JOB_SECONDS if has_idle_worker else self._OVERRUN_SECONDS

@@ -1,7 +1,8 @@
-"""Collects the directories outside the project that a function's variables and arguments name.
+"""Collects the directories outside the job directory that a function's data refers to.
 
-A trial observes and protects them as it does the job directory, and a host that has missed a file
-is asked about them too.
+A path in a variable or an argument suggests that calls will use that directory.  So a trial watches
+it and keeps its writes private, as for the job directory.  If a call misses a file on a host, the
+host also reports what it looked for in these directories.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ class NamedDirectories:
         self._untranslated: set[str] = set()
 
     def note(self, value: object) -> None:
-        """Remember *value* if it may be or have a path that leads out of the job directory."""
+        """Remember *value* if it is, or contains, a path outside the job directory."""
         if len(self.paths) < _MAX_PATHS and isinstance(value, str | PurePath):
             text = expand_home(str(value))
             self._note_path(text)
@@ -43,13 +44,16 @@ class NamedDirectories:
             self.paths.add(os.path.abspath(text))
 
     def untranslated_paths(self, variables: Iterable[str], others: Iterable[str]) -> list[str]:
-        """Return the user's paths that hosts get as they are: in texts, *variables* or *others*."""
+        """Return the user's absolute paths that reach hosts unchanged.
+
+        They come from the noted values, from the environment *variables*, and from *others*.
+        """
         values = (os.environ.get(name, "") for name in variables)
         paths = {*self._untranslated, *filter(os.path.isabs, values), *others}
         return sorted(path for path in paths if own_directories_of([path]))
 
     def outermost(self) -> list[str]:
-        """Return a few existing directories that contain the paths, as far as that is possible."""
+        """Return up to ``_MAX_DIRECTORIES`` existing directories that cover the noted paths."""
         directories = _outermost(own_directories_of(self.paths.copy()))
         if len(directories) > _MAX_DIRECTORIES:  # as with a directory for each call
             parents = set(filter(_is_own_directory, map(os.path.dirname, directories)))
@@ -58,14 +62,14 @@ class NamedDirectories:
 
 
 def own_directories_of(paths: Iterable[str]) -> set[str]:
-    """Return the user's own directories that *paths* are, are in, or would be created in."""
+    """Return the directory of each of *paths* (see ``directory_for``), if it is the user's own."""
     return set(filter(_is_own_directory, set(filter(None, map(directory_for, paths)))))
 
 
 def _is_own_directory(path: str) -> bool:
     if not (os.path.isdir(path) and is_users_file(path)) or is_shared_folder(path):
         return False
-    # A trial's own directory is among the temporary files, and must not become private.
+    # The trial itself works in the temporary directory, which therefore must not become private.
     return not PurePath(os.path.realpath(gettempdir())).is_relative_to(os.path.realpath(path))
 
 

@@ -59,7 +59,7 @@ class Change(NamedTuple):
     """The data, or for large data the path of a file named ``DIGEST-RANDOM``."""
     base_digest: str = ""
     """The digest of the file's old content, if the new content starts with it or equals it.
-
+    It is empty if the job is known to have opened the file for appending.
     It is empty if the job is known to have opened the file for appending.
     """
     basis: Basis = "none"
@@ -68,7 +68,7 @@ class Change(NamedTuple):
     is_dependent_append: bool = False
     """Whether the job appended to a file that it also read, or that it found missing.
 
-    *basis* does not tell: it is "read" for any existing file that was opened for appending.
+    *basis* cannot show this, because it is "read" for any existing file opened for appending.
     """
 
     @property
@@ -85,7 +85,7 @@ class Change(NamedTuple):
 
     @property
     def is_first_append(self) -> bool:
-        """Whether the job appended to a file of which it knew only that it was missing."""
+        """Whether the job found the file missing, and then created it by appending."""
         return self.is_dependent_append and self.basis == "existence"
 
     @property
@@ -103,12 +103,15 @@ class Change(NamedTuple):
 
 
 class ChangeCollector:
-    """Reads one job's changes from the upper layers, and moves large content to *scratch*.
+    """Collects one job's changes from the upper layers of its overlays.
 
-    *append_offsets* has the original size of each file that the job opened for appending.
-    *mounted_at* is the path under which this process sees the directory *scratch*.  *claims* are
-    directories that the job has created with a ``mkdir`` that would fail if they existed.  They are
-    reported as changes even if another job has created them meanwhile, since that is a conflict.
+    Large content is moved to the directory *scratch*, which this process sees at *mounted_at*.
+    *append_offsets* has the original size of each file that the job opened for appending.  *claims*
+    are directories that the job has created with a ``mkdir`` that would fail if they existed.  They
+    are reported even if another job has created them meanwhile, since that is a conflict.
+
+    Whiteouts and opaque directories are described in Linux's
+    ``Documentation/filesystems/overlayfs.rst``.
     """
 
     def __init__(

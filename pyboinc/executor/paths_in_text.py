@@ -1,7 +1,7 @@
 """Recognizes the user's absolute paths in a text, which may be a whole command line.
 
-Inside a longer text, only those in the project or in the home directory are translated for a host.
-Any other may well lead to a disk that the hosts share, with far more data than could be sent.
+Paths inside a longer text are translated for a host only if they are in the project or in the home
+directory.  Any other path may be on a disk that the hosts share, with far too much data to send.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ _TILDE_PATTERN = re.compile(r"(?<![^\s<>])~(?=/)")
 
 @cache
 def _project_of(job_directory: str) -> HostPaths:
-    """The project includes the parent, as the script may be in a subfolder."""
+    """Return the project's root: the job directory's parent, if that is the user's own.
+
+    The parent is included because the script may be in a subfolder of the project.
+    """
     parent = os.path.dirname(job_directory)
     is_own = os.path.isdir(parent) and not is_shared_folder(parent)
     return HostPaths(parent if is_own else job_directory, job_directory)
@@ -36,13 +39,15 @@ def expand_home(text: str) -> str:
 
 
 def directory_for(path: str) -> str | None:
-    """Return the existing directory that the absolute *path* is, is in, or would be created in.
+    """Return the absolute *path* if it is a directory, or else its nearest existing ancestor.
 
     Return None if the text is more likely a command, a URL's path or a key, as ``/run/1/energy``.
     """
     parent = os.path.dirname(path)
-    if os.path.isdir(path) or os.path.isdir(parent):
-        return path if os.path.isdir(path) else parent
+    if os.path.isdir(path):
+        return path
+    if os.path.isdir(parent):
+        return parent
     while not os.path.isdir(parent):
         parent = os.path.dirname(parent)
     is_top_level = os.path.dirname(parent) == "/"
@@ -52,7 +57,10 @@ def directory_for(path: str) -> str | None:
 
 
 def mark_paths_in(text: str, job_directory: str) -> str:
-    """Return *text* itself if it has no path in the project or in the home directory."""
+    """Replace the project's and the home directory's paths in *text* by portable marks.
+
+    Return the same object if there are none.
+    """
     if "/" not in text or len(text) > _MAX_TEXT_LENGTH or job_directory == "/":
         return text
     marked = _project_of(job_directory).mark(text)
@@ -62,7 +70,7 @@ def mark_paths_in(text: str, job_directory: str) -> str:
 
 
 def home_files_in(text: str, job_directory: str) -> list[str]:
-    """Return the files outside the project whose paths inside *text* are translated."""
+    """Return the files that *text* names in the home directory, but outside the project."""
     return [
         path
         for path in paths_in(expand_home(text))
@@ -83,5 +91,5 @@ def _mark_if_in_home(path: str, job_directory: str) -> str:
 
 
 def paths_in(text: str) -> list[str]:
-    """Return what may be absolute paths in *text*, except at its beginning."""
+    """Return the words in *text* that look like absolute paths, except for its first word."""
     return _PATH_PATTERN.findall(text) if len(text) <= _MAX_TEXT_LENGTH else []

@@ -104,7 +104,7 @@ def unseal(state_directory: str, data: bytes) -> Any:
     if not hmac.compare_digest(actual_seal, PICKLE_MARK + signature(state_directory, pickled)):
         raise RejectedResult("it was not written by a job of this program")
     value = loads(pickled)
-    # A string in second place is the name of the file that has the real pair; see `seal`.
+    # If the second item is a string, it names the file that holds the real pair; see `seal`.
     if type(value[1]) is not str:
         return value
     path = Path(state_directory, value[1])
@@ -194,7 +194,7 @@ class _FunctionFinder(_Pickler):
 
 
 class _ArraySkippingFinder(_FunctionFinder):
-    """Leaves out arrays, because pickling copies those that are not contiguous."""
+    """A finder that skips arrays, because pickling copies those that are not contiguous."""
 
     def reducer_override(self, value: Any) -> Any:
         if _is_array_without_objects(value):
@@ -235,9 +235,9 @@ def _warn_of_attribute(function_name: str, name: str) -> None:
 
 
 def may_have_been_pickled_wrongly(data: bytes) -> bool:
-    """A quick test of the pickle *data* that avoids most calls of :func:`was_pickled_wrongly`.
+    """Whether the pickle *data* may contain a function by value or a sentinel by name.
 
-    It is true if the pickle may contain a function by value, or a sentinel by name.
+    This is a cheap filter that avoids most calls of :func:`was_pickled_wrongly`.
     """
     return make_function.__name__.encode() in data or getattr.__name__.encode() in data
 
@@ -359,9 +359,8 @@ def copier(function: Any, directory: str) -> Callable[[], Any]:
 
         def persistent_id(self, value: Any) -> int | None:
             is_code = isinstance(value, types.FunctionType | types.ModuleType | type)
-            if not (
-                is_code or is_sentinel(value) or is_generator(value) or is_shared_memory(value)
-            ):
+            is_shared = is_sentinel(value) or is_generator(value) or is_shared_memory(value)
+            if not (is_code or is_shared):
                 return None
             shared.append(value)
             return len(shared) - 1
@@ -398,7 +397,7 @@ class _ArraySavingPickler(_Pickler):
         stored = self._store.store_array(value)
         path = stored.path if stored else self._save_pickled(value)
         self.sizes[path] = value.nbytes
-        if stored:  # as in a pickle, only a contiguous array stays read-only
+        if stored:  # pickling keeps an array read-only only if it is contiguous, so do the same
             return _load_array, (path, value.flags.writeable or not value.flags.forc)
         return load_saved_pickle, (path,)
 
@@ -428,7 +427,7 @@ def _load_array(path: str, is_writable: bool) -> Any:
 
 
 def load_call_with_objects(call: tuple[Any, ...], path: str) -> tuple[Any, ...]:
-    """Complete *call* with the arguments that are saved at *path*, by position or keyword.
+    """Return *call* with the large arguments that were saved separately at *path* filled in.
 
     Stored calls refer to this function by name.
     """

@@ -34,15 +34,14 @@ from pyboinc.executor.program_calls import Arguments, PoolCall
 from pyboinc.executor.remote.refusals import note_seen, peek_exception
 from pyboinc.reuse.keys.array_memory import submission
 
+# `imap` stops reading its iterable, which may be endless, when the unfinished calls reach this
+# number or their arguments this size.  Other computers need more to be kept busy.
 _MAX_CALLS_AHEAD = 10_000
-"""``imap`` stops reading its iterable, which may be endless, at this many unfinished calls."""
-
-_SLICE_CALLS = 5000
-"""How many calls of a longer ``map`` are submitted at once."""
-
 _MAX_LOCAL_BYTES_AHEAD = 64 << 20
 _MAX_REMOTE_BYTES_AHEAD = 1 << 30
-"""It also stops at this size of their arguments.  Other computers need more to be kept busy."""
+
+_SLICE_CALLS = 5000
+"""How many calls are submitted at once by a ``map`` with more than ``_MAX_CALLS_AHEAD`` items."""
 
 _MIN_CHUNKS_AHEAD_PER_WORKER = 2
 
@@ -71,7 +70,10 @@ class _FinishedCall(NamedTuple):
 
 
 class ApplyResult(multiprocessing.pool.ApplyResult[Any]):
-    """Python's class, which also notes that the program has asked whether its call has failed."""
+    """An ``AsyncResult`` that records when the program asks whether its call has failed.
+
+    An error that the program has seen is not raised again at shutdown; see ``Refusals``.
+    """
 
     _value: object
     _set: _Deliver
@@ -83,7 +85,7 @@ class ApplyResult(multiprocessing.pool.ApplyResult[Any]):
 
 
 class MapResult(multiprocessing.pool.MapResult[Any], ApplyResult):
-    """Likewise, for the calls of a map."""
+    """The result of ``map_async``, with the ``successful`` method of :class:`ApplyResult`."""
 
 
 class Pool(multiprocessing.pool.Pool):
@@ -278,8 +280,9 @@ class Pool(multiprocessing.pool.Pool):
                     is_small = batch_bytes < max_bytes // 16 and len(rows) < _MAX_BATCH_CALLS
                     chunks = chunks * 2 if is_small else max(1, chunks // 2)
         except BaseException as error:  # noqa: BLE001  # raised again by the iterator
+            # `Refusals` takes a traceback as evidence that the program has seen the error.
             if isinstance(error, PyboincError):
-                error.__traceback__ = None  # it would count as met by the program; see `Refusals`
+                error.__traceback__ = None
             self._results.watch([PoolCall.failed(error)], result._set, submitted)
             submitted += 1
         if not self._results.is_stopped:
@@ -414,7 +417,7 @@ class _ResultHandler:
             return are_few and self._unfinished_bytes < share * max_bytes
 
         with self._changed:
-            # Wait for room for many calls, which can then share jobs.
+            # Once full, wait until half is free, so that the next calls can share jobs.
             if not is_below(1.0):
                 self._changed.wait_for(partial(is_below, 0.5))
         return not self.is_stopped

@@ -48,7 +48,7 @@ WRAPPER_ATTRIBUTES = frozenset({*functools.WRAPPER_ASSIGNMENTS, "__wrapped__"})
 
 
 class CallVerdict(Enum):
-    """What becomes of a call whose job has ended; see ``remote/call_review.py``."""
+    """What to do with a call whose job has ended on a host; see ``remote/call_review.py``."""
 
     ACCEPT = auto()
     RESEND = auto()
@@ -68,7 +68,7 @@ class PoolCall:
     chunk: object = None
     """Calls with the same ``chunk`` object go into one job.  With None, the pool groups them."""
     number: int = 0
-    """Its position among the calls that were submitted for its function."""
+    """The call's position among those that were submitted for its function."""
     max_calls_in_job: int = 1 << 15
     shares_function: bool = False
     """Whether the calls of a job may share one function object and the data bound to it, instead
@@ -78,21 +78,21 @@ class PoolCall:
     is_spot_check: bool = False
     """Whether the call only repeats a cached call, to test that cached results are still valid."""
     was_refused_lock: bool = False
-    """Whether it is being made again because it failed on a lock file of another job."""
+    """Whether the call is being retried because it failed on another job's lock file."""
     has_raised_before: bool = False
-    """Whether it is being made again because it raised an exception in an earlier run."""
+    """Whether the call is being retried because it raised an exception in an earlier run."""
     has_disagreed: bool = False
-    """Whether it is being made again without its files, because hosts did not agree."""
+    """Whether the call is being retried without returning files, because hosts disagreed."""
     times_taken_back: int = 0
-    """How often it has left a job on a host, in which it was waiting behind other calls."""
+    """How often the call was withdrawn from a host's job, where it waited behind other calls."""
     reseeded: dict[int, str] | None = None
-    """The digests of the shared random generators in its arguments, bound ones too, by ``id``."""
+    """The digests of the shared random generators in the arguments, including bound ones, by id."""
     added_keywords: dict[str, Any] | None = None
-    """The keyword argument with the generators of its function's closure, if it gets copies."""
+    """The extra keyword argument that carries the call's copies of its closure's generators."""
     array_bytes: int = 0
     """The size of the large arrays that were saved to files for this call and no earlier one."""
     owners: Sequence[object] = ()
-    """The objects that must live until it has ended; see ``resource_owners.py``."""
+    """The objects that must stay alive until the call has ended; see ``resource_owners.py``."""
 
     @staticmethod
     def failed(error: BaseException) -> PoolCall:
@@ -102,7 +102,7 @@ class PoolCall:
         return call
 
     def keep_alive(self, owners: list[object]) -> None:
-        """Refer to the *owners* until the call has ended or is cancelled."""
+        """Hold references to *owners* until the call has ended or is cancelled."""
         if owners:
             self.owners = owners
             self.future.add_done_callback(lambda _: owners.clear())
@@ -123,9 +123,9 @@ class PoolCall:
 
 
 def start_future(future: Future[Any]) -> bool:
-    """Like ``future.set_running_or_notify_cancel()``, but may be repeated, in any thread.
+    """Call ``future.set_running_or_notify_cancel()`` unless that has been done; thread-safe.
 
-    Only that tells ``concurrent.futures.wait`` and ``as_completed`` about a cancellation.
+    ``concurrent.futures.wait`` and ``as_completed`` learn of a cancellation only from that method.
     """
     with future._condition:
         if future._state in (_base.PENDING, _base.CANCELLED):
@@ -134,18 +134,18 @@ def start_future(future: Future[Any]) -> bool:
 
 
 class HostDetails(NamedTuple):
-    """What a call that has run in place reports.  Stored outputs name this class."""
+    """The extra report of a call that ran in place.  Stored pickles refer to this class by name."""
 
     name: str
     change_times: Mapping[str, int]
-    """Of what it has written; see ``in_place/visibility.py``."""
+    """When each file that the call wrote was last changed; see ``in_place/visibility.py``."""
     log_records: list[dict[str, Any]]
     stand_in_changes: Mapping[str, bool] = {}
     """Whether each changed path in a stand-in exists; see ``in_place/left_files.py``."""
     ended_at: int = 0
-    """In nanoseconds, by the host's clock."""
+    """When the call ended, in nanoseconds by the host's clock."""
     lacking_file: str = ""
-    """If the call has raised: a module of the program's that the host does not have."""
+    """The path of a module of the program that is missing on the host, if the call has raised."""
 
 
 class CallRecord(NamedTuple):
@@ -160,25 +160,25 @@ class CallRecord(NamedTuple):
     dependencies: Mapping[str, Any] = {}
     """The stored record of the files and other things that the call depends on."""
     seeds_drawn: Mapping[str, str] = {}
-    """The seed of each random generator that it used; empty for an unseeded generator."""
+    """The seed of each random generator that the call used; empty for an unseeded generator."""
     printed: tuple[str, str] = ("", "")
-    """What it wrote to stdout and stderr.  Bytes that are not UTF-8 are escaped as surrogates."""
+    """The call's stdout and stderr.  Bytes that are not UTF-8 are escaped as surrogates."""
     logged: LogWrites = {}  # noqa: RUF012  # never mutated
-    """What it wrote to files that the program has open."""
+    """What the call wrote to files that the program has open."""
     effect: str = ""
-    """Something else that it did, which a cached result does not repeat."""
+    """A side effect that a cached result cannot reproduce; see ``effects.py``."""
     has_initializer_written: bool = False
     """Whether the pool's initializer wrote a file in the call's worker process."""
     unhandled_lock: str = ""
     """The path of a lock file, if the call raised because another job had created that too."""
     lock_warning: str = ""
-    """Why a lock of the call may not have had its effect."""
+    """A warning that a lock which the call took may not have excluded other jobs."""
     warnings: tuple[str, ...] = ()
-    """How its process differs from a fork of the program, if it has imported the script."""
+    """Warnings about how a spawned worker differs from a fork of the program."""
     uncertain_writes: tuple[str, ...] = ()
-    """The files that count as its writes only because some C code wrote them while it ran."""
+    """Files that C code wrote while the call ran, which may really be another call's."""
     has_changed_variables: bool = False
-    """Whether it changed its worker's variables.  Earlier releases stored that as its effect."""
+    """Whether the call changed its worker's variables.  Earlier releases put this in *effect*."""
     on_host: HostDetails | None = None
 
     @property
@@ -241,9 +241,9 @@ def split_callable(function: Callable[..., Any]) -> tuple[Any, tuple[Any, ...], 
 
 
 def join_arguments(bound: tuple[Any, ...], later: Sequence[Any]) -> tuple[Any, ...]:
-    """Return the positional arguments that a partial with the *bound* ones passes on.
+    """Return the positional arguments that ``partial(f, *bound)(*later)`` would pass to ``f``.
 
-    The *later* ones first replace each ``functools.Placeholder``, as far as there are enough.
+    The *later* arguments first fill each ``functools.Placeholder``, and the rest are appended.
     """
     remaining = iter(later)
     filled = [next(remaining, item) if item is _PLACEHOLDER else item for item in bound]
@@ -251,7 +251,7 @@ def join_arguments(bound: tuple[Any, ...], later: Sequence[Any]) -> tuple[Any, .
 
 
 def placeholder_count(bound: tuple[Any, ...]) -> int:
-    """Return how many positional arguments a partial with the *bound* ones needs at least."""
+    """Return how many of a partial's *bound* arguments are ``functools.Placeholder``."""
     return sum(item is _PLACEHOLDER for item in bound)
 
 

@@ -22,11 +22,11 @@ _CONTAINER_TYPES = frozenset({tuple, list, dict, set, frozenset})
 _CODE_TYPES = type, FunctionType, ModuleType, FrameType  # these lead to the whole program
 
 _MAX_INSTANCES = 2_000
-"""A search ends after this many objects that refer to others, or each call would take too long."""
+"""The search gives up after this many objects with references, to keep submitting a call fast."""
 
 
 class OwnerFinder:
-    """Searches the values of one submission, each only once."""
+    """Finds owners in the arguments of one submission, searching each value only once."""
 
     def __init__(self) -> None:
         self._owners: dict[int, list[object]] = {}  # by the id of the value
@@ -42,6 +42,7 @@ class OwnerFinder:
 
 
 def _search(value: object) -> list[object]:
+    """Return the owners that *value* refers to, by a breadth-first search."""
     array_type = getattr(sys.modules.get("numpy"), "ndarray", ())
     owners = []
     seen: dict[int, object] = {}
@@ -63,14 +64,16 @@ def _search(value: object) -> list[object]:
                 referents = gc.get_referents(item)
                 if cls is array_type:  # the garbage collector does not look into it
                     referents += [item.base, *(item.flat if item.dtype.kind == "O" else ())]
-                if referents and (instances := instances + 1) > _MAX_INSTANCES:
+                if referents:
+                    instances += 1
+                if instances > _MAX_INSTANCES:
                     return owners
                 level += referents
     return owners
 
 
 def _has_destructor(cls: type) -> bool:
-    """That of a stream in memory releases nothing but its data."""
+    """Whether *cls* has ``__del__``.  That of an in-memory stream frees only memory: ignore it."""
     destructor = getattr(cls, "__del__", None)
     if issubclass(cls, io.BytesIO | io.StringIO):
         return destructor not in (io.BytesIO.__del__, io.StringIO.__del__)
@@ -78,6 +81,7 @@ def _has_destructor(cls: type) -> bool:
 
 
 def _has_finalizer(item: object) -> bool:
+    """Whether *item* has ``__del__``, or a callback on a weak reference to it."""
     references = (each for each in weakref.getweakrefs(item) if type(each) is weakref.ref)
     callbacks = (each.__callback__ for each in references)
     return _has_destructor(type(item)) or any(

@@ -15,7 +15,7 @@ _MAX_REPORTED = 2_000  # each one adds eight bytes to a job's input
 
 
 class ReturnedPaths:
-    """Absolute paths, in the order in which they were returned; its length counts repeats too."""
+    """The absolute paths of returned files, in order.  A file returned twice is listed twice."""
 
     def __init__(self) -> None:
         self._order: list[str] = []
@@ -41,7 +41,7 @@ class ReturnedPaths:
     def is_from_hosts(self, path: str) -> bool:
         """Whether hosts have supplied every byte of *path*, so that sending it reveals nothing.
 
-        That is not so if they have appended to the user's file, or if it has been changed since.
+        This is false if they have appended to the user's file, or if it has been changed since.
         """
         stamp = self._stamps.get(path)
         return stamp is not None and stamp == _inode_and_stamp(path)
@@ -54,7 +54,7 @@ class ReturnedPaths:
         return self._first_positions.get(path, count) < count
 
     def latest_of_first(self, count: int) -> list[str]:
-        """Return the last few different paths that were there when there were *count*."""
+        """Return the most recent distinct paths among the first *count*, in order."""
         latest: dict[str, None] = {}
         for position in reversed(range(min(count, len(self._order)))):
             latest[self._order[position]] = None

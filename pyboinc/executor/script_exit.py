@@ -1,7 +1,8 @@
-"""Finds out whether the script has chosen its exit code, which Python tells no exit handler.
+"""Detects whether the script has chosen its own exit code.
 
-``sys.exit(75)`` and ``sys.exit(0)`` choose one.  ``sys.exit(None)`` does not, nor does a library
-such as click, which exits with 0 whenever the user's function returns.
+Python does not pass the exit code to ``atexit`` handlers, so this module inspects the script's
+top-level frame.  ``sys.exit(75)`` and ``sys.exit(0)`` count as a choice.  ``sys.exit(None)`` does
+not, nor does the exit with 0 that a library such as click makes when the user's function returns.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from pyboinc.utils.introspection.user_code import is_users_file, users_file
 
 
 class ScriptExit:
-    """Holds the top-level frame of the running script, which outlives its end."""
+    """Keeps the script's top-level frame, to examine at exit how the script ended."""
 
     def __init__(self) -> None:
         self._frame: FrameType | None = None
@@ -25,7 +26,7 @@ class ScriptExit:
         self._last_exit_is_zero = False
 
     def find_script(self) -> None:
-        """Call this while the script is running.  A test runner or a notebook is none."""
+        """Remember the frame of the running script.  Do nothing in a test runner or a notebook."""
         frame = _top_level_frame()
         if frame and users_file(sys.modules["__main__"]):
             self._frame = frame
@@ -42,9 +43,10 @@ class ScriptExit:
             sys.settrace(lambda *_: None)
 
     def has_chosen_code(self, may_be_zero: bool = True) -> bool:
-        """Call this at exit, unless the script has ended with a traceback.
+        """Whether the script has exited with a code of its own; *may_be_zero* lets 0 count.
 
-        A ``SystemExit`` that was not observed counts as a choice.
+        Call this at exit, and only if no exception has ended the script.  If :meth:`observe` was
+        not called, any ``SystemExit`` counts as a choice.
         """
         if self._frame is None or (self._last_exit_is_zero and not may_be_zero):
             return False

@@ -17,10 +17,10 @@ is_sampling = False
 """For ``--sample``: each call gets a job of its own, and a slow call gets no full trial."""
 
 on_trial_run: Callable[[], None] | None = None
-"""Is called whenever a run of a trial begins, which shows that the program is not stuck."""
+"""Called whenever a trial starts a run, to show that the program is not stuck."""
 
 on_slow_trial: Callable[[int, float], None] | None = None
-"""Receives the number of calls, and for how many seconds the first one has run in its trial."""
+"""Called for a slow trial, with the number of calls and the seconds that the first has taken."""
 
 draw_salt: Callable[[int], bytes] | None = None
 """Replaces ``secrets.token_bytes`` as the source of a pool's *salt*.
@@ -30,10 +30,10 @@ program has not seeded.
 """
 
 kept_trials: Path | None = None
-"""A directory in which masters keep the runs of their trials for each other."""
+"""A directory in which the simulated masters share the results of their trials."""
 
 keeps_local_runs = False
-"""Whether that includes the local runs, as this master starts in the same state as the first."""
+"""Whether local trial runs are shared too, because this master starts in the first one's state."""
 
 trial_modules: list[str] = []
 trial_variables: dict[str, str] = {}

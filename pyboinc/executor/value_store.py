@@ -43,7 +43,7 @@ class StoredValue(NamedTuple):
 
 
 class ValueStore:
-    """The large values in *directory*.  Any thread may use it.
+    """A content-addressed store for large values in *directory*.  It is thread-safe.
 
     A value that exceeds the limit on large files, or the free disk space, raises ``EncodeError``.
     """
@@ -71,13 +71,13 @@ class ValueStore:
         return outcome
 
     def refresh(self, value: Any) -> None:
-        """If *value* is an array that was stored before, check it now, which spares hashing it."""
+        """Compare an array that was stored before with its file, which saves hashing it again."""
         if is_large_array(value) and self._latest.get(value):
             with suppress(EncodeError):  # `store_array` raises it again if the file is needed
                 self.store_array(value)
 
     def store(self, write: Callable[[Any], object], subject: str = "a value") -> StoredValue:
-        """Store what *write* writes to the file that it is given; errors call it *subject*."""
+        """Store the bytes that ``write(file)`` writes.  *subject* names the value in errors."""
         self._prepare_directory()
         # *write* may itself store a value, so the thread alone would not make the name unique.
         name = f".value-{threading.get_ident()}-{id(write)}.{os.getpid()}.tmp"
@@ -137,7 +137,7 @@ class ValueStore:
 
 
 class _HashingWriter:
-    """Writes the value *subject* to a *file* in *directory*, and hashes it."""
+    """A file wrapper that hashes what is written, and checks the size limit and the free space."""
 
     def __init__(self, file: BinaryIO, directory: str, subject: str) -> None:
         self._file = file
@@ -163,7 +163,7 @@ class _HashingWriter:
             self.write(chunk)
 
 
-@cache  # once in a program, since the directory may have many files
+@cache  # scan each directory only once, since it may have many files
 def _remove_abandoned_files(directory: Path) -> None:
     """Remove the values that killed programs have left half written."""
     for temporary in directory.glob(".value-*.tmp"):

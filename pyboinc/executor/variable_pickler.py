@@ -130,7 +130,7 @@ def _defaults_with_paths(functions: Iterable[Any], job_directory: str) -> dict[V
 def pickle_what_is_possible(
     value: Any, variables: Mapping[VariableName, Any], new_pickler: Callable[[Any], pickle.Pickler]
 ) -> tuple[bytes, set[VariableName]]:
-    """Pickle *value* with those *variables* that can be pickled; also return the others' names."""
+    """Pickle *value* and the picklable *variables*; also return the names of the other ones."""
 
     def dumps(item: Any) -> bytes:
         file = io.BytesIO()
@@ -166,7 +166,7 @@ def origins_of_imports(names: Iterable[str]) -> dict[str, list[str]]:
 
 
 def encode_users_path(value: Any, job_directory: str) -> str | None:
-    """Return the portable form of *value* if it is or has a path of the user's, or else None."""
+    """Return the portable form of *value* if it is or contains a path of the user's; else None."""
     path = encode_path(value, job_directory, lambda text: _is_users_path(text, job_directory))
     if type(value) is str and (path is None or " /" in value or "=/" in value):
         marked = mark_paths_in(value, job_directory)
@@ -175,7 +175,7 @@ def encode_users_path(value: Any, job_directory: str) -> str | None:
 
 
 def _encode_variable(value: Any, job_directory: str) -> str | None:
-    """Like :func:`encode_users_path`, but mark a program that a host may have elsewhere."""
+    """Like :func:`encode_users_path`, but also encode conda's commands, whose location varies."""
     if type(value) is str and is_conda_command(value):
         return encode_program(os.path.basename(value) if is_users_file(value) else value)
     return encode_users_path(value, job_directory)
@@ -210,7 +210,10 @@ def array_bytes(value: Any) -> int:
 
 
 def reduce_portably(value: Any, registry: codec.Registry) -> Any:
-    """Like ``reduce_identity``, but let other versions of NumPy and pandas load their values."""
+    """Reduce NumPy and pandas values with the codec, so that other versions can load them.
+
+    Other values, and those that the codec refuses, are passed to ``reduce_identity``.
+    """
     suits_codec = _is_of_numpy_or_pandas(value) and array_bytes(value) <= SIGNED_BUDGET.bytes
     if suits_codec and (data := codec.try_encode(value, registry, SIGNED_BUDGET)):
         return by_value.decode_array, (data,)
@@ -218,7 +221,10 @@ def reduce_portably(value: Any, registry: codec.Registry) -> Any:
 
 
 def _is_of_numpy_or_pandas(value: Any) -> bool:
-    """A table's internals do not count: they occur only if the codec has not taken the table."""
+    """Whether *value* belongs to NumPy or pandas, and is not an internal part of a table.
+
+    Those parts are reached only when the codec has refused the whole table.
+    """
     module = str(type(value).__module__)
     return module.partition(".")[0] in ("numpy", "pandas") and ".internals" not in module
 
@@ -273,9 +279,8 @@ class VariablePickler(pickle.Pickler):
             return generator.as_tuple()
         # This is a subclass, which may have attributes of its own.  They may refer back to the
         # generator, so only its first ID includes them; otherwise pickling would never end.
-        attributes = (
-            {} if name in self._generators_written else dict(getattr(value, "__dict__", {}))
-        )
+        is_first = name not in self._generators_written
+        attributes = dict(getattr(value, "__dict__", {})) if is_first else {}
         attributes.pop("gauss_next", None)  # part of the state of a random.Random
         self._generators_written.add(name)
         return generator._replace(subclass=type(value), attributes=attributes).as_tuple()

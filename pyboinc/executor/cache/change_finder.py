@@ -1,8 +1,8 @@
-"""Finds out, for each call of an earlier job, whether one of its dependencies has changed.
+"""Checks whether the dependencies of cached calls have changed.
 
-A call depends on what its whole job needed, on what it has read, on what its process had read
-before, and on the files that it wrote.  Those files are compared with how the whole run left them,
-which the *file journal* knows.
+A call depends on what its whole job needed, on what it has read, on what earlier calls in its
+worker had read, and on the files that it wrote.  A written file is compared with its state at the
+end of the run, which is recorded in the ``FileJournal``, since a later call may have changed it.
 """
 
 from __future__ import annotations
@@ -55,13 +55,15 @@ _UNWATCHED_PHRASE = (
 
 
 class FoundChange(NamedTuple):
+    """A changed dependency; *phrase* describes it to the user."""
+
     phrase: str
     is_inherited: bool = False
-    """Whether only an earlier call of the same process has read the thing."""
+    """Whether it is a dependency only because an earlier call in the same worker has read it."""
 
 
 class _LinkToCheck(NamedTuple):
-    """A link in the list of a worker's reads, and the kinds of reads that are not checked."""
+    """A link in the linked list of a worker's reads, and the kinds of reads to ignore in it."""
 
     name: str
     ignored: tuple[ReadKind, ...]
@@ -75,7 +77,7 @@ class CallWrites(NamedTuple):
 
 
 class WorkersView:
-    """The reads that have been valid at some time while one set of workers has existed.
+    """The reads that have been valid at some time during the life of one set of workers.
 
     A program may rewrite a file between two rounds of calls.  Its workers then remember the old
     content just as those of the earlier run did, so that inherited read is not a change.
@@ -86,7 +88,7 @@ class WorkersView:
         self.valid_links: set[_LinkToCheck] = set()
 
     def forget(self, reads: set[tuple[Dependency, str]]) -> None:
-        """A call would make these *reads* again, and leave other data in its worker's memory."""
+        """Invalidate *reads* that a recomputed call will repeat, with a different result."""
         if reads:
             self.valid_reads -= reads
             self.valid_links.clear()
@@ -102,7 +104,10 @@ def describe_change(dependency: Dependency) -> str:
 
 
 class ChangeFinder:
-    """Examines the *stored* jobs.  It assumes that no file changes until :meth:`forget_files`."""
+    """Finds changed dependencies of the *stored* jobs.
+
+    The states of files are cached until :meth:`forget_files` is called.
+    """
 
     def __init__(self, stored: StoredJobs) -> None:
         self.stored = stored
@@ -116,7 +121,7 @@ class ChangeFinder:
         self._command_directories = CommandDirectories(stored.directory, stored.last_run)
         self.searches = HostSearches(stored.directory)
         self.workers_views: dict[object, WorkersView] = defaultdict(WorkersView)
-        """By the address of the program copy from which the workers start."""
+        """One view for each program copy, by its address."""
         self.forget_files()
 
     def forget_files(self) -> None:
@@ -139,24 +144,24 @@ class ChangeFinder:
     def changes_of_inputs(
         self, records: Sequence[CallRecord], has_run_finished: bool, workers: WorkersView
     ) -> Iterator[FoundChange | None]:
-        """Yield for each call of a local job a change in what it or its process has read."""
-        # A run's own outputs change these, and so do inputs that the script writes at each start.
-        # Neither may keep it from resuming.
+        """Yield, for each call of a local job, a change in what it or its worker read, or None."""
+        # Ignore these when resuming.  A run's own outputs change them, and so do inputs that the
+        # script writes at each start, so an interrupted run could otherwise never resume.
         ignored = () if has_run_finished else (ReadKind.COMMAND_DIRECTORY, ReadKind.DATES)
-        earlier = None
+        inherited = None
         for record in records:
             reads = call_reads.without_kind(record.reads, ReadKind.WRITTEN, *ignored)
             # A long-lived worker saves its earlier reads.  Any other process has run only this job.
             if (link := reads.pop(call_reads.EARLIER_READS, None)) is not None:
-                earlier = self._change_up_to(_LinkToCheck(link, ignored), workers)
+                inherited = self._change_up_to(_LinkToCheck(link, ignored), workers)
             own = self._first_change(reads)
             if own is None:
                 workers.valid_reads.update(reads.items())
             else:
                 seen = workers.valid_reads.intersection(reads.items())
                 workers.forget({read for read in seen if self._first_change(dict([read]))})
-            yield own or (earlier and earlier._replace(is_inherited=True))
-            earlier = earlier or own
+            yield own or (inherited and inherited._replace(is_inherited=True))
+            inherited = inherited or own
 
     def _change_up_to(self, link: _LinkToCheck, workers: WorkersView) -> FoundChange | None:
         """Return the first change in the list of a worker's reads that ends with *link*."""
@@ -199,7 +204,10 @@ class ChangeFinder:
         return CallWrites(call, real, list(paths_written(output, call.position, self._roots)))
 
     def change_of_writes(self, writes: CallWrites, repeats_effects: bool) -> FoundChange | None:
-        """*repeats_effects* means that the calls of its run that had an effect are made again."""
+        """Return a change in the files that a call wrote, or None.
+
+        *repeats_effects* means that the calls of its run that had an effect are made again.
+        """
         if path := self._updated_files.find_outdated(writes.call, writes.paths, repeats_effects):
             name = os.path.relpath(path)
             return FoundChange(f"one function writes {name} and another changes it in place")
@@ -218,16 +226,18 @@ class ChangeFinder:
         self._updated_files.record_reused(writes.call, writes.paths)
 
     def record_computed(self, output: JobOutput, position: int) -> str | None:
-        """Note the files of a new call; return one that it has updated a second time, if any."""
+        """Record a new call's files; return one to which it has applied an update again, if any."""
         if not self.stored.job_count:
             return None
         return self._updated_files.record_computed(paths_written(output, position, self._roots))
 
     def _all_writes(self) -> Iterator[FileWrite]:
-        """Yield the writes of local jobs, if they are of several functions."""
+        """Yield the writes of all local jobs, or nothing if they all belong to one function."""
         # The files of hosts' jobs are put in place again, so they cannot be out of date.
         jobs = [job for job in self.stored if self.stored.archive_of(job).is_local]
-        for job in jobs if len({job.slave for job in jobs}) > 1 else ():
+        if len({job.slave for job in jobs}) <= 1:
+            return
+        for job in jobs:
             output = self.stored.read_output(job.sequence) or JobOutput()
             keys = read_call_keys(self.stored.directory, job)[: len(output.records)]
             for position, key in enumerate(keys):

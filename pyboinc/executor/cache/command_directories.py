@@ -1,10 +1,14 @@
-"""Keeps the files that hosts have returned from making those hosts' own results outdated.
+"""Checks whether a directory in which a cached call started a subprocess has changed.
 
-A result depends on the entries of the directory in which its call has started a subprocess, since
-that may have listed them.  But the calls' output files often land in that very directory.  So a new
-entry is ignored if the same function has returned it.  If the function reads no returned files, so
-are those of later stages.  An entry does count if the current run has returned it before it reaches
-the call, which could then read it.
+The subprocess may have listed that directory, so the call depends on its entries.  But hosts often
+return output files to the same directory, and those must not invalidate the calls that made them.
+So a new entry is ignored if it was returned
+
+* by the same function, or
+* by a later stage of the same run, provided that this function reads no returned files.
+
+An entry that the current run has returned before it reaches the call is never ignored, since the
+call could read it.
 """
 
 from __future__ import annotations
@@ -25,13 +29,13 @@ from pyboinc.utils.filesystem import disk
 
 
 class CommandDirectories:
-    """Checks such directories for the jobs in *directory*; the *last_run* has used these jobs."""
+    """Checks the jobs in *directory*; *last_run* has the sequences that the last run used."""
 
     def __init__(self, directory: JobDirectory, last_run: Set[int]) -> None:
         self._directory = directory
         self._last_run = last_run
-        # Each is decided when the run first reaches it, before its own jobs' files are returned.
-        self._verdicts: dict[tuple[str, Dependency, str], bool] = {}
+        # Cached at first use, which is before this run returns any files of the same function.
+        self._is_unchanged: dict[tuple[str, Dependency, str], bool] = {}
 
     def without_unchanged(self, job: SpooledCall, reads: Reads, old_files: bytes) -> Reads:
         """Return the *reads* of a job's archive, except directories that have gained only outputs.
@@ -42,9 +46,9 @@ class CommandDirectories:
         for dependency, state in reads.items():
             kind, name = dependency
             key = job.slave, dependency, state
-            if kind is ReadKind.COMMAND_DIRECTORY and key not in self._verdicts:
-                self._verdicts[key] = state in self._earlier_states(job, reads, name, old_files)
-            if not self._verdicts.get(key):
+            if kind is ReadKind.COMMAND_DIRECTORY and key not in self._is_unchanged:
+                self._is_unchanged[key] = state in self._earlier_states(job, reads, name, old_files)
+            if not self._is_unchanged.get(key):
                 remaining[dependency] = state
         return remaining
 

@@ -25,23 +25,25 @@ class CachedResult(NamedTuple):
     is_repeatable: bool = False
     """Whether making the call again gives a value to compare, and writes no real file."""
     seeds_drawn: Mapping[str, str] = {}
-    """The seed of each random generator that it used."""
+    """The seed of each random generator that the call used."""
     writes: CallWrites | None = None
     change: FoundChange | None = None
 
 
 class CachedJob(NamedTuple):
+    """An earlier job, with the facts that decide whether its results can be reused."""
+
     archive_digest: str
     version_digest: str
     is_local: bool
     finished_run: int | None
-    """The number of its run; None if that was interrupted, or if a host has computed the job."""
+    """The number of the job's run, or None if the run was interrupted or a host computed it."""
     results: list[CachedResult]
     """Empty if the job has not finished.  A job may end before it has made all its calls."""
     change: FoundChange | None
     """A change that affects all its calls."""
     seeds_sent: Mapping[str, str] = {}
-    """The seeds in the variables that a host got.  It does not report which of them calls use."""
+    """The seeds of all generators sent to a host, which does not report which ones calls use."""
 
 
 class CacheEntry(NamedTuple):
@@ -52,7 +54,7 @@ class CacheEntry(NamedTuple):
     result: CachedResult | None
 
     def find_change(self, seeds: Mapping[str, str]) -> FoundChange | None:
-        """Return why it is outdated, if it is.  *seeds* are those of the function's generators."""
+        """Return why the entry is stale, or None.  *seeds* are the generators' current seeds."""
         if self.job.change:
             return self.job.change
         result = self.result or CachedResult()
@@ -63,10 +65,10 @@ class CacheEntry(NamedTuple):
 
 
 class EarlierResults:
-    """The calls that earlier runs made in *directory*, and that this run has not used up.
+    """An index of the calls that earlier runs made in *directory*.  Each can be used only once.
 
     *unpack* decodes the output of a job, and *reuse* is the setting of that name.  If this run has
-    opened the directory before, *previous* is its old index.
+    opened the directory before, *previous* is the index that it had then.
     """
 
     def __init__(
@@ -102,7 +104,7 @@ class EarlierResults:
         run gets the same result.  Next comes the newest of any other version, which is the most
         likely to be valid.  Within each of the two groups, the calls of failed jobs come last.
 
-        *workers* is what the workers that would make the call now have had to read so far.
+        *workers* describes what the current workers have read so far.
         """
 
         def rank(entry: CacheEntry) -> tuple[bool, bool, int]:
@@ -119,7 +121,7 @@ class EarlierResults:
         return sorted(entries, key=rank) if len(entries) > 1 else entries
 
     def use_up(self, entry: CacheEntry) -> None:
-        """Never offer *entry* again in this run: a call has taken its result, or it is useless."""
+        """Stop offering *entry* in this run, because a call has claimed it or it is stale."""
         self._used_up.add(entry.call)
 
     def forget_files(self) -> None:
@@ -137,10 +139,10 @@ class EarlierResults:
         )
 
     def record_finished_run(self, used_jobs: Set[int]) -> None:
-        """Record that this run, which has used these jobs, has finished.
+        """Record that this run has finished, and has used *used_jobs*.
 
-        What interrupted runs of the same functions have left then counts as finished too.  The
-        jobs of other functions may belong to another script, which can still resume.
+        Jobs of the same functions from interrupted runs are marked as finished too.  Jobs of other
+        functions are not, because they may belong to another script that can still resume.
         """
         used = map(self.stored.directory.spool.call, used_jobs)
         functions = {self.stored.archive_of(job).function_digest for job in used}
@@ -157,7 +159,7 @@ class EarlierResults:
 
     @cached_property
     def legacy_result_count(self) -> int:
-        """The number of results that have no keys, or 0 once there are any that do."""
+        """The number of results from releases that stored no keys; 0 if any result has a key."""
         return 0 if self._calls_by_key else self.stored.count_results_without_keys()
 
     @cached_property
@@ -189,7 +191,7 @@ class EarlierResults:
     def _examine_job(self, sequence: int, workers: WorkersView) -> CachedJob:
         job = self.stored.directory.spool.call(sequence)
         archive = self.stored.archive_of(job)
-        # The job has the key of a call of this run, which may thus return the same classes.
+        # This job shares a key with a current call, so the classes in its results are expected.
         self.stored.allow_classes(archive)
         output = self.stored.read_output(sequence) or JobOutput()
         change = self.changes.change_of_job(job)

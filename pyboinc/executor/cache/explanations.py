@@ -45,14 +45,14 @@ class CacheMissExplainer:
         )
 
     def explain(self, calls: Collection[PoolCall]) -> str | None:
-        """Return a note on why there is no result for any of the *calls*, if that is surprising."""
+        """Return a note on why the *calls* miss the cache, or None if the miss is expected."""
         function = self._function
         if function.has_shared_memory:
             return (
                 f"{function.name}() is recomputed: it uses memory that processes share "
                 "(to cache its calls, pass and return plain values)"
             )
-        # Several functions may have one name: the most similar one is taken to be this one.
+        # Several functions may have the same name, so compare with the most similar one.
         last_versions = self._earlier.stored.last_function_versions(function.name)
         changes = [changed_dependencies(last, function.version) for last in last_versions]
         changed = min(changes, key=len, default=None) or self._changed_arguments
@@ -95,7 +95,7 @@ class CacheMissExplainer:
         return [name for name in current if previous.get(name) != current[name]]
 
     def _exchange_hashes(self, kind: str, current: dict[str, str]) -> dict[str, str]:
-        """Save the *current* hashes; return those of the last run, or else the current ones."""
+        """Save the *current* hashes, and return the last run's (*current* if it saved none)."""
         if not current or self._earlier.stored.directory.read_only:
             return current
         header = VersionHeader.of(self._function.version)
@@ -112,7 +112,10 @@ def _program_of(version: str) -> str:
 
 
 def _advice_on_tables(changed: list[str]) -> list[str]:
-    """All calls depend on the whole of a global table, even if each looks up just one row."""
+    """Return advice if one of the *changed* variables is a collection, such as a global table.
+
+    All calls depend on the whole table, even if each of them looks up only one row.
+    """
     for name in changed:
         module, _, variable = name.rpartition(".")
         value = getattr(sys.modules.get(module), "__dict__", {}).get(variable)

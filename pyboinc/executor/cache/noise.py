@@ -8,7 +8,7 @@ Noise is whatever differs between two new results of the same call:
 >>> find_noise(cached, {"energy": 8, "seconds": 1.4}, {"energy": 8, "seconds": 1.6}) is None
 True
 
-Something must be left to compare, and an argument that the result merely repeats does not count:
+The results must agree in some part, and an argument that they merely echo does not count:
 
 >>> find_noise((3, 0.98), (3, 999.7), (3, 1000.2), arguments=[3]) is None
 True
@@ -27,7 +27,7 @@ from pyboinc.utils.introspection.value_parts import parts_by_syntax
 _MAX_DEPTH = 8  # a result may contain itself
 
 _MAX_ARRAY_ITEMS = 1000
-"""A larger array or column must be the same as a whole."""
+"""A larger array or column is compared as a whole, and not item by item."""
 
 _MAX_ARGUMENT_PARTS = 1000
 
@@ -50,11 +50,11 @@ def are_same(first: Any, second: Any) -> bool:
 
 
 def find_noise(cached: Any, first: Any, second: Any, arguments: Any = ()) -> list[str] | None:
-    """Return the places of the noise, if the *cached* result agrees with the new ones elsewhere.
+    """Return where two new results differ, if *cached* agrees with them everywhere else.
 
-    Return None if it does not, or if it agrees only in flags and in the call's *arguments*.
+    Return None if it does not, or if they agree only in booleans, None and the call's *arguments*.
     """
-    labels = _keys_of_parts([None, True, False, arguments])
+    uninformative = _keys_of_parts([None, True, False, arguments])
     noise = []
     has_agreed = False
     for part in _compare(cached, first, second):
@@ -63,7 +63,7 @@ def find_noise(cached: Any, first: Any, second: Any, arguments: Any = ()) -> lis
         if part.agreement is _Agreement.NOISE:
             noise.append(part.place)
         else:
-            has_agreed = has_agreed or key_of(part.new) not in labels
+            has_agreed = has_agreed or key_of(part.new) not in uninformative
     return noise if has_agreed else None
 
 
@@ -73,16 +73,17 @@ def have_common_part(cached: Any, new: Any, arguments: Any = ()) -> bool:
 
 
 def differ_only_in_time_stamps(cached: Any, new: Any, began_at: float) -> bool:
-    """Whether all that differs is values of ``time.time()``, which takes no second result to tell.
+    """Whether the results differ only in values of ``time.time()``.
 
-    The *new* result was computed after *began_at*.
+    Such noise is recognized without a second new result.  *new* was computed after *began_at*.
     """
-    return all(
+    are_time_stamps = all(
         type(part.cached) is type(part.new) is float
         and part.cached < began_at <= part.new <= time.time()
         for part in _compare(cached, new, cached)
         if part.agreement is not _Agreement.SAME
-    ) and bool(find_noise(cached, new, cached))
+    )
+    return are_time_stamps and bool(find_noise(cached, new, cached))
 
 
 def _compare(
@@ -117,7 +118,7 @@ def _is_array(value: Any) -> bool:
 
 
 def _parts_of(value: Any) -> dict[str, Any]:
-    """Return the parts of *value*, each under the code that would select it."""
+    """Return the parts of *value*, keyed by the Python syntax that selects each, as "[0]"."""
     if isinstance(value, str):
         words = value.split()
         return {f".split()[{index}]": word for index, word in enumerate(words) if len(words) > 1}

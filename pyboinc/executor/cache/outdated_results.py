@@ -1,8 +1,8 @@
 """Finds and removes the cached results of a pool that newer ones have replaced.
 
 A run mentions them if they take much space, ``pyboinc status`` shows their size, and ``pyboinc
-clean --outdated`` removes them.  A job's results are *outdated* if the last run did not use them,
-and
+clean --outdated`` removes them.  A job's results are *outdated* if the last run did not use them
+and one of these holds:
 
 * they have failed a spot check, or were computed only for one, or
 * the last run called a function of the same name, but with other code or variables, or
@@ -35,7 +35,7 @@ from pyboinc.shipping.archive.job_kind import JobKind
 from pyboinc.utils.filesystem import disk
 
 _NO_RESULTS = codec.encode(([], {}))
-"""What replaces an outdated output.  A missing output would count as a job that has not ended."""
+"""The content that replaces an outdated output.  Deleting it would make the job look unfinished."""
 
 _PART_NAME_PATTERN = re.compile(PARTS_DIRECTORY.encode() + rb"/([0-9a-f]{64})")
 
@@ -67,7 +67,7 @@ def find_outdated(directory: JobDirectory) -> OutdatedResults:
         if outcome.kind == OUTPUT
     }
     rejected = RunHistory(directory).rejected
-    removed = {job for job in rejected & outputs.keys() if _was_removed(outputs[job])}
+    removed = {job for job in rejected & outputs.keys() if _tail_of(outputs[job]) == _NO_RESULTS}
     jobs = [job for job in jobs if JobKind.of(job.slave).is_pool and job.sequence not in removed]
     with_results = [job for job in jobs if job.sequence in outputs]
     outdated = _outdated_jobs(directory, with_results, rejected)
@@ -98,9 +98,8 @@ def _outdated_jobs(
 
     def is_outdated(job: SpooledCall) -> bool:
         digests = current_digests[job.slave]
-        if job.sequence in rejected or (
-            digests and _function_digest(directory, job) not in digests
-        ):
+        is_edited = digests and _function_digest(directory, job) not in digests
+        if job.sequence in rejected or is_edited:
             return True
         keys = read_call_keys(directory, job)
         # An older job may list a call that it never ran, because this job took it over.
@@ -125,7 +124,7 @@ def _parts_named_by(
 
 
 def _add_parts_named_in(data: bytes, directory: JobDirectory, names: set[bytes]) -> None:
-    """Add the parts that an input names, and those that the pickles among them name in turn."""
+    """Add to *names* the parts that *data* refers to, following references in pickled parts."""
     new_names = set(_PART_NAME_PATTERN.findall(data)) - names
     names |= new_names
     for name in new_names:
@@ -133,10 +132,6 @@ def _add_parts_named_in(data: bytes, directory: JobDirectory, names: set[bytes])
         with suppress(FileNotFoundError), path.open("rb") as file:
             if file.read(1) == pickle.PROTO:
                 _add_parts_named_in(file.read(), directory, names)
-
-
-def _was_removed(output: Path) -> bool:
-    return _tail_of(output) == _NO_RESULTS
 
 
 def _tail_of(path: Path) -> bytes:

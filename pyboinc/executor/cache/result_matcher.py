@@ -1,4 +1,4 @@
-"""Matches the calls of one function with cached results, by the rules for reuse."""
+"""Looks up one function's calls in the cache, applying ``rules.py`` and starting spot checks."""
 
 from __future__ import annotations
 
@@ -64,14 +64,14 @@ class ResultMatcher:
         self._changes: list[FoundChange] = []
 
     def claim(self, call: PoolCall, failed_jobs: Container[int]) -> CacheEntry | None:
-        """Take an earlier call whose result *call* may reuse, skipping the *failed_jobs*.
+        """Return an earlier call whose result *call* may reuse, skipping the *failed_jobs*.
 
-        Each can be claimed only once, so that equal calls get separate results.  Return None if
-        there is none, or if that depends on a spot check: see :meth:`postpone`.
+        An earlier call can be claimed only once, so that equal calls get separate results.  Return
+        None if there is none, or if a spot check must decide first; see :meth:`postpone`.
         """
         while hit := self._next_hit(call):
             entry, rule = hit
-            # Without a result it cannot be checked, but another call's check may decide for it.
+            # An entry without a result cannot be checked itself, but can wait for a running check.
             if rule.verdict is ReuseVerdict.CHECK and (entry.result or self.check):
                 return None
             self._earlier.use_up(entry)
@@ -84,7 +84,7 @@ class ResultMatcher:
         return None
 
     def _next_hit(self, call: PoolCall) -> _CacheHit | None:
-        """Use up the candidates that are to be recomputed, and return the first that is not."""
+        """Return the best candidate for *call* that need not be recomputed; discard better ones."""
         refused = []
         versions = self._checks.equivalent_versions
         for entry in self._earlier.candidates(call.key, versions, self._workers):
@@ -93,9 +93,8 @@ class ResultMatcher:
                 return hit
             self._earlier.use_up(entry)
             refused.append(hit)
-        if explained := [
-            hit for hit in refused if hit.rule.note or hit.rule.name == CHANGED_DEPENDENCY
-        ]:
+        explained = [hit for hit in refused if hit.rule.note or hit.rule.name == CHANGED_DEPENDENCY]
+        if explained:
             self._add_note(max(explained, key=self._recency))
         return None
 
@@ -115,6 +114,7 @@ class ResultMatcher:
         )
 
     def _is_lost(self, entry: CacheEntry) -> bool:
+        """Whether *entry* has no usable result, and its job cannot be resumed to compute one."""
         stored = self._earlier.stored
         # Earlier releases sent such calls without the keywords that a partial had bound.
         if self._function.has_bound_keywords and stored.was_sent_without_keywords(*entry.call):
@@ -130,7 +130,7 @@ class ResultMatcher:
     # Spot checks.
 
     def begin_check(self, calls: list[PoolCall]) -> None:
-        """Begin a spot check of the most telling of the *calls*, if any of them needs one."""
+        """Begin a spot check of the most informative of the *calls*, if any of them needs one."""
         if self.check:
             return
         entries = {}
@@ -139,7 +139,7 @@ class ResultMatcher:
             if hit and hit.entry.result and hit.rule.verdict is ReuseVerdict.CHECK:
                 entries[call] = hit.entry
         if entries:
-            # Of equals take the last, because the first input is often a special value, such as 0.
+            # On a tie take the last, because the first input is often a special value, such as 0.
             best = max(reversed(entries), key=lambda call: self._checks.merit_of(entries[call]))
             self._begin_check_of(best, entries[best])
 
@@ -216,7 +216,7 @@ class ResultMatcher:
         return notes
 
     def explain_once(self, calls: list[PoolCall]) -> str | None:
-        """Say why the function's first *calls* have no cached results, if none has."""
+        """Return why the function's first *calls* all missed the cache; None on later calls."""
         explainer = self._explainer
         self._explainer = None
         return explainer.explain(calls) if explainer else None

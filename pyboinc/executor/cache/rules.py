@@ -8,10 +8,10 @@ did not.  A call that has sent something to a server is skipped only when a run 
 >>> decide(ResultFacts(effects=frozenset({SOCKET}), has_run_finished=True)).verdict
 <ReuseVerdict.RECOMPUTE: 'recompute'>
 
-Results that a failed spot check has rejected, or `pyboinc rerun` has replaced, never get here.
-Two things are settled after this table, when a result is delivered.  A call that had raised an
-exception is made again.  So is one whose files were not sent or returned as the settings now ask,
-or can no longer be put in place.
+Results that a failed spot check has rejected, or that ``pyboinc rerun`` has replaced, are filtered
+out before this table.  Two more cases are handled after it, when a result is delivered: a call is
+made again if it had raised an exception, or if its files do not match the current settings or can
+no longer be put in place.
 """
 
 from __future__ import annotations
@@ -46,19 +46,19 @@ class ResultFacts(NamedTuple):
     reuse: str = "verify"
     """The setting of that name: "verify", "trust" or "resume"."""
     has_run_finished: bool = False
-    """Its run has ended by itself.  Never true of a host's result, which is costly to replace."""
+    """The call's run was not interrupted.  Always False on hosts, whose results are costly."""
     is_lost: bool = False
-    """It has no result, and its job will not compute one."""
+    """The call has no result, and its job will not compute one."""
     effects: frozenset[str] = frozenset()
-    """What it did that a cached result does not repeat.  On hosts, no effect is observed."""
+    """Side effects that a cached result cannot reproduce.  They are not observed on hosts."""
     has_one_worker: bool = False
     """The pool has just one worker, which makes its calls in order."""
     has_changed_dependency: bool = False
     edit: ProgramEdit = ProgramEdit.HARMLESS
     is_unverified: bool = False
-    """It can be repeated without writing a file, and no spot check of this run vouches for it."""
+    """The call suits a spot check, and no spot check of this run has covered it yet."""
     is_being_checked: bool = False
-    """A spot check is running whose failure would reject it."""
+    """A spot check is running whose failure would reject the result."""
 
     @property
     def heeded_effects(self) -> frozenset[str]:
@@ -67,7 +67,7 @@ class ResultFacts(NamedTuple):
 
 
 class ResultRule(NamedTuple):
-    """A row of the table.  Its *note* is shown to the user, once for each function."""
+    """A row of ``RESULT_RULES``.  *note* is shown to the user, once for each function."""
 
     name: str
     applies: Callable[[ResultFacts], bool]
@@ -104,8 +104,8 @@ RESULT_RULES = (
         ReuseVerdict.RECOMPUTE,
         _MADE_AGAIN,
     ),
-    # New workers lack the change.  A call that left nothing else was made just for it, and in a
-    # single worker later calls can count on it, as on a running total.
+    # New workers would lack the change.  That matters if the change was the call's only output, or
+    # if there is a single worker, where later calls can rely on it, as on a running total.
     ResultRule(
         "changed variables that others need",
         lambda facts: (
@@ -136,7 +136,7 @@ RESULT_RULES = (
         ReuseVerdict.CHECK,
     ),
     ResultRule("check in progress", lambda facts: facts.is_being_checked, ReuseVerdict.CHECK),
-    # No call can know which others have run in its worker, so this is usually just a memo.
+    # With several workers, no call can rely on such a change, so it is usually just memoization.
     ResultRule(
         "changed variables",
         lambda facts: CHANGED_VARIABLES in facts.heeded_effects,

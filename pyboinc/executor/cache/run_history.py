@@ -5,7 +5,7 @@ are treated with more care, so the next run must be able to tell them apart.
 
 The history is a file of JSON lines, each with a list of ``[first, count]`` ranges of jobs::
 
-    ["finished", [[0, 12]]]    a run has ended by itself, and was the first such run to use the jobs
+    ["finished", [[0, 12]]]    a run has finished, and was the first finished run to use these jobs
     ["rejected", [[0, 12]]]    the results of these jobs must not be reused
     ["rerun", [[3, 1]], 12]    these jobs are run again, and replace any other results of their
                                calls among the first 12 jobs, such as that of a spot check
@@ -74,10 +74,10 @@ class RunHistory:
                     self.finished = dict.fromkeys(jobs_in(ranges), number) | self.finished
 
     def _first_line(self) -> bytes:
-        """Describe the jobs of a release that kept no history.
+        """Return the "finished" line for the jobs of a release that kept no history.
 
-        Its last run counts as finished if it has handled all its jobs.  The jobs that it did not
-        ask for belong to earlier runs.
+        That release's last run counts as finished if it has handled all its jobs.  Jobs that it did
+        not ask for belong to earlier runs, and always count as finished.
         """
         journal = self._directory.journal
         is_finished = len(journal.handled) >= journal.call_count

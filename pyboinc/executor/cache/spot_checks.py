@@ -41,21 +41,20 @@ from pyboinc.utils.messages.formatting import shorten_list
 _PASSED_CHECKS_FILE = "checked"
 """The file in ``.pyboinc`` with a line ``OLD NEW`` (version digests) per passed spot check."""
 
-
 _HOW_TO_TRUST = ' (if it may vary: reuse="trust" or PYBOINC_REUSE=trust)'
 
 
-class _Assurance(NamedTuple):
-    """What a cached result shows if it is computed again and stays the same."""
+class _Coverage(NamedTuple):
+    """Which cached results a passed spot check vouches for."""
 
     run: int
-    """The finished run that it is from.  It vouches for that run and the later ones, but something
-    may have changed between an earlier run and that one."""
-    is_telling: bool
+    """The finished run of the checked result.  The check covers that run and later ones, but not
+    earlier ones, since something may have changed in between."""
+    is_informative: bool
     """False for a result such as 0, which many changes leave as it is."""
 
-    def covers(self, other: _Assurance) -> bool:
-        return self.run <= other.run and self.is_telling >= other.is_telling
+    def covers(self, other: _Coverage) -> bool:
+        return self.run <= other.run and self.is_informative >= other.is_informative
 
 
 @dataclass
@@ -92,7 +91,7 @@ class SpotChecks:
             self._link_versions(self._version, without_comments)
         self.equivalent_versions = self._linked_versions(self._version)
         self._failed_versions: set[str] = set()
-        self._verified: list[_Assurance] = []
+        self._verified: list[_Coverage] = []
 
     def edit_since(self, entry: CacheEntry) -> ProgramEdit:
         version = entry.job.version_digest
@@ -106,22 +105,22 @@ class SpotChecks:
         # Earlier releases did not record whether the initializer writes files.
         if entry.job.finished_run == EARLIER_RELEASE and self._function.has_initializer:
             return False
-        needed = self._assurance_of(entry)
+        needed = self._coverage_of(entry)
         return not any(verified.covers(needed) for verified in self._verified)
 
     def merit_of(self, entry: CacheEntry) -> tuple[bool, int, int]:
-        """Rank *entry* as the call to check: the oldest is best, and among those the largest.
+        """Rank *entry* as a candidate for a check: the oldest run is best, then the largest result.
 
         A small result, such as True, may stay the same by chance.
         """
-        assurance = self._assurance_of(entry)
-        return assurance.is_telling, -assurance.run, entry.result.size if entry.result else 0
+        coverage = self._coverage_of(entry)
+        return coverage.is_informative, -coverage.run, entry.result.size if entry.result else 0
 
-    def _assurance_of(self, entry: CacheEntry) -> _Assurance:
-        # The spot check after an edit stands for all runs, so that an edit costs only one call.
+    def _coverage_of(self, entry: CacheEntry) -> _Coverage:
+        # The spot check after an edit covers all runs, so that an edit costs only one call.
         is_edited = entry.job.version_digest not in self.equivalent_versions
         run = 0 if is_edited else entry.job.finished_run or 0
-        return _Assurance(run, is_telling=bool(entry.result and entry.result.size))
+        return _Coverage(run, is_informative=bool(entry.result and entry.result.size))
 
     def evaluate(
         self, check: SpotCheck, output: JobOutput | None, position: int
@@ -138,7 +137,7 @@ class SpotChecks:
             return None
         version = check.entry.job.version_digest
         if outcome.has_passed:
-            self._verified.append(self._assurance_of(check.entry))
+            self._verified.append(self._coverage_of(check.entry))
             if check.is_of_edit:
                 self.equivalent_versions |= self._linked_versions(version) - self._failed_versions
                 self._link_versions(version, self._version)
@@ -156,7 +155,7 @@ class SpotChecks:
         first, *later = check.new_results
         if are_same(cached, first) or differ_only_in_time_stamps(cached, first, check.began_at):
             return CheckOutcome(True)
-        if _can_be_repeated(output, position):
+        if output.can_be_verified(position) and not output.effects_of(position):
             arguments = self._function.arguments_of(check.call)
             if not later and have_common_part(cached, first, arguments):
                 return None
@@ -211,10 +210,6 @@ class SpotChecks:
         return versions
 
 
-def _can_be_repeated(output: JobOutput, position: int) -> bool:
-    return output.can_be_verified(position) and not output.effects_of(position)
-
-
 class CheckedFiles(NamedTuple):
     """The files that one call has written.
 
@@ -223,9 +218,9 @@ class CheckedFiles(NamedTuple):
     """
 
     digests: dict[str, bytes]
-    """As ``JobOutput.file_digests`` gives them.  They are comparable between jobs of one kind."""
+    """From ``JobOutput.file_digests``.  Comparable only if both jobs are local, or both remote."""
     whole_digests: dict[str, set[str]]
-    """By path, the known digests of a file's whole content.  A file with none never agrees."""
+    """By path, the known digests of each file's whole content.  An empty set matches nothing."""
     are_from_host: bool
 
     @classmethod

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import cache, cached_property
 from hashlib import sha256
@@ -91,10 +91,10 @@ class StoredArchive(NamedTuple):
 
 
 class StoredJobs:
-    """The pools' jobs in *directory* when this run began.  *unpack* decodes a job's output.
+    """The pool jobs that were in *directory* when this run began.
 
-    The jobs that this run adds are left out.  So a run that opens the directory a second time
-    passes its first ``StoredJobs`` as *previous*.
+    *unpack* decodes a job's output.  A run that opens the directory a second time passes its first
+    ``StoredJobs`` as *previous*, so that its own jobs are still left out.
     """
 
     def __init__(
@@ -151,7 +151,7 @@ class StoredJobs:
         return None
 
     def find_unknown_class(self, sequence: int) -> str | None:
-        """Return the class for lack of which a job's output can't be read, such as "geo.Point"."""
+        """Return the name of the unknown class, such as "geo.Point", that an output needs."""
         try:
             self._decode_output(sequence)
         except RejectedResult as refusal:
@@ -183,8 +183,10 @@ class StoredJobs:
 
     def archives(self) -> list[StoredArchive]:
         """Return the archives of earlier jobs, oldest first."""
-        names = {job.bundle: None for job in self}
-        return [read_archive(self.directory.bundle_path(name)) for name in names]
+        return self._archives_of(self)
+
+    def _archives_of(self, jobs: Iterable[SpooledCall]) -> list[StoredArchive]:
+        return [self.archive_of(job) for job in {job.bundle: job for job in jobs}.values()]
 
     def last_function_versions(self, name: str) -> list[str]:
         """Return the versions that one function had in the last run, one for each archive.
@@ -193,8 +195,7 @@ class StoredJobs:
         """
         jobs = [job for job in self if self._is_of_function(job, name)]
         last = [job for job in jobs if job.sequence in self.last_run] or jobs[-1:]
-        names = {job.bundle: None for job in last}
-        return [read_archive(self.directory.bundle_path(name)).version for name in names]
+        return [archive.version for archive in self._archives_of(last)]
 
     def _is_of_function(self, job: SpooledCall, name: str) -> bool:
         if JobKind.of(job.slave) is JobKind.LOCAL_CALLS:
@@ -264,7 +265,10 @@ class StoredJobs:
         return digests
 
     def _used_prefetched(self, job: SpooledCall, attachments: Mapping[str, bytes]) -> set[str]:
-        """Return none while *job* is running; ``host_results.py`` checks them when it ends."""
+        """Return the names of the prefetched files that the calls of *job* have used.
+
+        The set is empty while the job is running; ``host_results.py`` checks them when it ends.
+        """
         names = prefetched_contents(attachments).keys()
         output = self.read_output(job.sequence) if names else None
         reports = output.reports.values() if output else ()
@@ -280,7 +284,7 @@ class StoredJobs:
         paths = {name: absolute_path(name, str(self.directory.path)) for name in names}
         logs = {name for name in names if is_log_file(name) and _is_open_for_writing(paths[name])}
         output = self.read_output(job.sequence)
-        if output is None:  # it is still running, so only the function's other calls can tell
+        if output is None:  # the job is still running, so go by the function's other calls
             function = self.archive_of(job).manifest["name"]
             return logs | {n for n in names if self.directory.writers.get(paths[n]) == function}
         # A subprocess may have read the file before it replaced it, so the user's edits count.
@@ -326,7 +330,7 @@ def digests_of_files(attachments: Mapping[str, bytes], job_directory: str) -> di
 def digests_of_prefetched(
     attachments: Mapping[str, bytes], job_directory: str, names: Container[str] | None = None
 ) -> dict[str, str]:
-    """Like :func:`digests_of_files`, for the prefetched files; if given, only for these *names*."""
+    """Return the digests of the prefetched files, or of those in *names*, by recorded name."""
     return {
         _recorded_name(name, job_directory): sha256(content).hexdigest()
         for name, content in prefetched_contents(attachments).items()

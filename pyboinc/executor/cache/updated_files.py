@@ -1,11 +1,11 @@
-"""Decides about cached calls whose file one function writes and another then changes in place.
+"""Invalidates cached calls when one function writes a file and another then changes it in place.
 
 Such a file no longer is as the first call left it.  If that call were reused and a later one
 recomputed, the later one would apply its change a second time.  So after a finished run, the first
 call is recomputed, and with it the updates.  A resumed run reuses both, and notices a repeated one.
 
-A file is left out as shared, like a database, if the first function writes it in several calls, or
-if all calls only append to it without reading it.
+A file counts as shared, like a database, and is ignored if the first function writes it in several
+calls, or if all calls only append to it without reading it.
 
 Stages that are calls of one function are not recognized.  A file that only C code writes counts as
 written by all calls that were running, unless it is an argument of the second stage.
@@ -29,13 +29,13 @@ from pyboinc.slave.files_left import is_log_file
 
 
 class WriteKind(Enum):
-    REPLACE = auto()  # known not to have looked at the old content
-    UPDATE = auto()  # may have done so
-    APPEND = auto()  # without having read it
+    REPLACE = auto()  # overwritten without reading the old content
+    UPDATE = auto()  # overwritten, perhaps after reading the old content
+    APPEND = auto()  # appended to without reading the old content
 
 
 class FileWrite(NamedTuple):
-    """A *call* of *function*, which has this *key*, has written the file *path*."""
+    """A write to the file *path* by an earlier *call* of *function*, whose cache key is *key*."""
 
     path: str
     call: EarlierCall
@@ -53,11 +53,11 @@ class _Chain(NamedTuple):
     updates: frozenset[EarlierCall]
     is_latest: bool
     is_inferred: bool
-    """Whether several calls may have written it first.  A resumed run then repeats none of them."""
+    """Whether the first writer is one of several calls.  A resumed run repeats none of them."""
 
 
 def paths_written(output: JobOutput, position: int, roots: Sequence[str]) -> dict[str, WriteKind]:
-    """Return the files that a local call wrote, each with how it did so.
+    """Return the kind of write for each file that a local call wrote.
 
     *roots* are the directories that have private files, beginning with the job directory.
     """
@@ -83,12 +83,15 @@ def _kind_of(change: Change) -> WriteKind:
 
 
 class UpdatedFiles:
-    """*load_writes* returns the writes of all earlier runs, in order; it is called if needed."""
+    """Tracks the files that one function writes and another updates.
+
+    *load_writes* returns the writes of all earlier runs, in order.  It is called only if needed.
+    """
 
     def __init__(self, load_writes: Callable[[], Iterable[FileWrite]]) -> None:
         self._load_writes = load_writes
         self._rewritten: set[str] = set()  # by calls that this run has computed
-        # For the files of reused first calls: the updates that they have, but this run has not.
+        # For each file whose first writer was reused: its cached updates that are not reused yet.
         self._stale_updates: dict[str, set[EarlierCall]] = {}
 
     @cached_property
@@ -126,37 +129,38 @@ class UpdatedFiles:
             self._stale_updates.get(path, set()).discard(call)
 
     def record_computed(self, paths: dict[str, WriteKind]) -> str | None:
-        """Note the *paths* of a new call; return one that it has updated a second time, if any."""
+        """Record a new call's *paths*; return one to which it has applied an update again."""
         self._rewritten.update(paths)
         updated = (path for path, kind in paths.items() if kind is not WriteKind.REPLACE)
         return next(filter(self._stale_updates.get, updated), None)
 
 
 def _find_chains(writes: Sequence[FileWrite], is_only_file: bool) -> list[_Chain]:
-    """*is_only_file* means that the first function writes no other file, as with a table."""
+    """Split the *writes* to one file into chains; return none if the file is shared.
+
+    *is_only_file* means that the first function writes no other file, as with a table of results.
+    """
     if all(write.kind is WriteKind.APPEND for write in writes):
         return []
+    first_function = writes[0].function
     stages = [list(group) for _, group in groupby(writes, lambda write: write.function)]
     if any(
         _is_shared(stage, [] if is_only_file else next_stage)
         for stage, next_stage in pairwise([*stages, []])
-        if stage[0].function == writes[0].function
+        if stage[0].function == first_function
     ):
         return []
     chains: list[_Chain] = []
     first: frozenset[EarlierCall] = frozenset()
     is_inferred = False
-    for is_first_stage, group in groupby(
-        writes, lambda write: write.function == writes[0].function
-    ):
+    for is_first_stage, group in groupby(writes, lambda write: write.function == first_function):
         stage = list(group)
+        updates = frozenset(write.call for write in stage if write.kind is not WriteKind.REPLACE)
         if is_first_stage:
             first = frozenset(write.call for write in stage)
             is_inferred = len({write.key for write in stage}) > 1
             chains = [chain._replace(is_latest=False) for chain in chains]
-        elif updates := frozenset(
-            write.call for write in stage if write.kind is not WriteKind.REPLACE
-        ):
+        elif updates:
             chains.append(_Chain(first, updates, is_latest=True, is_inferred=is_inferred))
     return chains
 
