@@ -1,4 +1,8 @@
-"""Groups the calls that have no cached result into jobs, and *records* these in the spool."""
+"""Groups the calls that have no cached result into jobs.
+
+To *record* a job is to append it to the spool, the job directory's log of jobs.  ``PoolMaster``
+then commits the recorded jobs and submits them to the backend.
+"""
 
 from __future__ import annotations
 
@@ -33,21 +37,22 @@ _RECOUNT_SECONDS = 30.0
 _RECOUNT_IN_PLACE_SECONDS = 2.0  # allocations come and go, and their server is on this computer
 
 _MAX_RECORDING_SECONDS = 2.0
-"""After this time, the jobs so far are submitted, so that hosts work while the rest are packed."""
+"""After this time the jobs recorded so far are submitted, so hosts work while more are packed."""
 
 
-def places_by_host(backend: Backend, limits: Limits, since: float) -> list[int]:
-    """Return how many jobs with these *limits* run at once on each host seen *since* then."""
-    places = {name: cores // limits.cores for name, cores in backend.host_cores(since).items()}
+def capacity_by_host(backend: Backend, limits: Limits, since: float) -> list[int]:
+    """Return how many jobs with these *limits* each host seen after *since* can run at once."""
+    by_cores = {name: cores // limits.cores for name, cores in backend.host_cores(since).items()}
     if not limits.gpus:
-        return list(places.values())
-    return [min(gpus, places.get(name, gpus)) for name, gpus in backend.host_gpus(since).items()]
+        return list(by_cores.values())
+    return [min(gpus, by_cores.get(name, gpus)) for name, gpus in backend.host_gpus(since).items()]
 
 
 def count_usable_cores(backend: Backend, settings: Settings) -> int:
     """Return how many calls run at once, on the hosts and on a served project's own workers."""
     since = time.time() - _ACTIVE_HOST_SECONDS
-    return sum(places_by_host(backend, settings.limits, since)) + _count_workers(backend, settings)
+    on_hosts = sum(capacity_by_host(backend, settings.limits, since))
+    return on_hosts + _count_workers(backend, settings)
 
 
 def _count_workers(backend: Backend, settings: Settings) -> int:
@@ -61,7 +66,7 @@ class CallGrouper:
 
     def __init__(self, batch: PoolBatch) -> None:
         self._batch = batch
-        self._places: list[int] = []
+        self._capacities: list[int] = []
         self._cores_counted_at = 0.0
         self.sizes = self._choose_sizes()
         self._sizes_in_place = InPlaceJobSizes(batch.settings, batch.hosts, self._count_cores)
@@ -75,15 +80,13 @@ class CallGrouper:
     @property
     def has_local_jobs(self) -> bool:
         """Whether jobs run on this computer, in processes that start from a program copy."""
-        # The policy for job sizes tells whether jobs are local.  Check both the current policy and
-        # a fresh one: `pyboinc serve` may have been started in this directory since the last phase,
-        # or may be restarting during this one.
-        candidates = self.sizes, self._choose_sizes()
-        return all(sizes.are_local for sizes in candidates)
+        # Check both the current policy and a fresh one: `pyboinc serve` may have been started in
+        # this directory since the last phase, or may be restarting during this one.
+        return self._choose_sizes().are_local and self.sizes.are_local
 
     @property
     def sizes_of_logged_jobs(self) -> JobSizes | None:
-        """The policy for the jobs that write call logs, if there may be any."""
+        """The sizing policy for jobs that write call logs (local or in place); None if none do."""
         if self.sizes.are_local:
             return self.sizes
         return self._sizes_in_place if any(q.runs_in_place for q in self.queues.values()) else None
@@ -100,17 +103,17 @@ class CallGrouper:
 
     def _count_cores(self) -> int:
         """Return how many jobs the backend's hosts can run at once, or 0 if that is unknown."""
-        return sum(self._current_places())
+        return sum(self._current_capacities())
 
     def count_usable_cores(self) -> int:
         return self._count_cores() + _count_workers(self._batch.backend, self._batch.settings)
 
     def _typical_host_cores(self) -> float:
-        """Return the size of the host that the average core belongs to."""
-        places = self._current_places()
-        return sum(count**2 for count in places) / max(1, sum(places))
+        """Return the number of cores of a typical host: the mean, weighted by cores."""
+        capacities = self._current_capacities()
+        return sum(count**2 for count in capacities) / max(1, sum(capacities))
 
-    def _current_places(self) -> list[int]:
+    def _current_capacities(self) -> list[int]:
         now = time.time()
         pause = _RECOUNT_IN_PLACE_SECONDS if self._batch.runs_in_place else _RECOUNT_SECONDS
         if now >= self._cores_counted_at + pause:
@@ -118,8 +121,8 @@ class CallGrouper:
             with suppress(PyboincError):  # the server of an older lab does not support this query
                 since = now - _ACTIVE_HOST_SECONDS
                 limits = self._batch.settings.limits
-                self._places = places_by_host(self._batch.backend, limits, since)
-        return self._places
+                self._capacities = capacity_by_host(self._batch.backend, limits, since)
+        return self._capacities
 
     def add(self, submissions: Sequence[Submission]) -> None:
         """Put each call into the queue of its function."""
@@ -140,14 +143,14 @@ class CallGrouper:
     def record_jobs(self) -> bool:
         """Look the new calls up in the cache; record as many jobs as the hosts have room for.
 
-        Return False if that takes long, and should continue once these jobs have been submitted.
+        Return False if this stopped early to save time.  Submit the jobs, and then call it again.
         """
         is_complete = True
         jobs = self._batch.jobs
         for queue in self.queues.values():
             jobs.match_new_calls(queue)
             jobs.follow_trials(queue)
-            jobs.match_new_calls(queue)  # those that have waited for a spot check
+            jobs.match_new_calls(queue)  # again, for calls that a spot check has just released
             queue.time_calls(self.sizes)
             is_complete &= self._record_jobs_of(queue)
         return is_complete
@@ -159,7 +162,7 @@ class CallGrouper:
                 self._record_job(queue, calls)
             # The time counts from the first job, which may have had to wait for a trial.
             deadline = min(deadline, time.monotonic() + _MAX_RECORDING_SECONDS)
-            # A head start is of no use to volunteers, and a simulation must not depend on time.
+            # Only nearby hosts gain from an early start, and a simulation must not depend on time.
             is_late = time.monotonic() >= deadline
             if is_late and not queue.jobs_need_copy and self._batch.hosts().are_nearby:
                 return False
@@ -208,7 +211,7 @@ class CallGrouper:
 
     @cached_property
     def _host_queues(self) -> HostQueues:
-        from pyboinc.executor.dispatch.host_route import HostQueues  # the snapshot has loaded it
+        from pyboinc.executor.dispatch.host_route import HostQueues  # see that module's docstring
 
         return HostQueues(self._batch)
 
@@ -217,8 +220,7 @@ class CallGrouper:
         try:
             archive, job_input = queue.prepare_job(calls)
         except (ConfigurationError, EncodeError) as error:
-            # A spot check computes one call again, to see whether cached results are still valid.
-            # It cannot run now, so the calls that wait for its verdict fail too.
+            # If a spot check cannot run, the calls that wait for its verdict fail too.
             if any(call.is_spot_check for call in calls):
                 calls += queue.matcher.end_check()
             for call in filter(PoolCall.start, calls):

@@ -14,7 +14,8 @@ from pyboinc.executor.remote.refusals import peek_exception
 from pyboinc.jobs.backend_api import Counts
 
 _CANCEL_DELAY_SECONDS = 0.2
-"""Ctrl-C in a loop over ``map`` cancels calls a moment before the pool learns of the cause."""
+"""How long cancellations are held back.  On Ctrl-C, ``map`` cancels its calls a moment before the
+pool learns of the interruption, which decides whether their jobs are withdrawn."""
 
 
 class CallProgress:
@@ -25,7 +26,7 @@ class CallProgress:
         self._initial_counts: Counts | None = None
         self._submitted = 0
         self.cancelled = 0
-        self._was_interrupted = False  # during the latest cancellation
+        self._was_interrupted = False  # whether Ctrl-C caused the latest cancellation
         self._earlier_error_id = id(getattr(sys, "last_value", None))
         self._failed = 0
         self._cancelled_at: float | None = None
@@ -51,7 +52,7 @@ class CallProgress:
             start_future(future)
             self._was_interrupted = is_interrupted
             self._cancelled_at = self._cancelled_at or time.monotonic()
-        if type(error) in (CancelledError, BrokenProcessPool):  # the latter after a termination
+        if type(error) in (CancelledError, BrokenProcessPool):  # see `terminate_workers`
             self.cancelled += 1
         elif error is not None:
             self._failed += 1

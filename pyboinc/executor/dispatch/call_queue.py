@@ -32,9 +32,8 @@ if TYPE_CHECKING:
 
 MAX_INPUT_BYTES = 4 << 20
 
-
 _OwnCall = Any
-"""A queue gets only the calls of its function, so a subclass may name their class."""
+"""A ``PoolCall``.  It is typed as ``Any`` so that a subclass of the queue can narrow it."""
 
 
 class CallQueue:
@@ -43,16 +42,16 @@ class CallQueue:
     A call starts in ``new_calls``.  If ``matcher`` finds no result for it among the *earlier*
     results, it moves to ``waiting``, from which jobs are filled.
 
-    Dispatch knows only this interface.  The methods here are those for local jobs, which need no
-    trial and no review; ``RemoteCallQueue`` overrides them.
+    This base class serves local jobs, which need no trial and no review, so many of its methods
+    are empty hooks.  ``RemoteCallQueue`` and ``InPlaceQueue`` override them for jobs on hosts.
     """
 
     jobs_need_copy = True
     """Whether the jobs run in forks of the program copy, rather than from a complete archive."""
     runs_in_place = False
     is_cancellable_in_job = False
-    """Whether a call counts as running only once it is known to have begun.  A local one does as
-    soon as it is in a job, since only a few short jobs are made in advance."""
+    """Whether a call stays cancellable until a host reports that it has begun.  A local call is
+    marked as running once it is in a job, since only a few short jobs are made in advance."""
 
     def __init__(self, function: FunctionSnapshot, earlier: EarlierResults, log: ReviewLog) -> None:
         self._log = log
@@ -73,7 +72,7 @@ class CallQueue:
         self.new_calls.append(call)
 
     def enqueue(self, call: PoolCall) -> None:
-        """Let *call* wait for a job, ahead of the calls that were submitted after it."""
+        """Add *call* to ``waiting``, where it will precede the calls submitted after it."""
         if self.waiting and call.number < self.waiting[-1].number:
             self._is_sorted = False
         self.waiting.append(call)
@@ -81,8 +80,8 @@ class CallQueue:
     def take_calls(self, max_calls: int, taken: Sequence[PoolCall] = ()) -> list[PoolCall]:
         """Remove and return up to *max_calls* calls for the next job, skipping cancelled calls.
 
-        The job begins with the calls that have been *taken* for it already.
-        If the program has grouped calls itself, with ``chunksize``, *max_calls* is ignored.
+        The result begins with *taken*, the calls that were already removed for this job.  If the
+        program has grouped calls itself, with ``chunksize``, *max_calls* is ignored.
         """
         self._sort_waiting()
         calls = list(taken)
@@ -99,7 +98,7 @@ class CallQueue:
         return calls
 
     def admit(self, call: PoolCall) -> bool:
-        """Return whether *call* may be given to a job, since the program still waits for it."""
+        """Prepare *call* for joining a job; return False if it is cancelled or finished."""
         return not call.future.done() if self.is_cancellable_in_job else call.start()
 
     def _sort_waiting(self) -> None:
@@ -119,10 +118,10 @@ class CallQueue:
         return False
 
     def time_calls(self, sizes: JobSizes) -> None:
-        """Run some waiting calls on this computer, if the *sizes* of jobs depend on their time."""
+        """Time some waiting calls on this computer, if the policy *sizes* needs an estimate."""
 
     def try_calls(self, calls: Sequence[_OwnCall]) -> bool:
-        """Run the trial that a job of *calls* needs; return whether that has just timed them."""
+        """Run any trial that *calls* need; return whether it gave the first time estimate."""
         return False
 
     def advance_trials(self, has_running_jobs: Callable[[], bool]) -> bool:
@@ -138,24 +137,24 @@ class CallQueue:
         """Stop any trials that run in the background."""
 
     def begin_job(self, sequence: int) -> None:
-        """Is called for each job that this run waits for, before it is submitted."""
+        """Hook: called for each job that this run waits for, before it is submitted."""
 
     def end_jobs(self, sequences: Sequence[int]) -> None:
-        """Is called for jobs that have ended or are abandoned, before their calls may run again."""
+        """Hook: called for jobs that have ended or are abandoned, before their calls are redone."""
 
     def forget_checkpoint(self, call: PoolCall) -> None:
-        """Let a *call* that has failed for good begin again in the next run."""
+        """Delete the checkpoint of a *call* that has failed, so that the next run starts afresh."""
 
     def prepare_delivery(self, output: JobOutput, position: int) -> None:
-        """Is called before the program gets the result at *position* in a job's *output*."""
+        """Hook: called before the program gets the result at *position* in a job's *output*."""
 
     def status_of(self, sequence: int) -> JobStatus:
         return JobStatus.CONFIRMED
 
     def decide_on(self, provisional: Sequence[tuple[int, Sequence[_OwnCall]]]) -> None:
-        """Confirm or reject jobs, or start the trial that they still need.
+        """Confirm or reject jobs that were sent during a trial, or start a trial that they need.
 
-        *provisional* pairs sequences with calls.  A job that is reused may be in several pairs.
+        *provisional* has each job's sequence and calls.  A reused job may appear several times.
         """
 
     def review(
@@ -182,17 +181,17 @@ class CallQueue:
     def examine_job(
         self, sequence: int, details: Job, output: JobOutput, calls: Sequence[_OwnCall]
     ) -> FileReport | None:
-        """Warn if a host's job has used files otherwise than it would here; return its report."""
+        """Warn if a host's job has used files differently than it would here; return its report."""
         return None
 
     def give_up_undeclared_outputs(self) -> bool:
-        """Stop collecting them, since a quorum has disagreed; return whether there were any."""
+        """Stop collecting undeclared outputs after hosts disagree; return whether any existed."""
         return False
 
     def input_size(self, call: _OwnCall, counted: set[str]) -> int:
         """Estimate how many bytes *call* adds to the input of its job.
 
-        *counted* collects the names of the values that the job has already.
+        *counted* has the names of the shared values that the job already holds, and is updated.
         """
         return PoolCall.content_bytes(call)
 
@@ -203,11 +202,11 @@ class CallQueue:
     def has_new_included_files(
         self, job: SpooledCall, requirements: Requirements, call: _OwnCall
     ) -> bool:
-        """Whether ``include`` gives *call* more files than a host's *job* had."""
+        """Whether the setting ``include`` now matches files that the earlier *job* did not get."""
         return False  # for local calls, those files count towards the version of the function
 
     def earlier_warnings(self, archive: str) -> list[str]:
-        """Return what earlier runs have found out about the files of *archive*'s jobs on hosts."""
+        """Return the warnings about files that earlier runs stored for the jobs of *archive*."""
         from pyboinc.executor.remote.results.doubts import ArchiveDoubts  # only for hosts' results
 
         return [

@@ -88,9 +88,8 @@ class PoolReplay:
     def complete_from_storage(self, submissions: Sequence[Submission]) -> None:
         """Complete the future of each call with the result that an earlier run stored for it."""
         for function, call in submissions:
-            entries = self._earlier.candidates(
-                call.key, (), self._earlier.changes.workers_views[None]
-            )
+            workers = self._earlier.changes.workers_views[None]
+            entries = self._earlier.candidates(call.key, (), workers)
             valid = (
                 each for each in entries if each.result and not each.find_change(function.seeds)
             )

@@ -1,4 +1,4 @@
-"""Decides whether the results of a host's job can be used, and brings its files home.
+"""Decides whether the results of a host's job can be used, and saves the files that it returned.
 
 A host has only the files that were sent to it.  For example, a call that reads ``extra/7.csv`` if
 that exists returns a wrong result without it, and raises nothing.  So each call that comes back is
@@ -43,7 +43,10 @@ from pyboinc.slave.needed_programs import NeededPrograms
 
 
 class HostResults:
-    """The results of hosts for *batch*.  *earlier* returns the cache, which settings replace."""
+    """Reviews the results that hosts return for *batch*.
+
+    *earlier* is a getter for the cache, because that object is replaced when the settings change.
+    """
 
     def __init__(
         self,
@@ -58,7 +61,7 @@ class HostResults:
         self._directory = batch.directory
         self._returned_files = ReturnedFiles(batch.directory, batch.warn_once)
         self.log = log
-        self._reasons: dict[int, str | None] = {}  # by sequence
+        self._reasons: dict[int, str | None] = {}  # by sequence: why a job is not reused
         self._current_programs: dict[str, NeededPrograms] = {}  # by archive
         self._changed_modules: dict[str, list[str]] = {}  # by archive
         self._changed_prefetched: dict[int, set[str]] = {}  # by sequence, of unfinished jobs
@@ -77,12 +80,15 @@ class HostResults:
             raise RejectedResult("it has files, although its job has run on this computer")
 
     def has_returned_any_file(self, job: PendingJob) -> bool:
-        """Whether *job* was to return all its files, although it has a quorum."""
+        """Whether *job* was told to return every file that it wrote, with no list of patterns."""
         sent = self.log.sent_job(job.sequence)
         return sent is not None and sent.requirements.returns_any_file and sent.options.only is None
 
     def review(self, job: PendingJob, output: JobOutput, position: int) -> CallVerdict:
-        """Like ``CallQueue.review``, but first resend a call whose stored result is unusable."""
+        """Return the verdict on one call: ``RESEND`` if its result is unusable, else the queue's.
+
+        Raise ``SlaveError`` if sending it again would not help.
+        """
         call = job.calls[position]
         error = output.exceptions.get(position)
         if isinstance(error, EncodeError) and call.is_reused:
@@ -104,6 +110,7 @@ class HostResults:
         return name is not None
 
     def _note_changed_prefetched(self, job: SentJob, is_finished: bool) -> None:
+        """Remember the edited prefetched files of a running *job*, or mention one if it is done."""
         if not is_finished:
             self._changed_prefetched.setdefault(job.sequence, job.changed_prefetched())
             return
@@ -133,7 +140,11 @@ class HostResults:
                 self._returned_files.keep_files_replaced_by(job.sequence)
 
     def put_files_in_place(self, job: PendingJob, output: JobOutput, position: int) -> JobOutput:
-        """Write a call's files; return *output*, where the call fails if it has lost its result."""
+        """Save the files that a call returned, and return the job's *output*.
+
+        If the call returned None and its result file could not be saved, the returned output has an
+        exception for it.
+        """
         sent = self.log.sent_job(job.sequence)
         assert sent is not None
         outputs = declared_outputs(self._settings, sent.job_directory)
@@ -158,13 +169,13 @@ class HostResults:
     def reason_not_to_reuse(
         self, queue: CallQueue, sequence: int, call: PoolCall, is_finished: bool
     ) -> str | None:
-        """Return a note unless a host's job got and returned the files that are now named."""
+        """Return why an earlier host's job does not suit the current run, or None if it does."""
         if sequence not in self._reasons:
             self._reasons[sequence] = self._find_reason(queue, sequence, call, is_finished)
         return self._reasons[sequence]
 
     def forget_reasons(self) -> None:
-        """Call this when new calls arrive, because the program may have added files for them."""
+        """Clear the cached reasons.  Call this for new calls, which may come with new files."""
         self._reasons.clear()
         self._current_programs.clear()
         self._digest_of_stamps.cache_clear()
@@ -207,7 +218,7 @@ class HostResults:
         return None
 
     def _has_other_programs(self, job: SentJob, is_finished: bool) -> bool:
-        """Whether *job* has other packages than it would now, or waits for other programs."""
+        """Whether *job* differs from a new one in its packages, or waits for unneeded programs."""
         old = self._directory.archives.programs_of(job.archive)
         if job.archive not in self._current_programs:
             self._current_programs[job.archive] = programs_for_archive(
@@ -233,7 +244,7 @@ class HostResults:
 
 
 def _only_output_withheld(files: Sequence[ReceivedFile], lost: Container[str]) -> str | None:
-    """Name one of a call's *files* if all are *lost* just for lying outside the work directories.
+    """Return the name of a call's output if all are *lost* for being outside the work directories.
 
     A file that is refused for its name, such as ``run.sh``, is more likely a scratch file.
     """

@@ -1,8 +1,8 @@
-"""The entry to the code for jobs on other computers, which a local pool does not load.
+"""Imports all the code for jobs on other computers, which a local pool never loads.
 
-A pool imports this module when it finds that a function's jobs are not local, before it forks the
-program.  That loads all of this code at once.  So the trials inherit it, and an upgrade of PyBOINC
-during a long run cannot mix two releases.
+A pool imports this module as soon as it finds that a function's jobs are not local, before it forks
+the program.  Loading everything at once lets the trials inherit it, and keeps an upgrade of PyBOINC
+during a long run from mixing two releases.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ __all__ = ["HostQueues", "InPlaceFunction", "RemoteFunction", "uses_shared_objec
 
 
 class HostQueues:
-    """Makes the queues of *batch* whose jobs go to hosts, and keeps what they learn for others."""
+    """Creates the queues of *batch* whose jobs go to hosts, and shares their findings."""
 
     def __init__(self, batch: PoolBatch) -> None:
         self._batch = batch
@@ -40,7 +40,7 @@ class HostQueues:
         if isinstance(function, InPlaceFunction):
             return InPlaceQueue(function, jobs.earlier, jobs.review_log, batch)
         assert isinstance(function, RemoteFunction)
-        # In a notebook, hosts may be repaired between two pools.
+        # A notebook's user may repair hosts between two pools, so old symptoms are not kept there.
         is_script = batch.caller.program is not None
         symptoms = self._symptoms[function.name] if is_script else KnownSymptoms()
         return RemoteCallQueue(

@@ -1,4 +1,8 @@
-"""Queues the calls of a function that runs in place, and guards the real files that they write."""
+"""Queues the calls of a function that runs in place: on hosts that share the user's disk.
+
+Such calls write the real files.  So the queue permits each job before it runs, makes sure that it
+has stopped before its calls are redone, and waits until its writes are visible on this computer.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +36,7 @@ _POLL_SECONDS = 0.2
 
 
 def _stop_jobs(batch: MasterBatch, sequences: list[int]) -> None:
+    """Revoke the permits of these jobs, and wait until none of them can still be running."""
     began_at = time.monotonic()
 
     def on_wait() -> None:
@@ -45,9 +50,9 @@ def _stop_jobs(batch: MasterBatch, sequences: list[int]) -> None:
     Permits(batch.directory.path).stop(sequences, on_wait)
 
 
-@lru_cache(maxsize=1 << 14)  # a state is named by its content
-def _contains(state: str, text: bytes) -> bool:
-    with open(state, "rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+@lru_cache(maxsize=1 << 14)  # the file is named by its hash, so its content never changes
+def _contains(path: str, text: bytes) -> bool:
+    with open(path, "rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
         return data.find(text) >= 0
 
 
@@ -62,7 +67,7 @@ def stop_earlier_run(batch: MasterBatch) -> None:
 
 
 class InPlaceQueue(CallQueue):
-    """Its jobs are local ones, except that a host runs them, and only while they have a permit."""
+    """A queue whose jobs are built like local ones, but run on a host while they have a permit."""
 
     runs_in_place = True
     is_cancellable_in_job = True
@@ -83,7 +88,7 @@ class InPlaceQueue(CallQueue):
     def _checkpoints(self) -> Path:
         directory = self._batch.directory
         of_batch = directory.paths.private_lab.checkpoints / directory.run_record.token
-        return of_batch / self._function.sources_digest  # an edited program begins again
+        return of_batch / self._function.sources_digest  # an edit invalidates all checkpoints
 
     def begin_job(self, sequence: int) -> None:
         directory = self._batch.directory
@@ -112,7 +117,7 @@ class InPlaceQueue(CallQueue):
         if details is None:
             return
         error = output.exceptions.get(position)
-        if isinstance(error, UnsharedPath):  # a script may ignore a call's exception
+        if isinstance(error, UnsharedPath):  # end the run, as the script may ignore a call's error
             raise UnsharedPath(f"{self.name}() cannot run in place: {error}")
         LEFT_FILES.update(details.name, details.ended_at, details.stand_in_changes)
         self._await_files(details)
@@ -124,7 +129,7 @@ class InPlaceQueue(CallQueue):
             self._batch.show_note_once(Alert(text + self._explain_lacking_path(error, details)))
 
     def _explain_lacking_path(self, error: BaseException, details: HostDetails) -> str:
-        """Return advice if the *error* is about a file, a program or a module that is here."""
+        """Return advice if *error* is about a file, program or module that only the host lacks."""
         path = None
         if isinstance(error, FileNotFoundError) and isinstance(error.filename, str | Path):
             file = Path(self.working_directory, error.filename)
@@ -139,6 +144,7 @@ class InPlaceQueue(CallQueue):
         return f", which lacks {printable_line(path)}; {LACKING_PATH_ADVICE}"
 
     def _await_files(self, details: HostDetails) -> None:
+        """Wait until this computer sees the files that a call wrote; warn if that takes long."""
         deadline = time.monotonic() + _MAX_LAG_SECONDS
         while path := visibility.first_outdated(details.change_times):
             self._batch.stop_if_requested()

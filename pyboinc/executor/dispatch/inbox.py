@@ -44,7 +44,7 @@ class AbandonedPool(NamedTuple):
 
 @dataclass(eq=False)
 class Announcement:
-    """The number of *calls* that a thread has yet to submit."""
+    """The number of *calls* that a long ``map`` has yet to submit, for the progress display."""
 
     calls: int
 

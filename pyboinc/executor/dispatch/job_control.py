@@ -1,12 +1,12 @@
-"""Follows a pool's jobs on hosts, so that the program cannot tell how its calls are grouped.
+"""Cancels, splits and rebalances jobs on hosts, so that grouping calls is invisible to the program.
 
-Hosts report which call each job is making.  From that follow three things:
+Hosts report which call each job is making.  The pool uses these status reports in three ways:
 
 * A call is marked as running once it has begun.  Until then it can be cancelled, and a job that
   has no other calls is withdrawn.
 * A call that has crashed gets a job of its own, and the other calls of its job get new ones.
-* Calls that wait behind a slow one are taken back, and so are those before it, whose results a job
-  returns only when it ends.
+* Calls that wait behind a slow one are taken back and given to other jobs.  If it is stuck, so are
+  the finished calls before it, whose results the job would return only when it ends.
 
 Each of these only makes or withdraws ordinary jobs.  Without the program, or without reports, the
 jobs run to their end.  A report may be outdated, or false; at worst, a call is then made twice.
@@ -26,26 +26,29 @@ from pyboinc.jobs.backend_api.statuses import CallStatus, InstanceStatus, status
 
 _MIN_POLL_SECONDS = 1.0
 _MAX_POLL_SECONDS = 30.0
-_PAUSE_PER_POLL_SECONDS = 50
+_PAUSE_FACTOR = 50
 """The pause after a poll is this many times its duration, which bounds the load on the server."""
 
 _SLOW_FACTOR = 4
 """A call is slow once it has taken this many times as long as expected."""
 
 _STUCK_SECONDS = 30.0
-"""A slow call that has run this long keeps no other call, even if all cores are busy."""
+"""A slow call that has run this long loses all other calls of its job, even if no core is idle."""
 
 _MAX_TIMES_TAKEN_BACK = 2
-"""Of calls that wait behind a job's first one.  That may be slow in any job, as if it loads a
-model, and moving the others on would then never end."""
+"""How often a call may be taken back from behind a job's first call.  The first call may be slow in
+every job, for example because it loads a model, so without a limit calls would move forever."""
 
 
 class _RunningJob(NamedTuple):
+    """A *job* with its host's latest report on the current call."""
+
     job: PendingJob
     status: CallStatus
 
     @property
     def earlier(self) -> list[int]:
+        """The positions of the calls that have finished."""
         return [position for position in self.job.calls if position < self.status.position]
 
     @property
@@ -82,7 +85,7 @@ class _RunningJob(NamedTuple):
 
 
 class JobControl:
-    """Acts on what the hosts report about the jobs that *grouper* has made for *batch*."""
+    """Acts on the hosts' status reports about the jobs that *grouper* has made for *batch*."""
 
     def __init__(self, batch: PoolBatch, grouper: CallGrouper) -> None:
         self._batch = batch
@@ -94,7 +97,10 @@ class JobControl:
         return [job for job in self._batch.jobs.unfinished() if job.queue.is_cancellable_in_job]
 
     def drop_cancelled_calls(self, is_interrupted: bool) -> None:
-        """Free the hosts of cancelled calls, unless the program *is_interrupted* and may resume."""
+        """Withdraw or stop the jobs whose calls were cancelled.
+
+        If the program *is_interrupted*, they keep running instead, so that the next run can resume.
+        """
         unwanted = []
         to_stop = []
         for job in self._jobs():
@@ -120,31 +126,29 @@ class JobControl:
             return
         jobs = {job.sequence: job for job in self._jobs()}
         statuses = statuses_at(self._batch.backend) if jobs else []
-        pause = _PAUSE_PER_POLL_SECONDS * (time.monotonic() - began)
+        pause = _PAUSE_FACTOR * (time.monotonic() - began)
         self._next_poll = time.monotonic() + min(max(_MIN_POLL_SECONDS, pause), _MAX_POLL_SECONDS)
-        running, crashed = _sort_statuses(statuses, jobs)
+        running, crashed = _running_and_crashed(statuses, jobs)
         for job, status in running:
             job.mark_begun(status.position + 1)
         # With a quorum, all instances of a job must make the same calls.
         if self._batch.directory.run_record.limits.get("quorum", 1) == 1:
-            self._isolate(crashed)
+            for job, status in crashed:
+                job.isolate(status)
+            self._batch.jobs.withdraw([job for job, _ in crashed])
             unsplit = [each for each in running if each.job.calls and not each.job.is_kept]
-            if unsplit:  # otherwise the server may be away, and counting its cores would wait
+            if unsplit:  # counting cores asks the server, which blocks if that is down
                 self._stop_unneeded(unsplit)
-                self._share_out(unsplit, len(jobs))
-
-    def _isolate(self, crashed: list[_RunningJob]) -> None:
-        for job, status in crashed:
-            job.isolate(status)
-        self._batch.jobs.withdraw([job for job, _ in crashed])
+                self._rebalance(unsplit, len(jobs))
 
     def _stop_unneeded(self, running: list[_RunningJob]) -> None:
-        """End the jobs whose other calls are cancelled, and the first that has an exception."""
+        """Stop the jobs that have no wanted calls left, and each queue's first job to raise."""
         to_stop = []
         for job, status in running:
             if status.position + 1 == status.call_count:
                 continue
-            # The program may end because of it.  One that does not will not mind the later ones.
+            # The exception may end the program, so deliver it at once.  A program that survives the
+            # first one can wait for later ones.
             is_first_error = status.has_raised and job.queue not in self._queues_with_exception
             if is_first_error and not _is_chunk(job):
                 self._queues_with_exception.add(job.queue)
@@ -153,7 +157,7 @@ class JobControl:
                 to_stop.append(job)
         self._batch.jobs.stop_early(to_stop)
 
-    def _share_out(self, running: list[_RunningJob], job_count: int) -> None:
+    def _rebalance(self, running: list[_RunningJob], job_count: int) -> None:
         """Take calls back from the jobs that would hold them up longest."""
         idle_cores = self._grouper.count_usable_cores() - job_count
         min_gain = self._grouper.sizes.min_gain
@@ -180,10 +184,10 @@ class JobControl:
         self._batch.jobs.withdraw([each.job for each in running if not each.job.calls])
 
 
-def _sort_statuses(
+def _running_and_crashed(
     statuses: Iterable[InstanceStatus], jobs: dict[int, PendingJob]
 ) -> tuple[list[_RunningJob], list[_RunningJob]]:
-    """Return the running *jobs* by their furthest instance, and the jobs to split after a crash."""
+    """Return the running *jobs*, each with its most advanced instance, and the crashed ones."""
     running: dict[int, _RunningJob] = {}
     crashed: dict[int, _RunningJob] = {}
     for status in statuses:
@@ -191,7 +195,7 @@ def _sort_statuses(
         if job is None:
             continue
         call = CallStatus.parse(status.call)
-        if job.queue.runs_in_place:  # it is followed through its call log
+        if job.queue.runs_in_place:  # its position comes from its call log instead
             position = job.logged_position
             is_known = status.has_failed and position is not None and len(job.calls) > 1
             call = CallStatus(position or 0, max(job.calls) + 1) if is_known else None
@@ -206,5 +210,5 @@ def _sort_statuses(
 
 
 def _is_chunk(job: PendingJob) -> bool:
-    """The calls of a chunk stay together, as in Python's pools."""
+    """Whether *job* holds a ``chunksize`` chunk, which must stay together as in Python's pools."""
     return any(call.chunk is not None for call in job.calls.values())

@@ -1,4 +1,4 @@
-"""What a pool knows about one job whose results it has not yet delivered.
+"""Holds the state of one job whose results the pool has not delivered yet.
 
 A running local job passes on each result as soon as it has it, through a file called its *call
 log*.  The log also shows which calls have not begun.  Those can be *taken back* and given to
@@ -35,19 +35,19 @@ class PendingJob:
     timeout_failure: Failure | None = None
     """Set if the job was cancelled because it kept timing out."""
     was_held_back: bool = False
-    """Whether its delivery has been postponed, because its files may conflict with others."""
+    """Whether delivery has been postponed, because the job's files may conflict with others."""
     is_cached: bool = False
     """Whether the job had already ended in an earlier run."""
     details: Job | None = None
-    """What the backend knows about it, from the arrival of its output until that is examined."""
+    """The backend's record of the job.  It is set when the job's output arrives."""
     held_failure: Failure | None = None
-    """Set if it has failed before its function's trial has ended."""
+    """Set if the job has failed while its function's trial was still running."""
     has_lost_calls: bool = False
-    """Whether it has calls that are cancelled, or that were given to other jobs."""
+    """Whether some of the job's calls were cancelled, or were given to other jobs."""
     is_kept: bool = False
-    """Whether Ctrl-C has cancelled its calls.  It keeps running, so the next run can resume it."""
+    """Whether Ctrl-C has cancelled the calls.  The job keeps running for the next run to resume."""
     is_stopping: bool = False
-    """Whether it has been asked to end after its current call."""
+    """Whether the job has been asked to end after its current call."""
     _logs: dict[Path, CallLogReader] = field(default_factory=dict)  # one for each instance
     _began_at: float | None = None  # when its first call log was noticed
     _has_returned_calls: bool = False
@@ -71,7 +71,7 @@ class PendingJob:
         return bool(cancelled)
 
     def return_to_queue(self, positions: Iterable[int]) -> None:
-        """Let the calls at these *positions* wait for another job."""
+        """Move the calls at these *positions* back to the queue, to wait for another job."""
         for position in list(positions):
             call = self.calls.pop(position)
             call.is_reused = False
@@ -88,11 +88,11 @@ class PendingJob:
 
     @property
     def logged_position(self) -> int | None:
-        """The position of the call that its log shows to be running; None if it has no log."""
+        """The position of the running call according to the call log; None if there is no log."""
         return self._count_logged() if self._logs else None
 
     def take_finished(self, logs: Iterable[Path]) -> Iterator[tuple[PoolCall, JobOutput, int]]:
-        """Remove and yield each call that is new in *logs*, with an output and its place in it."""
+        """Remove each call newly finished in *logs*, and yield ``(call, output, position)``."""
         self._logs = {log: self._logs.get(log) or CallLogReader(log) for log in logs}
         self._began_at = self._began_at or time.monotonic()
         if not self.is_stopping and time.monotonic() <= self._began_at + _SHORT_JOB_SECONDS:
@@ -107,9 +107,10 @@ class PendingJob:
             call.start()
 
     def may_stop_early(self, latest_start: float, min_gain: float) -> bool:
-        """Whether the job was running at *latest_start*, and its calls may be taken back.
+        """Whether the job's remaining calls are worth taking back.
 
-        At its pace so far, they must take *min_gain* seconds.
+        The job must have begun by *latest_start*, and at its pace so far those calls must take at
+        least *min_gain* seconds.
         """
         if self._began_at is None or self._began_at > latest_start or self.is_stopping:
             return False

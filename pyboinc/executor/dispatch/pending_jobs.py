@@ -49,7 +49,10 @@ _MAX_TIMEOUTS = 3
 
 
 class PendingJobs:
-    """The jobs of *batch* whose results have not been delivered, by sequence."""
+    """The jobs of *batch* whose results have not been delivered yet.
+
+    *earlier* is the cache.  *summary* collects the files that hosts return, for a final message.
+    """
 
     def __init__(
         self, batch: MasterBatch, earlier: EarlierResults, summary: PlacementSummary
@@ -60,7 +63,7 @@ class PendingJobs:
         """How many of the ``reused_calls`` have got their result, and were not made again."""
         self.oldest_reused_at = math.inf
         """When the oldest of the reused results was computed, in seconds since the epoch."""
-        self._used_jobs: set[int] = set()  # created, or asked for results
+        self._used_jobs: set[int] = set()  # created by this run, or reused by it
         self.jobs_of_earlier_masters: set[int] = set()
         """The jobs that this run had used before its pool got a new master."""
         self._batch = batch
@@ -72,8 +75,8 @@ class PendingJobs:
         self._summary = summary
         self._host_results: HostResults | None = None
         self._private = PrivateChanges(batch, self._jobs, self._retry)
-        self._provisional: dict[int, PendingJob] = {}  # those among the jobs that await a trial
-        self._held: list[PendingJob] = []  # finished jobs, each with its calls that await a trial
+        self._provisional: dict[int, PendingJob] = {}  # jobs sent before their trial has ended
+        self._held: list[PendingJob] = []  # finished jobs whose calls wait for a trial's verdict
         self._failed_jobs: set[int] = set()
         self._outputs: dict[int, JobOutput] = {}
         """The outputs of finished jobs, for calls that the program may still submit.  An output is
@@ -93,7 +96,7 @@ class PendingJobs:
             )
         return self._host_results
 
-    # Both are replaced when the pool gets other settings.
+    # These are properties because both objects are replaced when the pool gets other settings.
 
     @property
     def _backend(self) -> Backend:
@@ -104,7 +107,7 @@ class PendingJobs:
         return self.earlier.stored
 
     def _index_of(self, sequence: int) -> int | None:
-        """Return None if this run has not asked for the job."""
+        """Return the index of a job, or None if this run has not asked for it."""
         return self._directory.program.call_of(sequence)
 
     def count_of(self, queue: CallQueue) -> int:
@@ -115,7 +118,7 @@ class PendingJobs:
         return bool(self._held)
 
     def jobs_of_run(self) -> set[int]:
-        """Return the jobs that this run has created, or asked for results."""
+        """Return the sequences of the jobs that this run has created or reused."""
         return self._used_jobs | self.jobs_of_earlier_masters
 
     def sizes(self) -> list[int]:
@@ -214,7 +217,7 @@ class PendingJobs:
         return True
 
     def _claim(self, queue: CallQueue, call: PoolCall) -> CacheEntry | None:
-        """Claim an earlier call that has the result of *call*, and had the right files."""
+        """Claim a cached result for *call*, skipping those whose hosts had the wrong files."""
         problem = None
         while earlier := queue.matcher.claim(call, self._failed_jobs):
             if not self.review_log.was_sent(earlier.call.sequence):
@@ -298,14 +301,14 @@ class PendingJobs:
         is_new = sequence >= self.earlier.job_count
         are_all_awaited = is_new or all(position in job.calls for position in range(call_count))
         self._outputs[sequence] = JobOutput() if are_all_awaited else outcome
-        name, _, _extension = arrival.file.rpartition(".")
+        name = arrival.file.rpartition(".")[0]
         details = Job(index, name, self._backend.describe, self._batch.calls.input_of)
         job.details = details
         is_typical = self._review_and_deliver(job, outcome) or job.queue.jobs_need_copy
         self._resolve_held_back_jobs(job)
         self._call_logs.remove(self._call_logs.by_sequence().get(sequence, []))
         self._private.warn_of_collision()
-        if is_typical:  # a call that stops at a missing file seems quick
+        if is_typical:  # a call that stopped at a missing file would distort the time estimate
             job.queue.call_time.record_job(details, call_count)
 
     def _review_and_deliver(self, job: PendingJob, output: JobOutput) -> bool:
@@ -333,6 +336,7 @@ class PendingJobs:
     def _review(
         self, job: PendingJob, output: JobOutput, position: int
     ) -> CallVerdict | SlaveError:
+        """Return the verdict on one call of *job*, or the error with which it must fail."""
         if job.queue.jobs_need_copy and not job.is_cached:
             return CallVerdict.ACCEPT
         is_unusable = isinstance(output.exceptions.get(position), EncodeError)
@@ -352,25 +356,23 @@ class PendingJobs:
             for warning in filter(None, (record.lock_warning, *record.warnings)):
                 self._batch.warn_once(f"calls of {job.queue.name}() {warning}")
         # The files are those of the job's last call.  If that call is recomputed, it rewrites them.
-        is_made_again = job.is_cached and len(output.results) - 1 in output.exceptions
-        has_files = output.file_changes and not is_made_again
+        is_last_redone = job.is_cached and len(output.results) - 1 in output.exceptions
+        has_files = output.file_changes and not is_last_redone
         if has_files and not self._private.apply(job, output):
             return
         for position, call in job.calls.items():
-            if position < len(output.results):
-                is_made_again = job.is_cached and position in output.exceptions
-                if position in output.returned_files and not (call.is_spot_check or is_made_again):
-                    output = self._hosts.put_files_in_place(job, output, position)
-                if is_made_again:  # exceptions are not reused
-                    call.has_raised_before = True
-                    self._retry(job.queue, call)
-                else:
-                    self.delivered_from_cache += job.is_cached
-                    self._delivery.deliver(job.queue, call, output, position)
-            else:
-                if not job.is_stopping:  # it could not reach this call, whose next job is smaller
+            if position >= len(output.results):  # the job has ended before this call
+                if not job.is_stopping:  # it ended by itself, so make the next job smaller
                     call.max_calls_in_job = len(output.results) or call.max_calls_in_job
                 self._retry(job.queue, call)
+            elif job.is_cached and position in output.exceptions:  # exceptions are not reused
+                call.has_raised_before = True
+                self._retry(job.queue, call)
+            else:
+                if position in output.returned_files and not call.is_spot_check:
+                    output = self._hosts.put_files_in_place(job, output, position)
+                self.delivered_from_cache += job.is_cached
+                self._delivery.deliver(job.queue, call, output, position)
 
     def _resolve_held_back_jobs(self, finished: PendingJob) -> None:
         for job, output in self._private.release_held_back(finished):
@@ -393,7 +395,7 @@ class PendingJobs:
                 self._release(job)
 
     def _provisional_jobs_of(self, queue: CallQueue) -> list[PendingJob]:
-        """Return its running and held jobs that have calls, and no verdict yet."""
+        """Return the running and held jobs of *queue* that have calls, but no verdict yet."""
         sequences = [sequence for sequence, job in self._provisional.items() if job.queue is queue]
         if not sequences:
             return []
@@ -419,12 +421,13 @@ class PendingJobs:
                 self._retry(job.queue, call)
 
     def _release(self, job: PendingJob) -> None:
+        """Review a held *job* again, now that a trial has made progress."""
         if not job.calls:
             return
         self._jobs[job.sequence] = job
         if job.held_failure:
             self._handle_failure(job, job.held_failure)
-        else:  # outputs are read again, since thousands may have waited
+        else:  # held outputs are not kept in memory, since there may be thousands
             output = self._stored.load_output(job.sequence)
             self._review_and_deliver(job, output or JobOutput())
 
@@ -432,7 +435,7 @@ class PendingJobs:
 
     def _handle_failure(self, job: PendingJob, failure: Failure) -> None:
         if job.calls and job.status is JobStatus.PROVISIONAL:
-            job.held_failure = failure  # the trial may yet find what it has lacked
+            job.held_failure = failure  # the trial may yet find a file that the job lacked
             self._held.append(self._jobs.pop(job.sequence))
             self._failed_jobs.add(job.sequence)
         else:
@@ -446,7 +449,7 @@ class PendingJobs:
             failure = job.timeout_failure
             self._directory.deliver(sequence, failure_to_bytes(failure))
         has_disagreed = any(attempt.outcome == INCONCLUSIVE for attempt in failure.attempts)
-        # Hosts may differ in a file that was the same in each trial, as by their names.
+        # Replicas may disagree only in a returned file, such as one that has the host's name in it.
         may_be_due_to_files = has_disagreed and (
             job.queue.give_up_undeclared_outputs() or self._hosts.has_returned_any_file(job)
         )
@@ -468,17 +471,21 @@ class PendingJobs:
             elif call.is_spot_check:
                 self._delivery.finish_spot_check(job.queue, None, 0)
             elif call.start():
-                self._private.keep_files_of(sequence)
-                job.queue.forget_checkpoint(call)
-                cause = group_by_cause([failure])[0].text
-                replay = f"{failure.replay}{directory_suffix(self._directory.path)}"
-                error_class = failed_import_in(failure.stderr)
-                verb = f"cannot import what it needs on {failure.host}" if error_class else "failed"
-                text = f"{job.queue.name}() {printable_line(verb)}: {cause} (try it here: {replay})"
-                error = JobsFailed(text, (failure,))
-                if error_class:
-                    job.queue.note_failed_import(sequence, call, error, error_class)
-                call.future.set_exception(error)
+                self._fail_call(job, call, failure)
+
+    def _fail_call(self, job: PendingJob, call: PoolCall, failure: Failure) -> None:
+        """Give ``JobsFailed`` to *call*, which was alone in the failed *job*."""
+        self._private.keep_files_of(job.sequence)
+        job.queue.forget_checkpoint(call)
+        cause = group_by_cause([failure])[0].text
+        replay = f"{failure.replay}{directory_suffix(self._directory.path)}"
+        error_class = failed_import_in(failure.stderr)
+        verb = f"cannot import what it needs on {failure.host}" if error_class else "failed"
+        text = f"{job.queue.name}() {printable_line(verb)}: {cause} (try it here: {replay})"
+        error = JobsFailed(text, (failure,))
+        if error_class:
+            job.queue.note_failed_import(job.sequence, call, error, error_class)
+        call.future.set_exception(error)
 
     def cancel_timed_out_jobs(self) -> None:
         """Cancel local jobs that keep reaching their time limit, as further retries would too."""

@@ -77,8 +77,8 @@ class PoolBatch(MasterBatch):
         self.worker_counts: dict[str, int] = (
             previous.worker_counts if previous else self._load_worker_counts()
         )
-        """What the program was told, by the cores and GPUs of a call.  It may split its work by
-        that, so a run that resumes another is told the same."""
+        """The number of workers reported to the program, by a call's cores and GPUs.  The program
+        may split its work by that number, so a resumed run must get the same one."""
         self._jobs: PendingJobs | None = previous._jobs if previous else None
         self._placements: PlacementSummary = (
             previous._placements if previous else PlacementSummary()
@@ -113,7 +113,7 @@ class PoolBatch(MasterBatch):
         return self._jobs
 
     def decide_on_place(self) -> bool:
-        """Return whether calls may run in place.  The first time, the hosts are asked."""
+        """Return whether calls may run in place.  The first call asks the hosts."""
         if self.runs_in_place is None:
             self.runs_in_place = self._do_hosts_share_disk() and self._has_no_quorum()
             if self.runs_in_place:  # a backup would only wait for the first instance's lease
@@ -130,14 +130,14 @@ class PoolBatch(MasterBatch):
     def backend_for_query(self) -> AbstractContextManager[Backend]:
         """Return a backend that can be asked about its hosts, even before the batch is open."""
         if self.is_open and self.settings.lends_computers and self.directory.master_lock.is_held:
-            return nullcontext(self.backend)  # closing another would release the computers
+            return nullcontext(self.backend)  # closing a second one would release the computers
         return self._temporary_backend()
 
     @contextmanager
     def _temporary_backend(self) -> Iterator[Backend]:
         settings = self.settings
         path = self.directory.path
-        read_only = not settings.lends_computers  # it then waits for no server that is away
+        read_only = not settings.lends_computers  # a read-only backend never waits for its server
         with closing(JobDirectory(path, read_only=read_only)) as directory, _advising_on_busy():
             if not (read_only or self.directory.master_lock.is_held):
                 directory.lock(create_new_and_old=False)
@@ -152,13 +152,13 @@ class PoolBatch(MasterBatch):
         return self.settings.limits.quorum == 1
 
     def end_run_in_place(self) -> None:
-        """Stop any jobs on hosts that are out of reach, and remove the copy of the environment."""
+        """Revoke all permits, so that no host keeps running, and delete the saved program state."""
         if self.runs_in_place and self._jobs is not None:
-            from pyboinc.executor.in_place.permits import Permits  # a snapshot has loaded it
+            from pyboinc.executor.in_place.permits import Permits  # see host_route.py
 
             with suppress(PyboincError), closing(JobDirectory(self.directory.path)) as directory:
                 if directory.state.is_dir():
-                    directory.master_lock.acquire()  # or else they may be another run's
+                    directory.master_lock.acquire()  # without it, the permits may be another run's
                     permits = Permits(directory.path)
                     permits.revoke(permits.sequences())
                     disk.remove_tree(directory.paths.private_lab.programs)
@@ -172,7 +172,7 @@ class PoolBatch(MasterBatch):
     def adopt_settings(self, other: PoolBatch) -> None:
         """Run the next phases with the settings of *other*, which has not been opened.
 
-        The phases go on counting, so that the journal lists the jobs of all the program's pools.
+        The numbering of phases continues, so that the journal lists the jobs of all pools.
         """
         backend = self.directory.run_record.backend
         if backend_name(other.settings) != backend:
@@ -256,7 +256,7 @@ class PoolBatch(MasterBatch):
         return pickles
 
     def _discard_unused_results(self) -> None:
-        """Reuse nothing more in this run.  Later runs may reuse the jobs that it has used."""
+        """Stop reusing results in this run, and reject for good those that it has not used."""
         history = self.jobs.earlier.history
         earlier_jobs = set(range(self.jobs.earlier.job_count))
         history.reject(earlier_jobs - self.jobs.jobs_of_run())
@@ -317,6 +317,7 @@ class PoolBatch(MasterBatch):
         super().stop_if_requested()
 
     def cancel_uncalled_once(self) -> None:
+        """Cancel the jobs of earlier runs that this run has not asked for, unless that was done."""
         if self._must_cancel_uncalled and self.uncalled:
             if self.has_ctrl_c():  # the program may have been about to ask for them
                 return
@@ -340,12 +341,12 @@ class PoolBatch(MasterBatch):
                 self._jobs.earlier.history.record_exit(has_failed)
 
     def mention_returned_files(self) -> None:
-        """Say how many files hosts have put in place without a pattern, and where."""
+        """Report how many files from hosts were saved without matching a pattern, and where."""
         if (line := self._placements.take_line()) and not self.settings.quiet:
             say(f"pyboinc: {line}")
 
     def mention_reseeding(self, function: str) -> None:
-        """Say, once in a run, that the numbers of *function* differ from those in Python's pool."""
+        """Say, once per run, that *function* gets other random numbers than in Python's pools."""
         if not self._has_mentioned_reseeding:
             self._has_mentioned_reseeding = True
             self.show_notes(
@@ -355,7 +356,7 @@ class PoolBatch(MasterBatch):
             )
 
     def mention_outdated_results(self) -> None:
-        """Tell the user how to free the space of outdated results, if it is much."""
+        """Tell the user how to remove outdated results, if they take much space."""
         if self._jobs is None or not self.uncalled or self.settings.quiet:
             return
         # The lock has been released, so another command may be changing the directory.

@@ -37,7 +37,7 @@ _SUBMIT_PAUSE_SECONDS = 0.02
 """After this long without a new call, the program's submit loop is assumed to have ended."""
 
 _FOLLOW_SECONDS = 0.1
-"""The least time between two looks at the call logs of running jobs."""
+"""The minimum interval between two reads of the call logs of running jobs."""
 
 _TRIAL_POLL_SECONDS = 0.05
 
@@ -101,7 +101,7 @@ class PoolMaster:
         return self._grouper.has_local_jobs
 
     def count_workers(self, at_least: int) -> int:
-        """In any thread: return how many calls the hosts can make at once, or *at_least*."""
+        """Return how many calls the hosts can make at once, but *at_least*; thread-safe."""
         if not self.batch.sends_jobs():
             return at_least
         with self.busy_lock:
@@ -117,7 +117,7 @@ class PoolMaster:
             return batch.worker_counts[needs]
 
     def report_if_results_are_files(self, error: BaseException) -> None:
-        """Show why calls fail, since a program that only wants their files reads no results."""
+        """Print *error* if the setting ``outputs`` is used: such a program may read no futures."""
         if self.batch.settings.outputs and not isinstance(error, Interrupted | KeyboardInterrupt):
             first_line = str(error).partition("\n")[0] or repr(error)
             self.batch.show_note_once(f"calls have failed: {first_line}")
@@ -132,6 +132,7 @@ class PoolMaster:
         return self.batch.interruption_error() if handled < total else None
 
     def prepare_phase(self, workers: int | None) -> None:
+        """Get ready for :meth:`run_phase`, with this number of local *workers* if it is given."""
         batch = self.batch
         directory = batch.directory
         batch.must_stop = False
@@ -170,9 +171,9 @@ class PoolMaster:
             batch.show_final_counts()
 
     def _may_pause(self) -> bool:
-        """Whether the emulator may wait for the program's next pool.
+        """Whether the emulator may be kept alive for the program's next pool.
 
-        Its keepers would keep the forks alive that serve jobs with private files.
+        With private files it may not, because its keepers would keep the job servers alive too.
         """
         functions = self._grouper.functions_of_phase
         return self.has_local_jobs and not any(function.private_files for function in functions)
@@ -278,7 +279,7 @@ class PoolMaster:
         )
 
     def _follow_running_jobs(self) -> None:
-        """Deliver what local jobs have finished so far, and share out the calls of slow ones."""
+        """Deliver what local jobs have finished so far, and take calls back from slow ones."""
         sizes = self._grouper.sizes_of_logged_jobs
         now = time.monotonic()
         # With a quorum, all instances of a job must run the same calls, and then be compared.
@@ -329,6 +330,7 @@ class PoolMaster:
             self._jobs.cancel_timed_out_jobs()
 
     def _may_lack_unnamed_program(self) -> bool:
+        """Whether jobs may be waiting for a program that the user has not declared as needed."""
         finished, _ = self.progress.finished_and_total()
         if self.batch.runs_in_place:
             return False

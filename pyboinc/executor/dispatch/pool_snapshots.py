@@ -1,4 +1,8 @@
-"""Takes a *snapshot* of the program at each function's first call, from which its jobs start."""
+"""Takes a *snapshot* of the program at each function's first call; its jobs start from that.
+
+This module chooses the kind of snapshot: for local jobs, for jobs that run in place on hosts that
+share the disk, or for jobs that are packed and sent.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,7 @@ class PoolSnapshots:
         self._session = session
         self._initializer = initializer
         self._has_gpu = bool(device_for(session.master.batch.settings.limits))
-        has_overlays = system.HAS_OVERLAYS and not self._has_gpu  # only forks get them
+        has_overlays = system.HAS_OVERLAYS and not self._has_gpu  # GPU jobs are never forked
         self.private_files = private_files and has_overlays
         self._lacks_private_files = private_files and not has_overlays
         # Without overlays, workers that take turns come closest to private files.
@@ -101,9 +105,8 @@ class PoolSnapshots:
         elif not is_local and (in_place := self._snapshot_in_place(function)):
             return in_place
         live = self._prepare(function, runner_class)
-        has_workers = not live.runner.private_files
-        # Otherwise each job gets a fresh fork, so the options don't apply.
-        options = self._options_of_workers() if has_workers else WorkerOptions()
+        # With private files each job gets a fresh fork, so the options for workers don't apply.
+        options = WorkerOptions() if live.runner.private_files else self._options_of_workers()
         number = session.count_function(function_name(function))
         if is_local:
             # A change to a file named by the setting `include` must invalidate cached results.
@@ -141,7 +144,7 @@ class PoolSnapshots:
         return live
 
     def _snapshot_in_place(self, function: Callable[..., Any]) -> FunctionSnapshot | None:
-        """Return None unless hosts share the disk, and the calls may use the real files."""
+        """Return a snapshot for running in place, or None if the hosts or *function* prevent it."""
         from pyboinc.executor.dispatch.host_route import InPlaceFunction, uses_shared_object
 
         session = self._session

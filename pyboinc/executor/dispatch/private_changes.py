@@ -5,8 +5,8 @@ sees.  It returns its changes with its output, and they are *applied*: made to t
 
 For example, two jobs at once read ``total.txt``, add to the number, and write it back.  Applying
 the second job's file would undo the first one's write.  After such a *conflict* the second job is
-redone, and the function's jobs run one at a time.  Had it only looked whether the file exists, that
-might be a harmless scratch file.  The job is then *held back* until later jobs show how it is used.
+redone, and the function's jobs run one at a time.  If it had only tested whether the file exists,
+that might be a harmless scratch file.  The job is then *held back* until later jobs show which.
 """
 
 from __future__ import annotations
@@ -39,7 +39,10 @@ class _HeldBackJob(NamedTuple):
 
 
 class PrivateChanges:
-    """The private files of the pending *jobs*.  *retry* finds another result or job for a call."""
+    """Applies the private files of the pending *jobs* of *batch*.
+
+    *retry* looks for another cached result for a call, or else queues it for a new job.
+    """
 
     def __init__(
         self,
@@ -92,7 +95,7 @@ class PrivateChanges:
         return False
 
     def without_refused_call(self, job: PendingJob, output: JobOutput) -> JobOutput:
-        """Drop the last call, which has failed on another job's lock, so that it is redone once."""
+        """Drop the job's last call, which failed on another job's lock file, to redo it once."""
         call = job.calls.get(len(output.records) - 1)
         if call is not None and not call.is_reused:
             if call.was_refused_lock:
@@ -120,13 +123,13 @@ class PrivateChanges:
             )
 
     def must_wait(self, queue: CallQueue) -> bool:
-        """Whether the jobs of *queue* run one at a time, and it has one."""
+        """Whether the jobs of *queue* run one at a time, and one of them is pending."""
         return queue in self._serial_queues and self._has_job(queue)
 
     def release_held_back(self, finished: PendingJob) -> Iterator[tuple[PendingJob, JobOutput]]:
         """Yield the held-back jobs that can be decided, now that another one has *finished*.
 
-        That takes a job of the same function that started later, unless no more jobs will come.
+        A job of the same function that started later must have finished, unless none will come.
         """
         for job, output, last_overlapping in list(self._held_back.values()):
             is_later = finished.sequence > last_overlapping

@@ -1,6 +1,7 @@
-"""Ends a run that cannot begin, because no host has a program that its calls were found to need.
+"""Fails a run if no host has an external program that its calls were found to need.
 
-The user has not stated that need, and so does not expect an unattended script to wait for ever.
+The trial detected that need; the user did not declare it, and so does not expect an unattended
+script to wait forever.
 """
 
 from __future__ import annotations
@@ -12,13 +13,13 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.jobs.backend_api import Backend
 
 _MAX_WAIT_SECONDS = 120.0
-"""In this time, hosts are asked again twice."""
+"""Long enough for the server to ask each host for its programs twice more."""
 
 _POLL_SECONDS = 10.0
 
 
 class ProgramWait:
-    """Measures for how long jobs have waited for a program."""
+    """Measures how long jobs have waited for a host with the programs that they need."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -26,16 +27,16 @@ class ProgramWait:
         self._waited_seconds = 0.0
 
     def check(self, backend: Backend) -> None:
-        """Raise ``ConfigurationError`` if they have waited too long, and none is running."""
+        """Raise ``ConfigurationError`` if jobs have waited too long, and none is running."""
         now = self._clock()
         if now < self._polled_at + _POLL_SECONDS or backend.counts().running:
             return
         self._polled_at = now
         texts = [reason.text for reason in backend.wait_reasons() if reason.cause == "programs"]
-        # The reason vanishes whenever a host is asked again, so the time adds up.
-        if texts:
-            self._waited_seconds += _POLL_SECONDS
-        if texts and self._waited_seconds >= _MAX_WAIT_SECONDS:
+        if not texts:  # the reason vanishes briefly whenever a host is asked, so keep the total
+            return
+        self._waited_seconds += _POLL_SECONDS
+        if self._waited_seconds >= _MAX_WAIT_SECONDS:
             raise ConfigurationError(
                 f"{texts[0]}. Then run the script again. For a program that calls can do "
                 "without, give the pool optional_programs=[...]; to wait for a host that has a "

@@ -1,4 +1,4 @@
-"""Compares a job that hosts have started during its function's trial with what it would get now.
+"""Checks whether a job that was sent during its function's trial had all that it needed.
 
 For example, the trial finds after a minute that calls also read ``grid.txt``.  The jobs that were
 sent before lack that file, so they are rejected, and their calls are sent again.
@@ -25,7 +25,10 @@ from pyboinc.slave.calls.job_options import JobOptions
 def find_missing(
     jobs: JobInputs, tested: FunctionArchive, job: SentJob, calls: Sequence[RemoteCall]
 ) -> set[str]:
-    """Name all that the *calls* of *job* would get in addition with the *tested* archive."""
+    """Return what *job* lacks, compared with a job for its *calls* from the *tested* archive.
+
+    Each item is a phrase for a message, such as "grid.txt", "$SEED" or "to return *.png".
+    """
     wanted = attachments_in(jobs.for_hosts(tested, calls, None).input)
     missing = _contents(tested.needs, tested.packed.digest, wanted)
     missing -= _contents(tested.needs, job.archive, job.attachments)
@@ -37,7 +40,7 @@ def find_missing(
 
 
 def _contents(needs: Needs, archive: str, attachments: Mapping[str, bytes]) -> set[str]:
-    """Name each thing in a job that a trial may have added, in the words of a message."""
+    """Return a phrase for each item in a job that a trial may have added."""
     path = Path(needs.function.state_directory, ARCHIVES_DIRECTORY, f"{archive}.zip")
     manifest = read_archive(path).manifest
     options = JobOptions.of(attachments)
@@ -65,8 +68,10 @@ def _contents(needs: Needs, archive: str, attachments: Mapping[str, bytes]) -> s
 def _missing_directories(
     tested: FunctionArchive, calls: Sequence[RemoteCall], job: SentJob
 ) -> set[str]:
+    """Return the directories that the *calls* expect to exist, but that *job* did not create."""
     program = tested.program
     wanted = filter(os.path.isdir, map(program.path_for, tested.names_sent(calls)))
-    had = *job.requirements.output_folders, *attached_directories(job.attachments), *program.sources
-    on_host = with_directories([program.working_directory, *map(program.path_for, had)])
+    sent = *job.requirements.output_folders, *attached_directories(job.attachments)
+    paths = map(program.path_for, (*sent, *program.sources))
+    on_host = with_directories([program.working_directory, *paths])
     return {f"{program.display_name(path)}/" for path in wanted if path not in on_host}

@@ -27,7 +27,10 @@ from pyboinc.utils.messages.formatting import Alert
 
 
 class ResultDelivery:
-    """Delivers the results of *batch*.  *earlier* returns the cache, which new settings replace."""
+    """Delivers the results of *batch*.
+
+    *earlier* is a getter for the cache, because that object is replaced when the settings change.
+    """
 
     def __init__(self, batch: MasterBatch, earlier: Callable[[], EarlierResults]) -> None:
         self._batch = batch
@@ -57,7 +60,8 @@ class ResultDelivery:
                 self._show_messages(CallReport(records=details.log_records))
         if position in output.reports:
             self._show_messages(output.reports[position])
-        owners = list(call.owners)  # as in Python's pools, they outlive the future's callbacks
+        # As in Python's pools, keep the arguments' resources alive during the future's callbacks.
+        owners = list(call.owners)
         if position in output.exceptions:
             call.future.set_exception(output.exceptions[position])
         else:

@@ -1,4 +1,6 @@
-"""Logs the verdicts on hosts' jobs and calls, since a later run would find other files.
+"""Stores the verdicts on hosts' jobs and calls, so that a later run decides in the same way.
+
+A later run could not repeat the review, because the user's files may have changed by then.
 
 A *provisional* job is one that hosts have started before its function's trial ended.  None of its
 results is used until it is confirmed.  If the program is killed before that, its next run keeps the
@@ -25,7 +27,7 @@ _VERDICTS = {word: verdict for verdict, word in _WORDS.items()}
 
 
 class JobStatus(Enum):
-    """The values are those in the log."""
+    """Whether a trial has confirmed a job.  The values are stored in the log."""
 
     PROVISIONAL = ""
     CONFIRMED = "confirmed"
@@ -33,7 +35,7 @@ class JobStatus(Enum):
 
 
 class ReviewLog:
-    """The verdicts in the job *directory*.  A job is given by its sequence."""
+    """The log of verdicts in the job *directory*.  Jobs are identified by their sequence."""
 
     def __init__(self, directory: JobDirectory) -> None:
         self._directory = directory
@@ -49,7 +51,7 @@ class ReviewLog:
         return self._is_for_hosts[archive]
 
     def sent_job(self, sequence: int) -> SentJob | None:
-        """Return the job; None if it has run in a fork of the program."""
+        """Return what was sent for a job, or None if it was a local job."""
         may_be_sent = any(self._is_for_hosts.values()) or self.was_sent(sequence)
         return self._sent_jobs.get(sequence) if may_be_sent else None
 
@@ -77,5 +79,4 @@ class ReviewLog:
         self._log.set(f"{self._key(sequence)} {position}", _WORDS[verdict])
 
     def _key(self, sequence: int) -> str:
-        record = self._directory.run_record
-        return f"{record.token[:8]} {sequence}"
+        return f"{self._directory.run_record.token[:8]} {sequence}"

@@ -67,13 +67,13 @@ class Session:
         self._thread_ended = threading.Event()
         self._refused_by_master = Refusals()
         self.refusals = [self._refused_by_master]
-        """Also those of each pool whose calls go to other computers."""
+        """The master's refusals, and those of each pool whose calls go to other computers."""
         self.was_interrupted = False
         """Whether the program was told to exit while calls were unfinished."""
         # Unlike `atexit`, this also works if the program is itself a child of `multiprocessing`.
         self.end_run = multiprocessing.util.Finalize(None, self._on_exit, exitpriority=0)
 
-    # The master replaces both from time to time.
+    # These are properties because the master replaces both objects from time to time.
 
     @property
     def _batch(self) -> PoolBatch:
@@ -88,6 +88,7 @@ class Session:
         return self._batch.caller
 
     def _on_exit(self) -> None:
+        """Finish the remaining calls, release the directory, and record how the run has ended."""
         self.finish()
         with self._lock:
             if self._thread is None:
@@ -118,19 +119,19 @@ class Session:
         return self._function_counts[name] - 1
 
     def settings_for_pool(self, settings: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Return a new pool's *settings*.  One with none keeps the current ones, except the GPU."""
+        """Return the settings for a new pool: its own, or else the current ones without the GPU."""
         if _without_workers(settings):
             return settings
         current = _without_workers(self._batch.arguments)
         return {name: current[name] for name in current if name not in GPU_LIMITS} | {**settings}
 
     def mention_kept_hosts(self) -> None:
-        """Say which settings send the calls of a pool without settings to other computers."""
+        """Tell the user if a pool without settings inherits some that send its calls to hosts."""
         batch = self._batch
         given = batch.arguments
         kept = [f"{name}={given[name]!r}" for name in LOCATION_SETTINGS if given.get(name)]
         if kept and batch.sends_jobs():
-            is_notebook = self.caller.program is None  # whose cells are read one by one
+            is_notebook = self.caller.program is None  # there, repeat the note in each cell
             show = batch.show_notes if is_notebook else batch.show_note_once
             show(
                 f"this pool has no settings, so it keeps {', '.join(kept)} from the previous one; "
@@ -161,7 +162,7 @@ class Session:
         return self._progress.cancelled > 0
 
     def watch_for_ctrl_c(self) -> None:
-        """In a notebook, an interruption concerns only its cell, so the signal is not watched."""
+        """Start watching for Ctrl-C, except in a notebook, where it concerns only one cell."""
         if self.caller.program is not None:
             CTRL_C.watch()
 
@@ -175,10 +176,11 @@ class Session:
         return must_stop
 
     def may_wait(self) -> bool:
-        """Whether a pool may wait for its calls: not after Ctrl-C while an exception is active.
+        """Whether a pool may block until its calls have finished.
 
-        That exception may be ending the program, as in a ``finally`` clause.  The master runs
-        until the program has ended, so one that continues instead can still get its results.
+        It may not after Ctrl-C while an exception is being handled, as in a ``finally`` clause,
+        because that exception may be ending the program.  The master keeps running, so a program
+        that continues instead can still get its results.
         """
         return sys.exc_info()[1] is None or not self._has_interrupted_calls()
 
@@ -208,7 +210,7 @@ class Session:
 
     @contextmanager
     def announcing(self, calls: int) -> Iterator[Announcement]:
-        """Announce *calls*.  Those that this context does not submit count as cancelled."""
+        """Announce a number of *calls*.  Any not submitted in this context count as cancelled."""
         announcement = Announcement(calls)
         self._inbox.announcements.add(announcement)
         try:

@@ -1,7 +1,8 @@
 """Keeps a call's checkpoint in the job directory, so that it resumes in any job on any host.
 
-After a line with its checksum, the file has the state.  A last line names the run that has saved
-it, and the files that the call had read by then.  A later run begins again if one has changed.
+The file has a line with a checksum, then the saved state, and then a JSON line with the ID of the
+run and the states of the files that the call had read so far.  A later run ignores the checkpoint
+if one of those files has changed.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from pyboinc.slave.files import read_bytes, write_atomically, write_bytes
 
 
 class ResumableCall(LocalCallInstance):
-    """The call with this *key*, at *index* among the *total* calls of *job*."""
+    """The current call of an in-place *job*: number *index* of *total*, with the cache *key*."""
 
     def __init__(
         self,
@@ -42,9 +43,11 @@ class ResumableCall(LocalCallInstance):
         self._has_file = False
 
     def save_checkpoint(self, state: Any) -> None:
+        """Save *state* even in a job of several calls, which a local call would skip."""
         slave.Instance.save_checkpoint(self, state)
 
     def _inputs(self) -> dict[str, str]:
+        """Return the states of the files that the call has read so far, and has not written."""
         events = self._recorder.events
         states = call_reads.of_kind(events.reads.states, ReadKind.PATH)
         paths = {name: os.path.join(events.reads.root, name) for name in states}
@@ -70,7 +73,7 @@ class ResumableCall(LocalCallInstance):
             self._has_file = True
             try:
                 run, inputs = json.loads(origin)
-            except ValueError:  # its host has lost power
+            except ValueError:  # a power cut has left the file incomplete
                 return b""
             reads = call_reads.with_kind(ReadKind.PATH, inputs)
             if run != self._run and (changed := call_reads.first_change(reads, recorded.root, {})):

@@ -1,4 +1,8 @@
-"""Takes the snapshot of a function whose calls run in place."""
+"""Takes the snapshot of a function whose calls run in place, on hosts that share the disk.
+
+Hosts cannot fork the program, so its state is pickled as for a spawned worker, and is saved in the
+job directory.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +47,7 @@ def uses_shared_object(live: LiveFunction) -> bool:
 
 
 class InPlaceFunction(FunctionSnapshot):
-    """A function with the program's state, which is saved in the job directory for its workers."""
+    """A function's snapshot, with the saved program state from which its workers start."""
 
     runs_on_hosts = True
     slave_source = "from pyboinc.executor.in_place.task import run\nrun()\n"
@@ -52,7 +56,7 @@ class InPlaceFunction(FunctionSnapshot):
         super().__init__(live, number, call_counts)
         self._directory = str(JobPaths(live.directory).private_lab.programs)
         sources = read_sources()
-        files.saved_sources.update(sources)  # a pickled function names its place in the source
+        files.saved_sources.update(sources)  # functions are pickled by their line in the source
         self._sender = StateSender(live.runner, live.dependencies, live.keys_of_objects)
         self._pickler.on_dependencies = self._prepare_for_arguments
         runner = live.runner.without_user_code()
@@ -79,7 +83,10 @@ class InPlaceFunction(FunctionSnapshot):
             self._unsaved.append(update)
 
     def save(self) -> list[str]:
-        """Return the paths of the launch and of the states; the caller holds the master's lock."""
+        """Save what is new; return the paths of the ``WorkerLaunch``, the state and its updates.
+
+        The caller must hold the master's lock.
+        """
         disk.make_private_directory(Path(self._directory))
         while self._unsaved:
             self._paths.append(save_pickle(self._unsaved[0], self._directory))
@@ -89,8 +96,9 @@ class InPlaceFunction(FunctionSnapshot):
     def encode_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[PoolCall]:
         arguments = list(arguments)
         calls = super().encode_calls(function, arguments)
-        for index, (positional, keywords) in enumerate(arguments if self.has_shared_memory else ()):
-            values = {f"an argument of {self.name}()": [function, positional, keywords]}
-            if explanation := explain_shared_object(values):
-                calls[index] = PoolCall.failed(EncodeError(explanation))
+        if self.has_shared_memory:
+            for index, (positional, keywords) in enumerate(arguments):
+                values = {f"an argument of {self.name}()": [function, positional, keywords]}
+                if explanation := explain_shared_object(values):
+                    calls[index] = PoolCall.failed(EncodeError(explanation))
         return calls

@@ -1,12 +1,12 @@
 """Keeps two instances of a job from running at the same time, without relying on file locks.
 
-Locks are missing on many clusters' disks, or hold only within one computer.  Instead, an instance
-creates a *lease*, a file in the job's directory, and rewrites it every few seconds.  It begins when
-all older leases have ended, and it stops when it finds a newer one.
+Many clusters' file systems have no locks, or locks that hold only within one computer.  Instead, an
+instance creates a *lease*, a file in the job's directory, and rewrites it every few seconds.  The
+instance starts once all older leases have ended, and stops when it finds a newer one.
 
 A lease ends when its holder removes it, or when it has not changed for :data:`EXPIRY_SECONDS`.  A
-holder that cannot renew its lease pauses its calls after half of that time.  Each side measures on
-its own clock.
+holder that cannot renew its lease pauses its calls after half of that time.  Each side measures
+with its own clock, so the clocks need not agree.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _NAME_PATTERN = re.compile(r"lease-[0-9]{6}-[0-9]+")
 
 
 def _now() -> float:
-    """Unlike ``time.monotonic``, this clock of Linux goes on while the computer is suspended."""
+    """Return a monotonic time that includes suspension on Linux; see clock_gettime(2)."""
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
@@ -40,7 +40,7 @@ def leases_in(directory: Path) -> list[Path]:
 
 
 def await_end(list_leases: Callable[[], Iterable[Path]]) -> None:
-    """Return when *list_leases* returns none.  Those that expire meanwhile are removed."""
+    """Block until *list_leases* returns no leases, removing those that expire meanwhile."""
     seen: dict[Path, tuple[bytes, float]] = {}
     while leases := list(list_leases()):
         for lease in leases:
@@ -59,7 +59,7 @@ class LeaseLost(Exception):
 
 
 class Lease:
-    """The lease of this *instance* of the job whose *permit* is that file."""
+    """The lease of one *instance* of a job.  It is stored beside the job's *permit* file."""
 
     def __init__(self, permit: Path, instance: int) -> None:
         self._permit = permit
@@ -69,23 +69,25 @@ class Lease:
         self._renewed_at = 0.0
 
     def take(self) -> None:
-        """Wait until no earlier instance can be running; raise :class:`LeaseLost`."""
+        """Create the lease, and wait until all older ones have ended.
 
-        def older() -> list[Path]:
-            return self.renew()[:-1]
-
+        Raise :class:`LeaseLost` if a newer one appears, or the permit is revoked.
+        """
         with suppress(FileNotFoundError):  # the job's directory is gone, which `renew` notices
             self._path.touch(exist_ok=False)
-        await_end(older)
+        await_end(lambda: self.renew()[:-1])
 
     def renew(self) -> list[Path]:
-        """Return the job's leases, of which this is the last; raise :class:`LeaseLost`."""
+        """Rewrite the lease, and return all of the job's leases, of which it is the last.
+
+        Raise :class:`LeaseLost` if there is a newer one, or the permit is revoked.
+        """
         began_at = _now()
         self._renewals += 1
         try:
             with self._path.open("r+b") as file:  # closing it sends it to an NFS server
                 file.write(b"%d\n" % self._renewals)
-            # Others write first and look afterwards too, so one of two always sees the other.
+            # Every instance writes first and lists afterwards, so of two, one sees the other.
             leases = leases_in(self._path.parent)
             self._permit.open("rb").close()
         except FileNotFoundError:
@@ -100,5 +102,5 @@ class Lease:
         return _now() > self._renewed_at + EXPIRY_SECONDS / 2
 
     def release(self) -> None:
-        with suppress(OSError):  # it then expires
+        with suppress(OSError):  # the lease then expires by itself
             self._path.unlink()

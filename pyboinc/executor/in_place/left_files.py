@@ -1,11 +1,12 @@
-"""In the program: stops a script that needs a file which a call has left in a host's stand-in.
+"""Fails a script that needs a temporary file which a call has left on its host.
 
-Most such files are scratch files, which the script only removes with their directory.  So they are
-an error only once the script's Python code uses one.  ``stand_ins.py`` is the host's part.
+A host that does not share ``/tmp`` has *stand-ins* for the script's temporary directories (see
+``stand_ins.py``).  What a call writes there never reaches the program.  Most such files are scratch
+files, so they are an error only once the script's Python code uses one.
 
-A script may also look for such a file only to remove it.  So it finds a *placeholder*, an empty
-file without permissions.  One that it does not remove by name may have gone to C code or a program,
-and fails the run at its end.
+A script may also look for such a file only to remove it.  So a lookup finds a *stub*, an empty file
+without permissions.  If the script does not remove the stub by name, it may have passed the path to
+C code or a subprocess, and the run fails at exit.
 """
 
 from __future__ import annotations
@@ -32,40 +33,41 @@ _SEARCHES = file_events.LIST, file_events.MATCH
 _REMOVALS = file_events.REMOVE_TREE, file_events.REMOVE_DIRECTORY
 
 _EXISTENCE_TESTS = frozenset({"exists", "isfile", "isdir", "is_file", "is_dir"})
-"""The functions of ``os.path`` and ``pathlib`` that show no more of a file than its type."""
+"""The functions of ``os.path`` and ``pathlib`` that reveal only a file's existence and type."""
 
 
 class LeftFileNeeded(PyboincError):
     """The script needs a file that is only on a host.
 
-    This is no ``ValueError``, which ``os.path.exists`` would take for a missing file.
+    It must not be a ``ValueError``, which ``os.path.exists`` would take for a missing file.
     """
 
     exit_code = ConfigurationError.exit_code
 
 
 class LeftFiles:
-    """Knows which files are in the hosts' stand-ins, and watches the script once there is one."""
+    """Tracks the files left on hosts.  Once there is one, it watches the script's use of files."""
 
     def __init__(self) -> None:
         self._reported_at: dict[tuple[str, str], int] = {}  # by host and path
         self._hosts: dict[str, frozenset[str]] = {}  # by path
-        self._placeholders: dict[str, str] = {}  # the host, by path
+        self._stubs: dict[str, str] = {}  # the host, by path
         self._is_watching = False
         self._error = ""
 
     def update(self, host: str, time: int, changes: Mapping[str, bool]) -> None:
-        """Note whether each path existed at that *time*.  Reports may arrive in any order."""
+        """Record whether each path in *changes* existed on *host* at *time*, in any order."""
         for path, exists in changes.items():
             if time < self._reported_at.get((host, path), 0):
                 continue
             self._reported_at[host, path] = time
             others = self._hosts.get(path, frozenset()) - {host}
-            if hosts := others | {host} if exists else others:
+            hosts = others | {host} if exists else others
+            if hosts:
                 self._hosts[path] = hosts
             else:
                 self._hosts.pop(path, None)
-                self._remove_placeholder(path)
+                self._remove_stub(path)
         if self._hosts and not self._is_watching:
             self._is_watching = True
             atexit.register(self.check_at_exit)
@@ -78,46 +80,47 @@ class LeftFiles:
                 self._hosts.pop(path, None)
 
     def check_at_exit(self) -> None:
-        """Fail if the script has caught the error, or has kept a placeholder."""
-        for path, host in list(self._placeholders.items()):
+        """Fail if the script has caught the error, or has kept a stub."""
+        for path, host in list(self._stubs.items()):
             self._error = self._error or _explain(path, host)
-            self._remove_placeholder(path)
+            self._remove_stub(path)
         if self._error and not has_shown_error():
             say(f"pyboinc: {self._error}")
             replace_exit_code(LeftFileNeeded.exit_code)
 
     def _on_event(self, event: FileEvent) -> None:
         if event.operation == file_events.REMOVE:
-            if event.path in self._hosts and self._placeholders.pop(event.path, ""):
+            if event.path in self._hosts and self._stubs.pop(event.path, ""):
                 self.forget(event.path)
             return
-        if event.operation in _REMOVALS and event.path not in self._placeholders:
+        if event.operation in _REMOVALS and event.path not in self._stubs:
             self.forget(event.path)
             return
         for path in self._paths_needed_by(event):
             hosts = self._hosts.get(path)
-            if not hosts or (os.path.lexists(path) and path not in self._placeholders):
+            if not hosts or (os.path.lexists(path) and path not in self._stubs):
                 continue
             if not _is_by_script(event):
                 continue
-            if not (_only_looks(event) and self._put_placeholder(path, min(hosts))):
+            if not (_only_looks(event) and self._put_stub(path, min(hosts))):
                 self._stop(path, min(hosts))
 
-    def _put_placeholder(self, path: str, host: str) -> bool:
-        """Return whether *path* has one now."""
+    def _put_stub(self, path: str, host: str) -> bool:
+        """Create a stub at *path* if possible; return whether there is one."""
         with suppress(OSError), process_hooks.UNOBSERVED:
             os.close(os.open(path, os.O_CREAT | os.O_EXCL, 0))
-            self._placeholders[path] = host
-        return path in self._placeholders
+            self._stubs[path] = host
+        return path in self._stubs
 
-    def _remove_placeholder(self, path: str) -> None:
+    def _remove_stub(self, path: str) -> None:
         with suppress(OSError), process_hooks.UNOBSERVED:
             # The script may have put a file of its own there.
-            if self._placeholders.pop(path, None) and os.lstat(path).st_mode == stat.S_IFREG:
+            if self._stubs.pop(path, None) and os.lstat(path).st_mode == stat.S_IFREG:
                 os.remove(path)
 
     def _paths_needed_by(self, event: FileEvent) -> Iterator[str]:
-        """Yield candidates, which need not be left files.  Another thread may add some."""
+        """Yield the paths that *event* may need.  The caller checks which are left files."""
+        # `_hosts` is copied to a list, because the master's thread may add to it.
         if event.operation == file_events.MATCH:
             yield from (path for path in list(self._hosts) if _may_match(path, event.path))
             return
@@ -140,6 +143,7 @@ def _explain(path: str, host: str) -> str:
 
 
 def _only_looks(event: FileEvent) -> bool:
+    """Whether *event* is a listing, a glob or a test for existence."""
     if event.operation != file_events.STAT:
         return event.operation in _SEARCHES
     return any(
@@ -161,7 +165,7 @@ def _may_match(path: str, pattern: str) -> bool:
 
 
 def _is_by_script(event: FileEvent) -> bool:
-    """Whether the script sees the outcome.  A glob's listings are judged by its pattern instead."""
+    """Whether the script caused *event*, rather than PyBOINC or the internals of a glob."""
     for frame in process_hooks.walk_stack(sys._getframe()):
         module: str = frame.f_globals.get("__name__", "")
         package = module.partition(".")[0]

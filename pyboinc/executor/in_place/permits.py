@@ -1,4 +1,4 @@
-"""Lets a job run in place only while the present run wants it.
+"""Lets a job run in place only while the current run wants it.
 
 A job's input is unpickled with the user's rights, and its calls write real files.  So the pool
 writes a *permit* for each job into the job directory, with a signature of the job's input.  A host
@@ -25,21 +25,21 @@ class Permit(NamedTuple):
     """What a host needs for a job besides its input."""
 
     launch: str
-    """The file that says how to start a worker."""
+    """The path of the ``WorkerLaunch``, which says how to start a worker."""
     states: list[str]
-    """The files with the program's state and its updates, in order."""
+    """The paths of the program's pickled state and of its updates, in order."""
     checkpoints: str
     max_output: int
     run: str
-    """Is the same for the jobs of one run."""
+    """A random ID that all jobs of one run share."""
     temporary_paths: Sequence[Sequence[Any]] = []  # as JSON returns it
-    """The fields of each ``TemporaryPath`` of the script's."""
+    """The fields of a ``TemporaryPath`` for each of the script's temporary paths."""
     changed_directories: Sequence[str] = []
-    """Those in which the script has just made files."""
+    """The directories in which the script has recently created or removed files."""
 
 
 class Permits:
-    """The permits in *job_directory*."""
+    """Grants, finds and revokes the permits in *job_directory*."""
 
     def __init__(self, job_directory: Path) -> None:
         paths = JobPaths(job_directory)
@@ -78,7 +78,7 @@ class Permits:
             disk.remove(self.path_of(sequence))
 
     def stop(self, sequences: list[int], on_wait: Callable[[], object]) -> None:
-        """Revoke these permits, and wait until the jobs' instances must have stopped."""
+        """Revoke these permits, and wait for the jobs' leases to end; *on_wait* runs meanwhile."""
         self.revoke(sequences)
         directories = [self.path_of(sequence).parent for sequence in sequences]
 

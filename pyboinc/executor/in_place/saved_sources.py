@@ -21,11 +21,11 @@ from pyboinc.slave.program import compile_file
 from pyboinc.utils.introspection.user_code import users_file
 
 _first_seen: dict[str, tuple[object, bytes]] = {}
-"""By path: what stands for one import of the file, and its source at that time."""
+"""By path: an object that identifies the file's latest import, and its source at that time."""
 
 
 def read_sources() -> dict[str, bytes]:
-    """Return the source of each of the user's modules, as this function first saw it, by path."""
+    """Return the source of each of the user's modules by path, as first seen after its import."""
     sources = {}
     for module in list(sys.modules.values()):
         if not (path := users_file(module)).endswith(".py"):
@@ -41,7 +41,7 @@ def read_sources() -> dict[str, bytes]:
 
 
 def files_of_modules() -> dict[str, str]:
-    """Return the source file of each of the user's modules, wherever the program has found it."""
+    """Return the path of the source file of each of the user's modules, by module name."""
     paths = {name: users_file(module) for name, module in list(sys.modules.items())}
     return {name: path for name, path in paths.items() if path.endswith(".py")}
 

@@ -3,9 +3,10 @@
 An NFS client remembers for up to a minute that a name is missing from a directory.  It asks its
 server again once the directory is opened (nfs(5), "Directory entry caching").  So a job opens:
 
-* the directories in which the script's Python code has just made files;
-* those on the way to a path among a call's arguments;
-* the nearest ones below the working directory, where C code or a program may have made files.
+* the directories in which the script's Python code has recently made files;
+* the ancestors of each path among a call's arguments;
+* the first few directories below the working directory, where C code or a subprocess may have made
+  files.
 """
 
 from __future__ import annotations
@@ -25,11 +26,11 @@ from pyboinc.jobs.jobdir.paths import is_in_state_directory
 _CACHE_SECONDS = 120.0  # twice the default of acdirmax
 _MAX_REMEMBERED = 1_000
 _MAX_NEARBY = 50
-_MAX_ENTRIES_READ = 200  # of a directory or an argument
+_MAX_ENTRIES_READ = 200  # per directory, or per container among the arguments
 _MAX_PATH_LENGTH = 4096
 
 _changed_at: dict[str, float] = {}  # by directory, oldest first
-_refreshed: set[str] = set()  # a job's calls were all submitted before its process began
+_refreshed: set[str] = set()  # once is enough: a job's calls were submitted before it began
 
 
 # In the script.
@@ -60,6 +61,7 @@ def changed_directories() -> list[str]:
 
 
 def refresh_for_job(changed: Iterable[str]) -> None:
+    """Refresh the *changed* directories, and those nearest to the working directory."""
     for directory in changed:
         _refresh(directory)
     nearby = [os.getcwd()]
@@ -71,6 +73,7 @@ def refresh_for_job(changed: Iterable[str]) -> None:
 
 
 def refresh_named(values: Iterable[object], depth: int = 2) -> None:
+    """Refresh the paths among *values*, looking *depth* levels into containers."""
     for value in islice(values, _MAX_ENTRIES_READ):
         if isinstance(value, str | PurePath):
             if "/" in (text := str(value)) and len(text) < _MAX_PATH_LENGTH:
@@ -81,7 +84,7 @@ def refresh_named(values: Iterable[object], depth: int = 2) -> None:
 
 
 def _refresh(path: str) -> None:
-    """Open *path* if it is a directory, and before it those that lead there."""
+    """Open each ancestor of *path* from the root down, and then *path* if it is a directory."""
     for directory in map(str, [*reversed(PurePath(path).parents), path]):
         if directory not in _refreshed:
             _refreshed.add(directory)

@@ -1,11 +1,12 @@
-"""On a host: lets no call go wrong unnoticed for lack of the script's temporary files.
+"""Detects calls that need one of the script's temporary files on a host that does not share it.
 
 ``/tmp`` is seldom shared.  A host that lacks one of the script's temporary paths gets a *stand-in*
-there: the same directories, and files of the same sizes without their contents.  The kernel reports
-what any process does with it.  A call that opens one of the script's files *needs* the real path.
-Files of its own are reported to the program, where ``left_files.py`` sees if the script needs them.
+there: the same directories, with files of the same sizes but without their contents.  inotify(7)
+reports what any process does with it.  A call that opens one of the script's files fails.  Files
+that calls create there are reported to the program, which checks them in ``left_files.py``.
 
-Stand-ins have the sticky bit.  All jobs of a run on one host share them, and the last removes them.
+Stand-ins are marked with the sticky bit.  All jobs of a run on one host share them, and the last
+job removes them.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import stat
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import filterfalse
-from typing import Any, NamedTuple
+from typing import Any
 
 from pyboinc import process_hooks
 from pyboinc.errors import ConfigurationError
@@ -32,15 +33,7 @@ _EVENTS = InotifyEvent.OPEN | InotifyEvent.CREATE | InotifyEvent.MOVED_TO | _REM
 
 
 class UnsharedPath(ConfigurationError):
-    """A call has needed a temporary path of the script's that its host lacks."""
-
-
-class StandInUse(NamedTuple):
-    """What all calls on this host have done since a job's previous call ended."""
-
-    error: UnsharedPath | None
-    changes: dict[str, bool]
-    """Whether each path that they may have written or removed exists now."""
+    """A call has opened one of the script's temporary files, which its host lacks."""
 
 
 def _error_for(path: str) -> UnsharedPath:
@@ -59,7 +52,7 @@ def _is_stand_in(path: str) -> bool:
 
 
 def _entries(path: str) -> Iterator[str]:
-    """Yield the entries of a stand-in, children first.  Directories of calls are not entered."""
+    """Yield *path* and all below it, children first, without entering what calls have created."""
     with suppress(OSError):
         for name in os.listdir(path) if _is_stand_in(path) else ():
             yield from _entries(os.path.join(path, name))
@@ -77,14 +70,14 @@ def _create(path: str, size: int) -> None:
     with suppress(FileExistsError):
         if size == DIRECTORY:
             os.mkdir(path, _DIRECTORY_MODE)
-        else:  # opening it would look like a call's use
+        else:  # `open` would cause an event that looks like a call's use
             os.mknod(path, _FILE_MODE | stat.S_IFREG)
     if size != DIRECTORY and _is_stand_in(path):
         os.truncate(path, size)
 
 
 class _RunLock:
-    """The lock that the jobs of one *run* share on this host.  It ends with their processes."""
+    """A lock file that the jobs of one *run* share on this host.  It also lists their stand-ins."""
 
     def __init__(self, run: str) -> None:
         self.path = f"/tmp/.pyboinc-{run}.lock"
@@ -113,7 +106,7 @@ class _RunLock:
         return True
 
     def record(self, paths: Sequence[str]) -> None:
-        """Tell the last job which stand-ins there are."""
+        """Append *paths* to the list of stand-ins, which the last job will remove."""
         fcntl.fcntl(self._descriptor, fcntl.F_SETFL, os.O_APPEND)
         os.write(self._descriptor, b"".join(os.fsencode(path) + b"\0" for path in paths))
 
@@ -127,8 +120,11 @@ class _RunLock:
         self._descriptor = -1
 
 
-class StandInUser:
-    """Keeps the stand-ins of a *run* for as long as a job's task, which outlives its worker."""
+class StandInHolder:
+    """Keeps the stand-ins of a *run* in existence while a job's task runs.
+
+    The task holds the lock, rather than the worker, because it can clean up after a killed worker.
+    """
 
     def __init__(self, run: str) -> None:
         self._lock = _RunLock(run)
@@ -140,6 +136,7 @@ class StandInUser:
             self._has_entered = True
 
     def leave(self) -> None:
+        """Release the lock, and remove the stand-ins if no other job holds it."""
         if not self._has_entered:
             return
         self._has_entered = False
@@ -154,7 +151,7 @@ class StandInUser:
 
 
 class StandIns:
-    """Makes and watches the stand-ins for those *paths* that this host lacks, in a job's worker."""
+    """In a job's worker: creates and watches stand-ins for the *paths* that this host lacks."""
 
     def __init__(self, paths: Sequence[TemporaryPath], run: str) -> None:
         self._lock = _RunLock(run)
@@ -163,9 +160,9 @@ class StandIns:
             top: path for top, path in tops.items() if _is_stand_in(top) or not os.path.lexists(top)
         }
         self._watched: dict[int, str] = {}
-        self._own: set[str] = set()
+        self._own: set[str] = set()  # top-level paths that calls create for themselves
         self.warnings: list[str] = []
-        """Each continues "calls of f() ..."."""
+        """Each warning completes the sentence "calls of f() ..."."""
         if not all(path.is_complete for path in self._tops.values()):
             self._warn("there are too many")
         if self._tops:
@@ -175,7 +172,7 @@ class StandIns:
             except OSError as error:
                 self._warn(str(error))
                 for path in [path for top in self._tops for path in _entries(top)]:
-                    _remove(path)  # unwatched, a file would deliver zeros
+                    _remove(path)  # a call would read zeros from it, and nobody would notice
                 self.close()
             process_hooks.subscribe(self._on_mkdir, "os.mkdir")
 
@@ -207,7 +204,7 @@ class StandIns:
                         self._watched[self._inotify.add_watch(path, _EVENTS)] = path
 
     def _on_mkdir(self, _event: str, arguments: tuple[Any, ...]) -> None:
-        """A call that makes a directory of a fixed name expects each host to have its own."""
+        """Exempt a directory with a fixed name if a call creates it: each host can have its own."""
         with suppress(OSError, TypeError):
             path = os.path.join(os.path.abspath(os.fsdecode(arguments[0])), "")
             for top, each in self._tops.items():
@@ -216,21 +213,25 @@ class StandIns:
                     for file in filter(os.path.isfile, _entries(top)):
                         _remove(file)
 
-    def end_call(self) -> StandInUse:
-        """A file may be that of a call that still runs, whose end then reports its removal."""
+    def end_call(self) -> tuple[UnsharedPath | None, dict[str, bool]]:
+        """Return an error if a script's file was opened, and whether each changed path exists.
+
+        This covers all calls on the host since the job's previous call ended.  So a changed path
+        may belong to a call that is still running, whose own end then reports its removal.
+        """
         if not self._tops:
-            return StandInUse(None, {})
+            return None, {}
         opened, changed = self._read_events()
         read = min(filter(self._is_scripts_file, opened), default=None)
         changes = {path: os.path.lexists(path) for path in changed}
-        return StandInUse(_error_for(read) if read else None, changes)
+        return _error_for(read) if read else None, changes
 
     def _is_scripts_file(self, path: str) -> bool:
         sizes = (each.sizes.get(path, DIRECTORY) for each in self._tops.values())
         return any(size != DIRECTORY for size in sizes)
 
     def _read_events(self) -> tuple[set[str], set[str]]:
-        """Return the paths that were opened, and those of calls' files that may have changed."""
+        """Return the paths that were opened, and the paths that calls may have changed."""
         opened: set[str] = set()
         changed: set[str] = set()
         with suppress(BlockingIOError):
@@ -244,8 +245,9 @@ class StandIns:
                         path = os.path.join(self._watched[watch], os.fsdecode(name)).rstrip("/")
                         if mask & InotifyEvent.OPEN:
                             opened.add(path)
+                        # Ignore the new stand-ins that another job creates.
                         if mask & InotifyEvent.MOVED_TO or not _is_stand_in(path):
-                            changed.add(path)  # and not by another job, which has newer stand-ins
+                            changed.add(path)
         own = tuple(f"{top}/" for top in self._own)
         exempt = {path for path in opened | changed if path.startswith(own)}
         return opened - exempt, changed - exempt

@@ -1,7 +1,7 @@
-"""The BOINC task of a job that runs in place.
+"""Implements the BOINC task of a job that runs in place, on a host that shares the user's disk.
 
-It checks the job's permit, takes its lease, and starts the worker, which is a plain local one with
-a slot of its own.  Then it passes on what the worker reports.  The user's code never runs in this
+The task checks the job's permit, takes its lease, and starts a worker process with a slot of its
+own.  It then relays the worker's progress to the BOINC client.  The user's code never runs in this
 process, so no call can keep it from renewing the lease.
 """
 
@@ -22,7 +22,7 @@ from typing import NamedTuple, NoReturn
 from pyboinc import slave
 from pyboinc.executor.in_place import leases
 from pyboinc.executor.in_place.permits import Permit, Permits
-from pyboinc.executor.in_place.stand_ins import StandInUser
+from pyboinc.executor.in_place.stand_ins import StandInHolder
 from pyboinc.executor.local.finished_calls import CallLogs
 from pyboinc.jobs.backend_api.hosts import LACKING_PATH_ADVICE
 from pyboinc.jobs.jobdir.paths import JobPaths
@@ -64,6 +64,7 @@ class WorkerOrder(NamedTuple):
 
 
 def run() -> None:
+    """Run the job in the current slot.  This is the entry point of an in-place job's slave."""
     job = slave.current()
     task = job.task
     assert task is not None
@@ -74,12 +75,12 @@ def run() -> None:
     permit = permits.find(sequence, job_input)
     if permit is None:
         _give_way(task)
-    slot = Path(job.slot, STATE_DIRECTORY)  # no call is taken to depend on files under that name
+    slot = Path(job.slot, STATE_DIRECTORY)  # files under this name are never recorded as reads
     shutil.rmtree(slot, ignore_errors=True)
     slot.mkdir()
     (slot / slave.INPUT).write_bytes(job_input)
     lease = leases.Lease(permits.path_of(sequence), number)
-    supervisor = _Supervisor(task, slot, lease, StandInUser(permit.run))
+    supervisor = _Supervisor(task, slot, lease, StandInHolder(permit.run))
     task.before_exit = supervisor.end
     try:
         call_logs = CallLogs(JobPaths(directory).state)
@@ -100,11 +101,12 @@ def run() -> None:
 
 
 def _give_way(task: Task) -> NoReturn:
-    """The job has not failed.  Its server aborts this instance, unless a run permits it again."""
+    """Exit without failing the job.  The server aborts the instance unless it is permitted anew."""
     task.exit_temporarily(_RETRY_SECONDS, "the job directory has no permit for this instance")
 
 
 def _exit_like(status: int) -> NoReturn:
+    """Exit with the worker's *status*, or die of the same signal if it is negative."""
     if status < 0:
         with suppress(OSError):  # SIGKILL has no handler
             signal.signal(-status, signal.SIG_DFL)
@@ -113,6 +115,7 @@ def _exit_like(status: int) -> NoReturn:
 
 
 def _environment_for(program: dict[str, str]) -> dict[str, str]:
+    """Return the worker's environment: the *program*'s variables, overridden by the host's."""
     own = host_variables.of_host(os.environ)
     own = {name: own[name] for name in own if not name.startswith(("PYBOINC_", "TMPDIR"))}
     if temporary := os.environ.get(host_variables.TEMPORARY_VARIABLE):
@@ -126,7 +129,9 @@ def _environment_for(program: dict[str, str]) -> dict[str, str]:
 class _Supervisor:
     """Runs a worker in *slot* for as long as the *lease* is valid."""
 
-    def __init__(self, task: Task, slot: Path, lease: leases.Lease, stand_ins: StandInUser) -> None:
+    def __init__(
+        self, task: Task, slot: Path, lease: leases.Lease, stand_ins: StandInHolder
+    ) -> None:
         self._stand_ins = stand_ins
         self._task = task
         self._slot = slot
@@ -142,7 +147,7 @@ class _Supervisor:
             self._stand_ins.enter()
         worker = self._start_worker(permit, instance)
         log = Path(call_logs.path_for(instance, worker.pid))
-        # Any use of the shared disk may hang, so this thread makes none.
+        # Any access to the shared disk may hang, so leave that to another thread.
         threading.Thread(target=self._keep_lease, args=(call_logs, log), daemon=True).start()
         is_paused = False
         while worker.poll() is None and not self._is_lost:
@@ -192,9 +197,10 @@ class _Supervisor:
                 self._is_lost = True
                 return
             except OSError:
-                continue  # if that lasts, the lease becomes overdue
+                continue  # if the error persists, the lease becomes overdue and the calls pause
 
     def _pass_on_reports(self) -> None:
+        """Relay the worker's progress, output, trickle messages and checkpoints to the client."""
         task = self._task
         with suppress(FileNotFoundError):
             task.report_progress(float((self._slot / slave.FRACTION_DONE).read_bytes().split()[0]))

@@ -1,8 +1,8 @@
 """Lists the temporary files and directories that the script has made, which hosts may lack.
 
-Those are what ``tempfile`` has made, the directories made right in the temporary directory, and the
-private entries there that a job names.
-``stand_ins.py`` describes what a host does with the list.
+The list has what ``tempfile`` has created, the directories created directly in a temporary
+directory, and the user's private entries there whose names occur in a job's data.  ``stand_ins.py``
+describes what a host does with it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _FEW_PATHS = 10
 _RANDOM_LENGTH = 8
 
 DIRECTORY = -1
-"""The size of a directory in a :class:`TemporaryPath`."""
+"""The size that marks a directory in a :class:`TemporaryPath`."""
 
 SHARING_ADVICE = (
     "make such paths on a disk that the hosts share, as by setting TMPDIR to a directory there"
@@ -35,13 +35,13 @@ _made: dict[str, bool] = {}  # whether each path has a random name, oldest first
 
 
 class TemporaryPath(NamedTuple):
-    """A file, or a directory with all that is below it."""
+    """One of the script's temporary files, or a temporary directory with all its entries."""
 
     has_random_name: bool
     is_complete: bool
-    """If not, further entries or paths may be missing from the list."""
+    """False if the list was cut short, so that entries or further paths may be missing."""
     sizes: dict[str, int]
-    """The size of each entry by its path, beginning with the top.  Parents precede children."""
+    """The size of each entry by its path, beginning with the root.  Parents precede children."""
 
 
 def _note(event: str, arguments: tuple[Any, ...]) -> None:
@@ -57,7 +57,10 @@ def _note(event: str, arguments: tuple[Any, ...]) -> None:
 
 
 def _usual_directories() -> set[str]:
-    """Unlike ``gettempdir``, this does not fix the script's choice."""
+    """Return the usual temporary directories.
+
+    This avoids ``gettempdir``, which would cache its answer before the script has set ``TMPDIR``.
+    """
     chosen = os.fsdecode(tempfile.tempdir or os.environb.get(b"TMPDIR", b""))
     return {"/tmp", "/var/tmp", "/dev/shm", chosen.rstrip("/")}
 
@@ -67,9 +70,10 @@ def start_watching() -> None:
 
 
 def list_for_job(job_directory: str, is_named: Callable[[bytes], bool]) -> list[TemporaryPath]:
-    """Return the paths that still exist.  *is_named* tells whether the job's data has a name.
+    """Return the script's temporary paths that still exist, with up to ``MAX_ENTRIES`` entries.
 
-    If there are too many, those that it names come first, and then the newest.
+    *is_named* tells whether a file name occurs in the job's data.  If there are many paths, the
+    named ones come first, and then the newest.
     """
     made = _made.copy()
     made |= {path: name.startswith("tmp") for path, name in _unobserved(made, is_named)}
@@ -98,9 +102,10 @@ def list_for_job(job_directory: str, is_named: Callable[[bytes], bool]) -> list[
 def _unobserved(
     made: Container[str], is_named: Callable[[bytes], bool]
 ) -> Iterator[tuple[str, str]]:
-    """Yield the path and name of what another program has made, or the script before this import.
+    """Yield the path and name of the temporary entries that the audit hook could not see.
 
-    Like ``tempfile``, ``mktemp`` gives a long name and a private mode.
+    Another program may have made them, or the script before it imported PyBOINC.  They are
+    recognized by the long name and the private mode that ``tempfile`` and mktemp(1) give them.
     """
     for directory in _usual_directories():
         with suppress(OSError), os.scandir(directory) as entries:

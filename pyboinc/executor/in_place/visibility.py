@@ -1,10 +1,10 @@
 """Tells when the files that a call has written on its host are visible on this computer.
 
-An NFS client caches the attributes of a file or directory for up to a minute, and with a
-directory's, which names are missing from it.  So the host reports the change time (ctime) of each
-written path and of its directory.  Those come from the file server's clock, and only grow.  This
-computer is up to date once it sees none that is older, even if other calls have changed or removed
-the files since.  ``script_files.py`` is for the other direction.
+An NFS client caches the attributes of a file or directory for up to a minute, and also which names
+a directory lacks (nfs(5), "Data and metadata coherence").  So the host reports the change time
+(ctime) of each written path and of its directory.  These times come from the file server's clock,
+and only grow.  This computer is up to date once it sees none that is older, even if other calls
+have changed the files since.  ``script_files.py`` handles the other direction.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def refresh(path: str | os.PathLike[str]) -> None:
 
 
 def change_times(written: Iterable[str]) -> dict[str, int]:
-    """On a host: describe the *written* paths; each directory precedes its files."""
+    """On a host: return the ctimes of the *written* paths and their directories, parents first."""
     times = {}
     paths = set(written)
     for path in sorted(paths.union(map(os.path.dirname, paths))):
@@ -44,7 +44,7 @@ def first_outdated(times: Mapping[str, int]) -> str | None:
 
 
 def first_left_on_host(times: Mapping[str, int], shared: Iterable[str]) -> str | None:
-    """Return a path that this computer lacks, if it is not known to be on a shared disk."""
+    """Return a written path that is missing here, and is not on a network disk or in *shared*."""
     prefixes = tuple(os.path.join(directory, "") for directory in shared)
     others = (path for path in reversed(list(times)) if not f"{path}/".startswith(prefixes))
     missing = filterfalse(os.path.lexists, others)

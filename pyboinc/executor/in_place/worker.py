@@ -1,4 +1,8 @@
-"""The process that makes the calls of one job in place, as a spawned local worker would."""
+"""Runs the calls of one in-place job.  ``task.py`` starts this module as a process on the host.
+
+The process restores the program's saved state, as a spawned local worker does, and then executes
+the calls with a ``LocalRunner``.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,7 @@ from pyboinc.worker import processes
 
 
 class SavedProgram(NamedTuple):
-    """The first of a permit's ``states``."""
+    """The pickled state of the program, which is the first file in ``Permit.states``."""
 
     state: ProgramState
     runner: LocalRunner
@@ -49,13 +53,16 @@ class SavedProgram(NamedTuple):
     modules: Mapping[str, str]
     loggers: Mapping[str, Sequence[int]]
     package_files: Sequence[str]
-    """Those of the top-level modules that the program has imported."""
+    """The files of the other top-level modules that the program has imported."""
 
     def lacking_file(self) -> str:
+        """Return the first of the ``package_files`` that this host lacks, or ""."""
         return next(filterfalse(os.path.exists, self.package_files), "")
 
 
 class _InPlaceRunner(LocalRunner):
+    """A runner that adds checkpoints and a report from the host.  ``main`` sets its attributes."""
+
     permit: Permit
     lacking_file: Callable[[], str]
     log_records: RecordCollector
@@ -68,7 +75,7 @@ class _InPlaceRunner(LocalRunner):
     _began_at: float
 
     def remove_checkpoint(self) -> None:
-        """Remove that of the latest call, whose result is in the call log by now."""
+        """Remove the checkpoint of the latest call, whose result is in the call log by now."""
         if self._call is not None:
             self._call.remove_checkpoint()
 
@@ -109,7 +116,7 @@ class _InPlaceRunner(LocalRunner):
         )
 
     def _must_stop(self, call_log: CallLogWriter) -> bool:
-        """A call that would outlast the host is left to another one."""
+        """Also stop if another call as long as the last would outlast the host's allocation."""
         now = time.time()
         return now + (now - self._began_at) > self.ends_at or call_log.must_stop()
 
@@ -158,7 +165,7 @@ def main() -> int:
     runner.log_records = log_records
     runner.ends_at = ends_at
     job_server.redirect_output(slot)  # this discards what the import has printed
-    # After the import, since a directory that the script's top level makes is the host's own.
+    # Create the stand-ins after the import: a directory that the import creates needs none.
     temporary_paths = [TemporaryPath(*each) for each in permit.temporary_paths]
     runner.stand_ins = StandIns(temporary_paths, permit.run)
     status = runner.run_job(job_server.begin_job(slot, permit.max_output), None, instance)

@@ -9,7 +9,7 @@ from job_hosts.fake_client import GPU_SUSPENDED
 from servers.lab_bench import finish_tasks, tasks_of
 
 from pyboinc.config.limits import Limits
-from pyboinc.executor.dispatch.call_grouper import places_by_host
+from pyboinc.executor.dispatch.call_grouper import capacity_by_host
 from pyboinc.lab.monitoring.dashboard import dashboard
 from pyboinc.lab.monitoring.status_text import status_text
 from pyboinc.slave.gpus import NO_GPU_FILE
@@ -80,4 +80,4 @@ def test_pool_counts_the_jobs_that_can_run_at_once(bench, gpus, cores, places):
     bench.client(cpus=4, gpus=2).ask()
     bench.client(cpus=8).ask()
     backend = bench.submit("ann", 1).backend
-    assert sum(places_by_host(backend, Limits(gpus=gpus, cores=cores), since=0.0)) == places
+    assert sum(capacity_by_host(backend, Limits(gpus=gpus, cores=cores), since=0.0)) == places

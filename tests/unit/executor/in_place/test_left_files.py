@@ -94,7 +94,7 @@ def test_script_may_find_a_left_file_only_to_remove_it(folder, left, exit_codes,
     assert exit_codes == ([] if removes else [2])
 
 
-def test_no_placeholder_outlives_the_script(folder, left, exit_codes):
+def test_no_stub_outlives_the_script(folder, left, exit_codes):
     assert (folder / "a.png").exists()
     left.check_at_exit()
     assert not os.path.lexists(folder / "a.png")

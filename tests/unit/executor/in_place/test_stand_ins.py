@@ -17,7 +17,7 @@ import pytest
 
 from pyboinc import process_hooks
 from pyboinc.executor.in_place import stand_ins, temporary_paths
-from pyboinc.executor.in_place.stand_ins import StandIns, StandInUser
+from pyboinc.executor.in_place.stand_ins import StandInHolder, StandIns
 
 pytestmark = pytest.mark.linux
 
@@ -52,7 +52,7 @@ def job_without(*removed):
     for path in removed:
         shutil.rmtree(path) if path.is_dir() else path.unlink()
     run = secrets.token_hex(8)
-    user = StandInUser(run)
+    user = StandInHolder(run)
     user.enter()
     watcher = StandIns(paths, run)
     try:
@@ -90,7 +90,8 @@ def test_single_file_has_a_stand_in(tmp_path):
     with job_without(Path(name)) as (watcher, _):
         assert watcher.end_call() == (None, {})
         Path(name).write_text("result")
-        assert name in str(watcher.end_call().error)
+        error, _ = watcher.end_call()
+        assert name in str(error)
 
 
 def test_shared_directory_is_left_alone(folder):
@@ -108,7 +109,8 @@ def test_directory_of_a_fixed_name_is_the_hosts_own_if_a_call_makes_it(tmp_path,
             os.makedirs(folder, exist_ok=True)
             assert not (folder / "sub/input").exists()
         (folder / "output").touch()
-        assert (not watcher.end_call().changes) == is_made_by_call
+        _, changes = watcher.end_call()
+        assert (not changes) == is_made_by_call
 
 
 def test_call_ends_while_another_still_has_a_scratch_file(folder):
