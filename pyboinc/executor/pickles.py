@@ -39,7 +39,7 @@ from pyboinc.executor.function_pickling import (
     reduce_method,
 )
 from pyboinc.executor.signatures import signature
-from pyboinc.executor.value_store import ValueStore, is_large_array
+from pyboinc.executor.value_store import ValueStore, is_array, is_large_array
 from pyboinc.jobs.jobdir.paths import PARTS_DIRECTORY
 from pyboinc.reuse.keys.array_memory import facts_about
 from pyboinc.reuse.keys.stand_ins import is_shared_memory
@@ -415,8 +415,7 @@ class _ArraySavingPickler(_Pickler):
 
 
 def _is_array_without_objects(value: Any) -> bool:
-    is_array = type(value) is getattr(sys.modules.get("numpy"), "ndarray", None)
-    return is_array and not value.dtype.hasobject
+    return is_array(value) and not value.dtype.hasobject
 
 
 def _load_array(path: str, is_writable: bool) -> Any:

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import gc
 import io
-import sys
 import weakref
 from collections.abc import Iterable
 from types import FrameType, FunctionType, ModuleType
 from typing import Any
 
 from pyboinc.codec.class_checks import PLAIN_TYPES
+from pyboinc.executor.value_store import is_array
 from pyboinc.reuse.keys.array_memory import ArrayMap
 
 _CONTAINER_TYPES = frozenset({tuple, list, dict, set, frozenset})
@@ -43,7 +43,6 @@ class OwnerFinder:
 
 def _search(value: object) -> list[object]:
     """Return the owners that *value* refers to, by a breadth-first search."""
-    array_type = getattr(sys.modules.get("numpy"), "ndarray", ())
     owners = []
     seen: dict[int, object] = {}
     instances = 0
@@ -62,7 +61,7 @@ def _search(value: object) -> list[object]:
                 owners.append(item)
             else:
                 referents = gc.get_referents(item)
-                if cls is array_type:  # the garbage collector does not look into it
+                if is_array(item):  # the garbage collector does not look into it
                     referents += [item.base, *(item.flat if item.dtype.kind == "O" else ())]
                 if referents:
                     instances += 1

@@ -243,7 +243,10 @@ def _npy_chunks(header: bytes, array: Any) -> Iterator[bytes | memoryview]:
     yield from chunks_of_array(array.T if array.flags.f_contiguous else array)
 
 
+def is_array(value: Any) -> bool:
+    """Whether *value* is a NumPy array, and not of a subclass.  This never imports NumPy."""
+    return type(value) is getattr(sys.modules.get("numpy"), "ndarray", None)
+
+
 def is_large_array(value: Any) -> bool:
-    """Whether *value* is a large numpy array, and not of a subclass."""
-    is_array = type(value) is getattr(sys.modules.get("numpy"), "ndarray", None)
-    return is_array and value.nbytes >= LARGE_VALUE_BYTES
+    return is_array(value) and value.nbytes >= LARGE_VALUE_BYTES

@@ -187,7 +187,8 @@ class ChangeFinder:
         return change
 
     def _first_change(self, reads: Reads) -> FoundChange | None:
-        reads = {read: reads[read] for read in reads if not self._journal.is_bystander(read)}
+        is_false = self._journal.is_false_dependency
+        reads = {read: state for read, state in reads.items() if not is_false(read)}
         dependency = first_change(reads, self._root, self._states)
         return dependency and FoundChange(describe_change(dependency))
 

@@ -6,11 +6,11 @@ The key is a hash of the function and the arguments, under which later runs look
 Local jobs are forked from the program copy, which was made at the function's first call and so
 already has the function.  A pickled call therefore consists of just the arguments.  The function is
 pickled too only if it differs from the one in the program copy.  The random generators of a closure
-travel as an extra keyword argument, so that the rule for arguments applies to them, on hosts too.
+are passed as an extra keyword argument, so that they are reseeded like those in arguments.
 
-Workers are not restarted for a function that is an argument, or that has the same code as an
-earlier one.  It sees the globals that existed when the workers started, but its result is cached as
-if it had seen the current ones.
+A known limit: workers are not restarted for a function that is an argument, or that has the same
+code as an earlier one.  Such a function sees the globals that existed when the workers started, but
+its result is cached as if it had seen the current ones.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class _SavedFunction(NamedTuple):
     digest: bytes
     has_generators: bool = False
     captured: Sequence[Any] = ()
-    """The generators in its closure, of which each call gets copies."""
+    """The generators in the function's closure, of which each call gets copies."""
 
 
 _INVALIDATION_SUFFIX = b" whole functions"
@@ -102,7 +102,7 @@ class CallPickler:
         self._saved_arrays: set[str] = set()
         self._generators = generators
         self.on_dependencies: Callable[[Dependencies], object] = lambda _: None
-        """Is called with what the objects of each call refer to, once the call has its key."""
+        """Called with the dependencies of each pickled function and of each call's arguments."""
         self.first_arguments: dict[str, str] = {}
         """The hashes of the first call's arguments, by name.  They are used to tell the user which
         argument has changed since the last run.  Calls with only plain positional arguments, such
@@ -129,10 +129,11 @@ class CallPickler:
         return calls
 
     def _save_unless_in_copy(self, function: Any, is_single_call: bool) -> _SavedFunction:
+        """Return ``_IN_COPY`` if calls can use the program copy's *function*; else save it."""
         original = self._original()
         if function is original and isinstance(function, FunctionType | type):
             self._variables.check_bindings(function)
-            if not self._generators.suit_program_copy(function, is_single_call):
+            if not self._generators.can_use_program_copy(function, is_single_call):
                 with suppress(Exception):  # only the program copy has what cannot be pickled
                     loads(dumps(self._generators.captured))
                     return _IN_COPY._replace(captured=self._generators.captured)
@@ -147,9 +148,9 @@ class CallPickler:
             state = dependencies.key()  # a callable object may have changed since its first call
             self._first_state = self._first_state or state
             if state == self._first_state:
-                suits_copy = self._generators.suit_program_copy(function, is_single_call)
+                can_use_copy = self._generators.can_use_program_copy(function, is_single_call)
                 # Only the program copy has shared memory, and whatever cannot be pickled.
-                if not (suits_copy or dependencies.special.has_shared_memory):
+                if not (can_use_copy or dependencies.special.has_shared_memory):
                     with suppress(Exception):
                         return self._save(function, dependencies)
                 return _IN_COPY
@@ -178,7 +179,7 @@ class CallPickler:
         keywords = keywords | added_keywords if added_keywords else keywords
         objects = shared.objects_of(arguments, keywords)
         reseeded, seeds = self._generators.receive(objects.generators)
-        # A worker also needs to know of a bound generator that it must leave as it is.
+        # List a state for each generator; an empty one tells the worker not to reseed it.
         listed = objects.generators if reseeded or saved.has_generators else []
         states = [reseeded.get(id(generator), "") for generator in listed]
         try:
@@ -276,7 +277,7 @@ def _weak_reference(function: Any) -> Callable[[], Any]:
 
 
 def _failed_call(error: Exception) -> PoolCall:
-    if not isinstance(error, EncodeError):  # that has advice of its own
+    if not isinstance(error, EncodeError):  # an EncodeError already includes advice
         append_advice(
             error, "arguments are copied: pass plain values, and create the rest in the call"
         )

@@ -1,7 +1,7 @@
 """Finds the plain arguments that all calls of a function share, such as a temporary folder's name.
 
-If such an argument differs from run to run, no result is ever reused, and the user is told which
-one it is.  An argument that varies from call to call is not blamed: other values are just new work.
+If such an argument differs from run to run, no result is ever reused, so the user is told which one
+it is.  An argument that varies from call to call is not reported: other values are just new work.
 """
 
 from __future__ import annotations
@@ -25,11 +25,14 @@ def argument_label(name: int | str) -> str:
 
 
 class ConstantArguments:
-    """Follows one function's calls in the program's thread; the master's thread may read it."""
+    """Tracks which plain arguments have been equal in all calls of one function so far.
+
+    The program's thread updates it, and the master's thread may read it.
+    """
 
     def __init__(self) -> None:
         self.first_hashes: dict[str, str] = {}
-        """The hashes of the first call's plain arguments, by label; none for a sole argument."""
+        """The hashes of the first call's plain arguments, by label; empty if it had only one."""
         self._values: dict[int | str, Any] = {}
         self._call_count = 0
 
@@ -53,7 +56,7 @@ class ConstantArguments:
         }
 
     def changed_since(self, earlier_hashes: dict[str, str]) -> list[str]:
-        """Return the labels of the constant arguments that had other *earlier_hashes*."""
+        """Return the labels of the constant arguments whose hash differs from *earlier_hashes*."""
         labels = map(argument_label, self._values) if self._call_count > 1 else ()
         return [
             label
@@ -63,6 +66,5 @@ class ConstantArguments:
 
 
 def _is_small(value: Any) -> bool:
-    return is_plain(value) and not (
-        isinstance(value, str | bytes) and len(value) > _MAX_TEXT_LENGTH
-    )
+    is_long = isinstance(value, str | bytes) and len(value) > _MAX_TEXT_LENGTH
+    return is_plain(value) and not is_long

@@ -3,8 +3,8 @@
 Before a function is sent to volunteers, it runs in two trials: in a fork of the program, and in a
 sandbox that imitates a volunteer's computer.  Each trial writes these hashes to a file.  If the
 results of the trials differ, a setting whose hashes differ too is shown to the user as the likely
-cause.  Of a variable, only the type counts, because a path in it is meant to differ.  The entries
-have readable names::
+cause.  For a variable, only its type is hashed, because a path in its value is meant to differ.
+The entries have readable names::
 
     5f0c... the type of __main__.RATE
     9a41... the time zone
@@ -71,7 +71,7 @@ def write_dependency_hashes(function: Any, initializer: Any, directory: str) -> 
 
 
 def has_dependency_hashes(directory: str) -> bool:
-    """Whether the job in *directory* has written them, which it does just before its calls."""
+    """Whether the job in *directory* has written its hashes, and so is about to make its calls."""
     return Path(directory, _FILE_NAME).exists()
 
 

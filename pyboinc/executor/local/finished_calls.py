@@ -11,8 +11,8 @@ files in ``.pyboinc/calls``, named ``INSTANCE.PID``, and have three readers:
 The pool can also take back the calls that a job has not begun, and give them to other workers.  For
 that it creates the file ``JOB.stop``, and *then* reads the log.  The job's process appends a
 record, and *then* looks for that file.  So if the log has N records, the job runs at most N + 1
-calls.  On another computer, that order holds only among its own processes.  So a job's task reads
-the log there, and confirms N in the file ``JOB.last``.
+calls.  A network file system does not keep that order between computers.  So for a job that runs in
+place, a process on its host reads the log, and confirms N in the file ``JOB.last``.
 
 A call log is a series of pickles.  Each is the fields of a ``CallRecord`` as a tuple, or a ``bool``
 that says whether the worker's variables have changed since the previous one.  Only the user can
@@ -44,21 +44,21 @@ from pyboinc.utils.filesystem import disk
 _STOP_SUFFIX = ".stop"
 _LAST_SUFFIX = ".last"
 _LOG_NAME_PATTERN = re.compile(r"[0-9]+_[0-9]+_[0-9]+\.[0-9]+")
-"""The directory also has requests to stop, and files of other programs, such as macOS's Finder."""
+"""Matches only logs, and not the stop files or foreign files such as macOS's ``.DS_Store``."""
 
 _HEADER = struct.Struct("<cQI")  # the mark, and the pickle's length and CRC-32
 _MARK = b"R"
 
 _CALL_TIME_PER_CHECK_TIME = 100
-"""The worker's variables are compared once the calls have taken this many times as long as that."""
+"""Limits the cost of comparing the worker's variables to a hundredth of the calls' time."""
 
 
 class CallLogWriter:
     """Collects the ``records`` of a job in its process, and appends them to the log at *path*.
 
-    With a *path* of None, nothing is written.  *fingerprint* returns a value that changes with the
-    worker's variables.  A change counts as an effect of all calls since the last comparison.
-    The last record is logged only with *logs_last*, since the job's output follows it.
+    If *path* is None, nothing is written.  *fingerprint* returns a value that changes with the
+    worker's variables; a change counts as an effect of all calls since the last comparison.  The
+    last record is normally not logged, since the job's output follows it; *logs_last* logs it too.
     """
 
     def __init__(
@@ -81,7 +81,7 @@ class CallLogWriter:
             self._write(self._check_variables())
 
     def finish(self, last_record: CallRecord | None) -> list[CallRecord]:
-        """Return all records."""
+        """Add the *last_record*, if any, close the log, and return all records."""
         if last_record is not None:
             self.records.append(last_record)
         has_changed = self._check_variables()
@@ -166,7 +166,7 @@ class CallLogReader:
 
 
 def _load_checked(file: BinaryIO) -> Iterator[Any]:
-    """Yield the entries before the first that is incomplete or damaged, which may yet heal."""
+    """Yield the entries up to the first incomplete or damaged one, which may still be in flight."""
     file_size = os.fstat(file.fileno()).st_size
     while len(header := file.read(_HEADER.size)) == _HEADER.size:
         mark, length, checksum = _HEADER.unpack(header)
@@ -217,13 +217,14 @@ class CallLogs:
         return self.records_of_job(instance)
 
     def records_of_job(self, instance: str) -> list[CallRecord]:
+        """Return the longest log that any instance of the same job as *instance* has left."""
         return longest_log(self.by_sequence().get(_sequence_of(instance), []))
 
     def share(self, log: Path) -> None:
-        """On the host of *log*: let other computers see it, and confirm a request to stop."""
+        """On the job's host: flush *log* to the file server, and confirm any request to stop."""
         job = _job_of(str(log))
         with suppress(FileNotFoundError), log.open("rb") as file:
-            names = os.listdir(self._directory)  # unlike a lookup, this is never outdated
+            names = os.listdir(self._directory)  # unlike a lookup, this bypasses NFS's name cache
             stop, last = (os.path.basename(job) + end for end in (_STOP_SUFFIX, _LAST_SUFFIX))
             must_confirm = stop in names and last not in names
             count = len(CallLogReader(log).read_new()) if must_confirm else 0

@@ -2,8 +2,8 @@
 
 There are two such cases, in which the pool starts an interpreter that runs this module:
 
-* The program uses a package whose threads a fork would wait for forever.  The new interpreter
-  imports the script.  It has not used that package yet, so it can fork.
+* The program uses a package that would hang in a fork, waiting for threads that are gone.  The new
+  interpreter imports the script.  It has not started those threads yet, so it can fork.
 * The system allows no forks at all.  The new interpreter then runs none of the user's code.  It
   only spawns the workers, and each of them imports the script.
 """

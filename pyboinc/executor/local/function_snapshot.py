@@ -111,7 +111,7 @@ class LiveFunction:
             self.runner.databases = list(PROGRAM_READS.databases.signatures)
 
     def keep_generators(self) -> None:
-        """Let no random generator be reseeded, and make all results depend on their seeds."""
+        """Turn off the reseeding of random generators, and make results depend on their seeds."""
         runner = self.runner
         runner.kept_states = inherited_states()
         special = self.dependencies.special
@@ -136,7 +136,7 @@ class LiveFunction:
 
 
 class FunctionSnapshot:
-    """A function as it was at its first call.
+    """What a pool keeps about a function, as it was at its first call.
 
     The snapshot keeps no reference to *live*, so large data is freed when the program drops it.
     *number* distinguishes functions with the same name.  *call_counts* counts this run's calls by
@@ -147,7 +147,7 @@ class FunctionSnapshot:
     is_packed = False
     """Whether jobs start from an archive with the program, rather than from its state here."""
     slave_source = ""
-    """What a host runs for a job with the ``local_archive``; empty if no host can."""
+    """The slave script that a host runs for the ``local_archive``; empty if jobs are only local."""
 
     def __init__(self, live: LiveFunction, number: int, call_counts: Counter[bytes]) -> None:
         self.name = function_name(live.runner.function)
@@ -221,7 +221,7 @@ class FunctionSnapshot:
         return self._pickler.pickle_calls(function, arguments)
 
     def arguments_of(self, call: PoolCall) -> Any:
-        """Return the arguments of one of its calls; none if they are encoded for hosts."""
+        """Return the arguments of *call*, or ``()`` if they are encoded for hosts."""
         if isinstance(call.content, tuple):
             return call.content
         if type(call) is not PoolCall:
@@ -292,7 +292,7 @@ def _hash_program(live: LiveFunction) -> list[str]:
 
 
 @cache
-def _record_programs_unobserved_reads_once() -> None:
+def _flush_native_reads_once() -> None:
     """Record the files that C libraries have opened in the program's own process.
 
     Pausing the listener makes it process its pending inotify events.  This is done only once,
@@ -319,7 +319,7 @@ def _read_by_program(job_directory: str) -> dict[str, str]:
 
     Files that it wrote are excluded, and so are databases, which calls may write to.
     """
-    _record_programs_unobserved_reads_once()
+    _flush_native_reads_once()
     opened = _open_input_files()
     paths = {*PROGRAM_READS.names[ReadKind.CONTENT], *filter(is_data_or_script, opened)}
     paths.difference_update(PROGRAM_READS.written, PROGRAM_READS.databases.signatures)

@@ -68,8 +68,8 @@ def serve_jobs(runner: JobRunner, connection: socket, pipes: PipeEnds, lifeline:
     _prepare_process(pipes, lifeline)
     state = runner.state_directory
     scratch = f"{state}/{SCRATCH_DIRECTORY}"
-    # The view is the overlay file systems that give jobs private files; None if the system has
-    # none.  Without it, jobs can only report that they overwrite each other's files.
+    # `view` is None if the system has no overlay file systems.  Jobs then use the real files, and
+    # can only report that they overwrite each other's.
     directories = runner.directories_to_overlay()
     view = create_private_view(directories, [STATE_DIRECTORY, state], scratch)
     if view is None and directories != runner.writable_directories:  # as on some network disks

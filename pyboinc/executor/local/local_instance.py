@@ -14,7 +14,7 @@ class LocalCallInstance(CallInstance):
     """A call whose checkpoints may contain the same classes as on a host."""
 
     def save_checkpoint(self, state: Any) -> None:
-        if self._total == 1:  # a local job of several calls is short, and is repeated whole
+        if self._total == 1:  # a local job of several calls is short, so it is simply rerun
             super().save_checkpoint(state)
 
     def _checkpoint_classes(self) -> ModuleRegistry:

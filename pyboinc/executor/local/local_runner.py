@@ -26,6 +26,7 @@ from typing import Any, Literal, NamedTuple, Protocol, cast
 from pyboinc import slave
 from pyboinc.executor.call_reads import MISSING, UNKNOWN, Dependency, as_record
 from pyboinc.executor.exceptions import append_advice, error_from_traceback, rebuild_exception
+from pyboinc.executor.function_pickling import Deferred
 from pyboinc.executor.inherited_files import LogCapture
 from pyboinc.executor.local.dependency_hashes import write_dependency_hashes
 from pyboinc.executor.local.finished_calls import CallLogReader, CallLogs, CallLogWriter
@@ -66,9 +67,12 @@ _MAX_SHOWN_BYTES = 1 << 14
 for PyBOINC's commands to display.  This is the most that the preview uses for each call."""
 
 _NO_DETAILS = CallRecord("plain", None)[2:]
+"""The fields of a ``CallRecord`` after the value, for a call with no reads or side effects."""
 
 
 class _Loader(Protocol):
+    """Loads the function of a call, and may cache it for the job's later calls."""
+
     def __call__(self, path: str, /) -> Any:
         """Return the function that was pickled to *path*, or the runner's own for ``""``."""
 
@@ -107,9 +111,9 @@ class _ProcessState:
     created them, each with the digest of its state."""
     variables: WorkerVariables = field(default_factory=WorkerVariables)
     find_warnings: Callable[[], list[str]] = list
-    """Says how the process differs from a fork, if it has imported the script instead."""
+    """Returns warnings about how a process that has imported the script differs from a fork."""
     differs_from_program: bool = False
-    """Whether it may have other code or settings than those that the results are cached under."""
+    """Whether the process may have other code or settings than the cache key assumes."""
 
 
 @dataclass
@@ -129,7 +133,7 @@ class LocalRunner:
     databases: list[str] = field(default_factory=list)
     """The SQLite databases that the function may use through the program's open connections."""
     kept_states: dict[str, str] | None = None
-    """Under ``keep_generators``, what a process that is not a fork must pass to ``restore_states``.
+    """Under ``keep_generators``, the generators' states that a spawned process must restore.
     Otherwise None, and the ``random_streams`` are reseeded for each call."""
     process: _ProcessState = field(default_factory=_ProcessState)
 
@@ -154,8 +158,7 @@ class LocalRunner:
         if view:
             view.begin_job()
         records = self._earlier_records(instance) or self._execute_calls(job, view, instance)
-        # While a call ran, it had its own "current job" for progress reports.  Restore the real
-        # one.
+        # Each call has installed its own "current job" for progress reports; restore the real one.
         slave.set_current(job)
         if job.alter_output is not None:  # fault injection asks for a wrong result
             alter = job.alter_output
@@ -205,7 +208,7 @@ class LocalRunner:
         The signature proves to the program that the pickle is from a local job, and safe to load.
         """
         max_bytes = job.max_output * 3 // 4  # leaves room for the encoding
-        are_bare_values = all(map(_is_bare_value, records))
+        are_bare_values = all(each.kind == "plain" and each[2:] == _NO_DETAILS for each in records)
         if are_bare_values and not changes and sum(map(_size_of, records)) < max_bytes // 4:
             job.return_output(([record.value for record in records], {}))
             return
@@ -314,7 +317,7 @@ class LocalRunner:
         return copier(self.function, self.state_directory)
 
     def _load_function(self, path: str) -> Any:
-        """Return a new copy of the function saved at *path*, or else of this runner's.
+        """Return a new copy of the function saved at *path*, or of this runner's if that is empty.
 
         As in Python's pools, what a call changes in a partial's data is gone for the next call.
         """
@@ -351,12 +354,8 @@ class LocalRunner:
             # that writes, they are known to belong to that call, its last one.
             has_written = self._has_written(view)
             is_last = position == len(calls) - 1 or self.was_interrupted
-            if (
-                is_last
-                or has_written
-                or record.unhandled_lock
-                or output_bytes > job.max_output // 2
-            ):
+            is_full = output_bytes > job.max_output // 2
+            if is_last or has_written or is_full or record.unhandled_lock:
                 return call_log.finish(record)
             call_log.append(record)
             if self._must_stop(call_log):
@@ -503,7 +502,7 @@ class TrialRunner(LocalRunner):
 
 
 def _kill_subprocesses_after(seconds: float) -> None:
-    """``os.system`` ignores the alarm until its command has ended."""
+    """Kill all descendants after *seconds*: ``os.system`` ignores the alarm until they end."""
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     time.sleep(seconds)
     for pid in descendants(os.getpid()):
@@ -527,11 +526,6 @@ def _take_text(descriptor: int, stream: Any) -> str:
         return ""
     os.ftruncate(descriptor, 0)
     return text
-
-
-def _is_bare_value(record: CallRecord) -> bool:
-    """Whether a call has returned a plain value, and nothing else is recorded about it."""
-    return record.kind == "plain" and record[2:] == _NO_DETAILS
 
 
 def _size_of(record: CallRecord) -> int:
@@ -565,7 +559,10 @@ def _pickle_exception(error: BaseException) -> bytes:
         error.__traceback__ = error.__traceback__.tb_next  # hide the frame of `_execute_call`
     traceback_text = "".join(traceback.format_exception(error))
     if isinstance(error, Exception):  # SystemExit would end the program silently
-        for candidate in (error, _ExceptionFields(error, traceback_text)):
+        # The second form suits an exception whose constructor does not accept its own `args`.
+        cls = type(error)
+        fields = cls.__module__, cls.__qualname__, error.args, vars(error), traceback_text
+        for candidate in (error, Deferred(rebuild_exception, fields)):
             try:
                 data = dumps((candidate, traceback_text))
                 loads(data)  # some exceptions can be pickled, but not rebuilt
@@ -573,14 +570,3 @@ def _pickle_exception(error: BaseException) -> bytes:
             except Exception:  # noqa: BLE001  # the user's class may raise anything
                 continue
     return dumps((error_from_traceback(traceback_text), traceback_text))
-
-
-class _ExceptionFields:
-    """Pickled in place of an exception whose constructor does not accept its own ``args``."""
-
-    def __init__(self, error: Exception, traceback_text: str) -> None:
-        cls = type(error)
-        self._fields = cls.__module__, cls.__qualname__, error.args, vars(error), traceback_text
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return rebuild_exception, (self._fields,)

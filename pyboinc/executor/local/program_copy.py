@@ -1,4 +1,4 @@
-"""Starts the program copy, from which a pool's local processes start.
+"""Creates the *program copy*: an idle duplicate of the program, which starts a pool's processes.
 
 The program keeps running and changing its variables while its calls wait.  The copy preserves the
 program's state at a function's first call, and runs none of the program's code itself.  It is a
@@ -69,7 +69,7 @@ class CopiedFunction(NamedTuple):
     keys: Mapping[str, bytes]
     """The hash of each object that the function refers to in the program, by name."""
     key: bytes
-    """The hash of all of them, under which its results are cached."""
+    """The combined hash of those objects, under which the function's results are cached."""
 
 
 Spawn = Callable[[str, LocalRunner, WorkerOptions, ProgramState, int, int], int]
@@ -82,8 +82,8 @@ The last two arguments are the descriptors of the listening socket and of the co
 class ProgramCopy:
     """Starts the program copy for *function*, and controls it from the program's process.
 
-    The fork waits a few seconds for the program's own locks that the function refers to, so that no
-    other thread is in the middle of what they guard.  If the program can't be forked, *spawn* is
+    Before forking, this waits a few seconds for the locks that the function refers to, so that no
+    other thread is in the middle of a critical section.  If the program can't be forked, *spawn* is
     called instead.  Keepers connect to the socket at ``address``.
     """
 
@@ -247,22 +247,16 @@ class CopyServer:
     def _has_same_state(self, function: bytes, key: bytes) -> bool:
         """Whether the pickled *function* has this *key* in the copy, and its locks are free.
 
-        Its locks are the program's locks that it refers to.  One that was held when the copy was
-        forked would never be released here.
+        A lock that was held when the copy was forked would never be released here.
         """
-        # Test in a fork, because unpickling may run the user's code.
-        if pid := os.fork():
-            return os.waitpid(pid, 0)[1] == 0
-        is_same = False
-        try:
-            dependencies = function_dependencies(
-                self._runner.with_function(function).function, self._runner.initializer
-            )
+
+        def is_same() -> bool:
+            runner = self._runner.with_function(function)
+            dependencies = function_dependencies(runner.function, runner.initializer)
             locks = dependencies.special.locks.values()
-            are_free = all(lock.acquire(blocking=False) for lock in locks)
-            is_same = are_free and dependencies.key() == key
-        finally:
-            os._exit(0 if is_same else 1)
+            return all(lock.acquire(blocking=False) for lock in locks) and dependencies.key() == key
+
+        return processes.succeeds_in_fork(is_same)  # unpickling may run the user's code
 
     def _accept(self) -> None:
         """Accept a keeper's connection; give its pipes to the workers or to a new job server."""
@@ -306,7 +300,7 @@ def _is_fork_unsafe(cores: int) -> bool:
 
 def _fork_holding(locks: Sequence[Any]) -> int:
     """Fork while holding as many of the *locks* as possible; in the child, all are released."""
-    had_pool_threads = bool(_pool_threads())  # newer Pythons forget them in the child
+    had_pool_threads = bool(_pool_threads())  # ask now: newer Pythons clear this in the child
     with _holding(locks), warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)  # our own threads are harmless
         flush_streams()  # otherwise every job would print the buffered text again
@@ -321,7 +315,7 @@ def _fork_holding(locks: Sequence[Any]) -> int:
 
 @contextmanager
 def _holding(locks: Sequence[Any]) -> Iterator[None]:
-    """Hold those *locks* that can be acquired; the calling thread may hold the others itself."""
+    """Hold as many of the *locks* as can be acquired; this thread may already hold the others."""
     others = set(threading.enumerate()) - {threading.current_thread()}
     # Waiting for a lock is worthwhile only if another thread of the user's could release it.
     # PyBOINC's own master thread does not count.

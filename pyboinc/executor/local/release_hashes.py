@@ -1,4 +1,4 @@
-"""Keeps the keys of the calls that earlier releases have stored, if those calls use PyBOINC.
+"""Keeps cache keys stable across releases, for functions that refer to PyBOINC itself.
 
 A function that saves checkpoints refers to the package ``pyboinc``.  Earlier releases put the hash
 of their own installation into its key, as for any other package.  A job directory keeps using that
@@ -21,14 +21,14 @@ from pyboinc.slave.calls import FUNCTION_VERSION_FILE
 from pyboinc.utils.filesystem import disk
 
 PACKAGE_FILE_PREFIX = "package-"
-"""Begins the name of a part that has a package's hash; see ``CallPickler``."""
+"""The prefix of the files in ``.pyboinc`` that store a package's hash; see ``CallPickler``."""
 
 
 def release_hash(state_directory: Path, dependencies: Dependencies) -> bytes:
     """Return the hash that stands for PyBOINC among the *dependencies* of a function or a call.
 
-    Several releases may have stored results, so a function takes the hash that gives it a digest
-    which is stored already.
+    Several releases may have stored results here.  So try the hash of each, and take the one that
+    reproduces the digest of a stored function.  Otherwise use the directory's default hash.
     """
     stored = _stored_hashes(state_directory)
     for candidate in dict.fromkeys(stored.values()):
@@ -45,7 +45,7 @@ def release_hash(state_directory: Path, dependencies: Dependencies) -> bytes:
 
 @cache  # the archives that this process adds have no further hashes
 def _stored_hashes(state_directory: Path) -> dict[str, bytes]:
-    """Return PyBOINC's hash in each stored function that has one, by its digest, newest first."""
+    """Map the digest of each stored function that uses PyBOINC to that hash, newest first."""
     hashes: dict[str, bytes] = {}
     for path in _newest_first(state_directory / ARCHIVES_DIRECTORY, "*.zip"):
         with suppress(OSError, KeyError, BadZipFile), ZipFile(path) as archive:
@@ -56,9 +56,10 @@ def _stored_hashes(state_directory: Path) -> dict[str, bytes]:
 
 
 def _unclaimed_hash(parts: Path) -> bytes | None:
-    """Return the newest saved hash that is not that of another package.
+    """Return the newest saved package hash that belongs to no other imported package.
 
-    No archive lists what only arguments refer to.  Another package's hash would do no harm.
+    This finds PyBOINC's old hash when only arguments referred to it, so that no archive lists it.
+    Picking another package's hash by mistake does no harm.
     """
     saved = _newest_first(parts, f"{PACKAGE_FILE_PREFIX}*")
     others = filter(is_installed_package, list(sys.modules)) if saved else ()

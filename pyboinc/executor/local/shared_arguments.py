@@ -29,26 +29,27 @@ _MIN_SHARED_BYTES = 1 << 17
 
 @dataclass
 class CallObjects:
-    """What is known about the objects of a call, and so of any other call with the same ones."""
+    """Facts about the objects of a call, which also hold for other calls with the same objects."""
 
     generators: list[Any]
     were_pickled_wrongly: bool = False
     may_have_sets: bool = True
     path: str = ""
-    """The file with their pickle, once a second call has had them."""
+    """The file with the objects' pickle.  It is saved when a second call has the same objects."""
 
 
 class SharedArguments:
     """Pickles the calls of one submission, during which the program cannot change their objects.
 
-    *function* is saved at *function_path*; they are None and empty if the program copy has it.
+    *function* is the calls' function, saved at *function_path*.  If the program copy already has
+    it, these are None and "".
     """
 
     def __init__(self, function: Any, function_path: str, store: ValueStore) -> None:
         self._function = function
         self._function_path = function_path
         self._store = store
-        self._large: CallObjects | None = None  # those of the last call with a large pickle
+        self._large: CallObjects | None = None  # the objects of the last call with a large pickle
         self._large_by_place: dict[int | str, Any] = {}
         self._last_text: object = None
 

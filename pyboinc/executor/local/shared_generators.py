@@ -29,9 +29,10 @@ class Reseeding(NamedTuple):
 
 
 class SharedGenerators:
-    """Follows the calls of *function*, which the program copy has, with the program's *streams*.
+    """Tracks the random generators that the calls of *function* receive.
 
-    If it *keeps_generators*, none counts as shared.
+    *streams* has the generators in the program's variables.  With *keeps_generators*, nothing is
+    reseeded.
     """
 
     def __init__(self, function: Any, streams: Streams, keeps_generators: bool) -> None:
@@ -46,10 +47,10 @@ class SharedGenerators:
         self.has_reseeded_chosen_seed = False
         """Whether a generator that the program has seeded is reseeded for any call so far."""
 
-    def suit_program_copy(self, function: Any, is_single_call: bool) -> bool:
-        """Whether calls of *function* may use its bound generators in the program copy.
+    def can_use_program_copy(self, function: Any, is_single_call: bool) -> bool:
+        """Whether calls of *function* may use its bound generators as the program copy has them.
 
-        Those are reseeded for each call.  Otherwise the calls must get them as they get arguments.
+        Those are reseeded for each call.  If not, they must be pickled with the calls instead.
         """
         is_only_call = is_single_call and self._is_first_submission
         self._is_first_submission = False
@@ -59,9 +60,9 @@ class SharedGenerators:
         # The program may have given the object another generator since the copy was made.
         if not self._bound.keys() >= set(map(id, bound)):
             return False
-        return not (is_only_call and any(map(self._is_own_seed, bound)))
+        return not (is_only_call and any(map(self._is_seeded_by_user, bound)))
 
-    def _is_own_seed(self, generator: Any) -> bool:
+    def _is_seeded_by_user(self, generator: Any) -> bool:
         is_seeded = bool(chosen_seed(self._bound_digests.get(id(generator), "")))
         return is_seeded and module_of_generator(generator) is None
 
@@ -71,7 +72,7 @@ class SharedGenerators:
         return self._bound_digests
 
     def receive(self, generators: list[Any]) -> Reseeding:
-        """Record that a call gets copies of these *generators*."""
+        """Record that a call gets copies of these *generators*; return which are reseeded."""
         if not generators:
             return Reseeding({}, b"")
         states = {id(generator): state_digest(generator) for generator in generators}

@@ -14,7 +14,7 @@ from pyboinc import slave
 from pyboinc.process_hooks import UNOBSERVED
 from pyboinc.slave.cores import variables_for
 
-_OMP_PAUSE_SOFT = 1
+_OMP_PAUSE_SOFT = 1  # `omp_pause_soft` in OpenMP 5.0's omp.h
 
 
 def limit_to(cores: int) -> None:

@@ -1,7 +1,8 @@
-"""Tells the process of a local trial how to run it.
+"""Passes options to the processes of a *trial*, a local test run of calls meant for hosts.
 
-That process starts from the program copy, which is older than the calls that it is to try.  So the
-options are passed in a file.
+A trial has two runs.  The *local* one starts from the program copy, which is older than the calls
+to try, so its options are passed in a file.  The *sandbox* imitates a host, and gets its options
+through the environment variables below.
 """
 
 from __future__ import annotations
@@ -16,28 +17,30 @@ from pyboinc.jobs.jobdir.paths import PARTS_DIRECTORY
 from pyboinc.utils.filesystem import disk
 
 BESIDE_LOCAL = "PYBOINC_TRIAL_BESIDE_LOCAL"
-"""The environment variable that is set for a sandbox while the local trial may be running too."""
+"""Set while the local run may be in progress too."""
 
 HIDDEN_PROGRAM = "PYBOINC_SLOT_HIDDEN_PROGRAM"
-"""The environment variable with the name of a program that a sandbox is to lack."""
+"""The name of an external program that the sandbox must not find."""
 
 READABLE_PATHS = "PYBOINC_TRIAL_READABLE_PATHS"
-"""The variable with a JSON list of the user's paths that a sandbox's Python code may read."""
+"""A JSON list of the user's paths that Python code in the sandbox may read."""
 
 VISIBLE_PATHS = "PYBOINC_TRIAL_VISIBLE_PATHS"
-"""The variable that gives a sandbox a host's view of the files; a JSON list of the exceptions."""
+"""If set, the user's files are hidden as on a host, except for the paths in this JSON list."""
 
 IMPORT_ONLY = "PYBOINC_TRIAL_IMPORT_ONLY"
-"""The environment variable that makes a sandbox exit before it runs any call."""
+"""If set, the sandbox exits after importing the script, before it runs any call."""
 
 
 class TrialOptions(NamedTuple):
+    """The options of a trial's local run."""
+
     directories: Sequence[str]
-    """The directories that get overlays."""
+    """The directories in which the trial's writes are kept private."""
     seconds: int
     """After this time, the trial is interrupted; 0 for never."""
     awaited_symptom: str = ""
-    """The identity of a symptom at which it is interrupted too."""
+    """The identity of a symptom that also interrupts the trial; see ``trial_symptoms.py``."""
 
     def save(self, state_directory: str) -> None:
         path = _path_in(state_directory)

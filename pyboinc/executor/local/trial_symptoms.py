@@ -1,7 +1,10 @@
-"""Records the symptoms of a local trial's calls in its slot, where they outlast a kill.
+"""Records the symptoms of a local trial's calls, for comparison with those that a host reported.
 
-A host names the innermost line of the user's code.  It may draw the line between that and packages
-elsewhere than this computer does, so each symptom is recorded with every line of its stack.
+A *symptom* is a sign that a call may have gone wrong, such as an exception or a failed command; see
+``slave/calls/observers/symptoms.py``.  They are written to the trial's slot, to survive a kill.
+
+A host reports each symptom with the innermost line of the user's code.  But it may take a frame for
+library code that is the user's here, so each symptom is recorded with every line of its stack.
 """
 
 from __future__ import annotations
@@ -17,9 +20,10 @@ _FILE = "symptoms"
 
 
 class TrialSymptoms:
-    """Create this before the trial's file accesses are recorded.
+    """Writes the symptoms of this process to a file in *slot*.
 
-    The trial is interrupted as soon as it has the symptom whose identity is *awaited*.
+    The trial is interrupted as soon as it shows the symptom whose identity is *awaited*.  Create
+    this object before the trial's file accesses are recorded, since it opens a file.
     """
 
     def __init__(self, slot: str, awaited: str) -> None:
@@ -31,7 +35,7 @@ class TrialSymptoms:
         self._recorded: set[str] = set()
         self.watch = SymptomWatch(self._add)
         self.is_stopped = False
-        """Set this when the trial is interrupted, which causes symptoms of its own."""
+        """Set when the trial is interrupted, to ignore the symptoms that this causes."""
 
     def _add(self, symptom: Symptom, stack: Stack) -> None:
         places = "", *(place_of(frame, line) for frame, line in stack)

@@ -1,12 +1,13 @@
-"""Keeps a local trial from changing those of the user's files that no overlay protects.
+"""Undoes a local trial's writes to those of the user's files that no overlay protects.
 
-Overlays cover only the directories that the program names, and some systems have none.  Elsewhere,
-what Python code is about to overwrite, remove or create is noted, and is restored when the trial
-ends.  An append to an existing file goes to a copy instead, because the program may append to it
-meanwhile.  What C code or a subprocess writes there cannot be seen in time, and stays.
+A trial is a test run, and must leave the user's files as they were.  Overlay file systems ensure
+that only in the directories that the program names, and some systems have none.  Elsewhere, this
+module notes what Python code is about to overwrite, remove or create, and restores it when the
+trial ends.  An append to an existing file goes to a copy instead, because the program may append to
+it meanwhile.  Writes by C code or a subprocess cannot be seen in time, and are not undone.
 
-If the trial has moved or removed a file of which there is no copy, nothing is restored: one of its
-new files may be all that is left of that one.
+If the trial has moved or removed a file that has no backup, nothing is restored: one of the new
+files may hold the only remaining copy of that data.
 
 Changes also stay in files of 64 MiB or more, in those of other users, and in SQLite databases whose
 ``-wal`` file is not empty.
@@ -32,7 +33,7 @@ MAX_COPIED_BYTES = 64 << 20
 """A trial would take long to copy a larger file, and hosts cannot change one anyway."""
 
 ANYWHERE = -1
-"""The ``root`` of these changes.  It is the last of a trial's roots, which is "/"."""
+"""The ``root`` of these changes: the index of a trial's last root directory, which is "/"."""
 
 
 class _Original(NamedTuple):
@@ -43,9 +44,9 @@ class _Original(NamedTuple):
 
 
 class TrialWrites:
-    """Follows this process's writes from now on.  Copies are kept in the directory *scratch*.
+    """Backs up the files that this process changes to the directory *scratch*, for :meth:`undo`.
 
-    Inside the context *paused*, this object's own use of files is not recorded as the call's.
+    Inside ``paused()``, this object's own use of files is not recorded as the call's.
     """
 
     def __init__(self, scratch: str, paused: Callable[[], AbstractContextManager[None]]) -> None:
@@ -82,6 +83,7 @@ class TrialWrites:
         return bool(self._append_copies) or any(map(os.path.isfile, self._originals))
 
     def _is_exposed(self, path: str) -> bool:
+        """Whether *path* is a file of the user's that no overlay protects."""
         is_ours = is_in_state_directory(path) or path.startswith(os.path.dirname(self._scratch))
         if is_ours or path.startswith(self._caches) or not is_users_file(path):
             return False
@@ -127,7 +129,8 @@ class TrialWrites:
                 self._run_unobserved(self._keep_original, path)
 
     def _run_unobserved(self, action: Callable[[str], None], path: str) -> None:
-        with self._own_work, self._paused(), suppress(OSError):  # the call's operation reports it
+        # Ignore errors: the call's own operation is about to raise the same one.
+        with self._own_work, self._paused(), suppress(OSError):
             action(path)
 
     def _note_directory(self, path: str) -> None:
@@ -141,6 +144,7 @@ class TrialWrites:
                 self._inodes[path] = status.st_ino
 
     def _has_lost_a_file(self) -> bool:
+        """Whether a file that has no backup was removed or replaced."""
         return any(
             not os.path.exists(path) or os.stat(path).st_ino != inode
             for path, inode in self._inodes.items()

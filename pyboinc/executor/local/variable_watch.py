@@ -1,14 +1,14 @@
 """Warns if a lambda or a nested function reads a variable that has changed since its first call.
 
-Calls see the variables as they were when the pool first received a function's code.  That is also
-so in Python's pools, but they refuse such functions.  With a lambda, it is an easy mistake::
+Calls see the variables as they were when the pool first received a function's code.  Python's pools
+behave alike, but refuse lambdas and nested functions, with which this is an easy mistake::
 
     for temperature in (100, 200):
         pool.map(lambda x: energy(x, temperature), positions)  # always sees 100
 
 Each ``CallPickler`` has a :class:`VariableWatch`.
 
-The watch may miss a change inside an object.  It does not check the variables of other functions
+The watch may miss a change inside an object, and does not check the variables of other functions
 that the watched one calls.
 """
 
@@ -77,8 +77,8 @@ class VariableWatch:
             self._first_hashes[variable] = known_hash
         if self._globals[variable].update(value):
             return True
-        # The known hash shows a change inside the object.  But the hash of a function or a time
-        # also depends on what was hashed with it.
+        # A different hash reveals a change inside the object.  Trust that only for simple values:
+        # the hash of a function or a clock reading also depends on what was hashed with it.
         is_different = known_hash != self._first_hashes[variable]
         return is_different and _is_simple(value)
 

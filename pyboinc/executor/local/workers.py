@@ -63,11 +63,7 @@ class WorkerOptions(NamedTuple):
     initial_workers: int = 1
     """How many workers start with the first job.  Others start when a job needs them."""
     takes_turns: bool = False
-    """Whether calls that overwrite the same file take turns.
-
-    If so, a call waits before overwriting a file until the other calls that overwrote it have
-    ended.
-    """
+    """Whether a call waits to overwrite a file until other calls that overwrote it have ended."""
     cores: int = 1
     """How many cores each call has."""
     asks_for_gpu: bool = False
@@ -151,8 +147,8 @@ class _WorkerProcess:
 class Workers:
     """The workers of one pool.
 
-    *runner* has the pool's first function, and *first_archive* identifies that function.  With a
-    *state*, that has the function instead.
+    *runner* has the pool's first function, which *first_archive* identifies.  If the program copy
+    is not a fork, the function is in *state* instead.
     """
 
     def __init__(
@@ -163,7 +159,7 @@ class Workers:
         state: ProgramState | None = None,
     ) -> None:
         self.functions: dict[str, bytes] = {}
-        """The pickled functions that workers do not inherit, by archive; or the updates."""
+        """By archive, the pickled functions that workers do not inherit, or the state's updates."""
         self._has_state = state is not None
         self._runner = runner
         self._start_worker = partial(_WorkerProcess, runner, options, first_archive, state)
@@ -280,8 +276,8 @@ class Workers:
         if order is None:
             return
         worker.jobs_left -= 1
-        # Also retire a worker whose peak memory has exceeded the limit.  It may keep that, and
-        # the following jobs would seem to exceed the limit too.
+        # Also retire a worker whose peak memory has exceeded the limit.  It may not release that
+        # memory, and the following jobs would then seem to exceed the limit too.
         peak_memory = job_exit.max_rss * process_table.MAX_RSS_UNIT - self._inherited_memory
         if not worker.jobs_left or peak_memory > order.request.memory:
             worker.retire()
@@ -355,7 +351,9 @@ def _worker_main(
             first_runner = importer.runner
             load_function = importer.apply_update
         if is_spare:
-            _initialize(first_runner)
+            job_server.open_streams()
+            job_server.enter_job_process()
+            first_runner.initialize()
     except BaseException as caught:  # noqa: BLE001  # raised again in the first job
         error = caught
     runners = {first_archive: first_runner}
@@ -391,10 +389,3 @@ def _cpu_seconds() -> float:
     """Return the CPU time of this process, and of the children that it has waited for."""
     children = resource.getrusage(resource.RUSAGE_CHILDREN)
     return time.process_time() + children.ru_utime + children.ru_stime
-
-
-def _initialize(runner: LocalRunner) -> None:
-    """Call the initializer outside any job."""
-    job_server.open_streams()
-    job_server.enter_job_process()
-    runner.initialize()

@@ -31,7 +31,7 @@ _FILE_NAME = "collision"
 
 
 class PathLocks:
-    """One lock for each path, kept in the shared lock file *file*."""
+    """Locks on paths, implemented as byte-range locks on the shared *file*; see fcntl(2)."""
 
     def __init__(self, file: str) -> None:
         self.descriptor = os.open(file, os.O_RDWR | os.O_CREAT, 0o666)

@@ -17,8 +17,8 @@ change's *basis*, which says what the job knew about the file before it wrote:
   appended to the file, or filled one that the program had prepared.
 
 Appends of concurrent jobs do not conflict, unless a job also read the file, before or after it
-appended.  If it only found the file missing, it may be one that never reads.  It is then redone
-without stopping other jobs, and shows what it does with a file that has content.
+appended.  A job that only found the file missing may never read it.  That job is redone without
+stopping the others, which shows what it does when the file has content.
 
 A job *claims* a directory if it creates it with a ``mkdir`` that would fail if the directory
 existed.  It is a conflict if another job has created that directory first.

@@ -2,15 +2,13 @@
 
 That distinguishes a scratch file, which calls may overwrite in any order, from a table that they
 read and update.  The job's first use of a file decides.  The answer is stored as the *basis* of the
-change, which says what the job knew about the file, and decides whether it conflicts with another
-job's.  The basis is "read" if the job knew the content, "existence" if it knew only whether the
-file exists, and "none" if it knew nothing.  "unobserved" means that a C library or a subprocess
-wrote the file without reading it, so it may have checked for the file unnoticed.
+change, which decides whether it conflicts with another job's.  ``conflicts.py`` lists the possible
+values.
 
 For a file that the job appends to, a later read counts too: it shows the old content as well.
 
 An audit hook reports the uses by Python code.  Linux's inotify reports the uses by C libraries and
-subprocesses.
+subprocesses; see inotify(7).
 """
 
 from __future__ import annotations
@@ -121,7 +119,7 @@ class FileUses:
             self._found_missing.add(path)
 
     def on_mkdir(self, path: str) -> None:
-        """Add *path* to ``claims`` if it is new, and the job has not checked for it."""
+        """Add a new directory *path* to ``claims``, unless the job has tested for it."""
         if path not in self.lookups and not os.path.lexists(path):
             self.claims.add(path)
 
@@ -185,7 +183,7 @@ class FileUses:
 
 
 def is_called_with_exist_ok() -> bool:
-    """Whether ``os.makedirs`` or ``Path.mkdir`` is making a directory that may exist already."""
+    """Whether the current ``mkdir`` comes from a function called with ``exist_ok=True``."""
     frame: FrameType | None = sys._getframe()
     while frame and frame.f_globals.get("__name__", "").startswith("pyboinc."):
         frame = frame.f_back

@@ -62,16 +62,15 @@ class ChangeApplier:
         conflicts = []
         dependent_changes = [change for change in changes if change.may_need_old_content]
         if any(change.kind == "shared" for change in changes):
-            # A redo would repeat the job's shared writes, and it may never read what it appends to.
+            # Do not redo the job for a mere first append, as that would repeat its shared writes.
             dependent_changes = [each for each in dependent_changes if not each.is_first_append]
         for write in self._plan(job, dependent_changes):
             if not is_reused:
                 conflicts.append(self._history.find_conflict(write.path, write.change))
-            # For a cached result, it is unknown which jobs ran at the same time, so assume a
-            # conflict in two cases.  Either the job read the file before it changed it (its `basis`
-            # is "read"), and the content may be different now.  Or the file exists, and the journal
-            # has never seen this job: the earlier run may have held its changes back because of a
-            # conflict.
+            # For a cached result, it is unknown which jobs ran at the same time.  So assume a
+            # conflict if the job read the file, whose content may be different now.  Also assume
+            # one if the file exists and the journal has never seen this job, because the earlier
+            # run may have held its changes back.
             elif write.change.basis == "read" or (
                 job not in self._journal.jobs and os.path.lexists(write.path)
             ):
@@ -172,13 +171,7 @@ class _Write:
                     self._bytes_done = size - interrupted_at
 
     def is_outdated(self) -> bool:
-        """Whether the job must be redone, because its data is lost or the file has changed.
-
-        ``change.offset`` is the size that the file had when the job appended to it.
-        ``change.base_digest`` is the hash of the old content, if the job wrote that again
-        unchanged.  ``change.content_path`` is a temporary file with data that was too large for the
-        result.
-        """
+        """Whether the job must be redone, because its data is lost or the file has changed."""
         change = self.change
         if change.content_path and not os.path.exists(change.content_path):
             return True
@@ -196,11 +189,7 @@ class _Write:
             return file.readline(MAX_INLINE_BYTES) == content.readline(MAX_INLINE_BYTES)
 
     def expected(self) -> tuple[int, str]:
-        """Return the length and the fingerprint that the segment will have once it is written.
-
-        For a file, ``change.content`` is the data itself if it is bytes, and a path if it is a
-        string.
-        """
+        """Return the length and the fingerprint that the segment will have once it is written."""
         change = self.change
         if change.kind == "removed":
             return 0, _MISSING_FINGERPRINT
@@ -213,7 +202,7 @@ class _Write:
             has_appended = change.offset != WHOLE and os.path.isfile(self.path)
             length = max(os.path.getsize(self.path) - self.offset, 0) if has_appended else 0
             return length, fingerprint(self.path, self.offset, length)
-        if isinstance(change.content, str):
+        if isinstance(change.content, str):  # the path of a file with the data
             length = os.path.getsize(change.content) if change.is_append else WHOLE
             return length, fingerprint(change.content, 0, length)
         length = len(change.content) if change.is_append else WHOLE

@@ -1,17 +1,19 @@
-"""Makes locks work that consist in creating a file, a directory or a link.
+"""Makes lock files work between jobs that have private files.
 
-Such a lock relies on an operation that fails if the name exists, such as ``mkdir``.  In a private
-view that operation always succeeds.  So an audit hook reports each name that the job creates in
-this way.  If it is named like a lock, the job takes a real lock that stands for it, and creating it
-fails while another job has it, as it would without overlays.  Other names are scratch files, which
-concurrent jobs must be able to create.  No job ever waits here, so this adds no deadlock.
+Some code takes a lock by creating a file, a directory or a link with an operation that fails if the
+name exists, such as ``mkdir``.  In a private view that operation always succeeds.  So if the name
+looks like that of a lock, the job also takes a real lock for it, and the operation fails while
+another job holds that.  Other names are scratch files, which concurrent jobs must be able to
+create.  No job ever waits here, so this adds no deadlock.
 
-A call that fails at its first refusal may have used the name for a scratch file.  So it is made
-again, once its function's jobs run one at a time.
+A call that fails at its first refusal may have used the name for a scratch file after all.  So it
+is made again, and its function's jobs then run one at a time.
 
-Such a lock does not work in a directory that the call has created.  It does not exclude the main
-program, and a call that has seen the program hold it may wait forever.  The call's other files stay
-private.
+Such a lock has these limits:
+
+* It does not work in a directory that the call has created.
+* It does not exclude the main program, and a call that saw the program hold it may wait forever.
+* The call's other files stay private.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ class LockIsHeld(FileExistsError):
     """Another job has created this lock file."""
 
     is_first = False
-    """Whether the job had not been refused this lock before, as it has if it waits in a loop."""
+    """Whether this is the job's first refusal of the lock, and not a retry in a waiting loop."""
 
 
 def unhandled_lock(error: BaseException | None) -> str:

@@ -23,8 +23,7 @@ from __future__ import annotations
 import os
 import secrets
 import time
-import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -38,6 +37,7 @@ from pyboinc.executor.own_files import Change, ChangeCollector
 from pyboinc.system import overlays
 from pyboinc.system.process_table import has_subprocess
 from pyboinc.utils.filesystem.rmtree import remove
+from pyboinc.worker.processes import succeeds_in_fork
 from pyboinc.worker.reads.directory_watcher import DirectoryWatcher
 
 _MIN_POLLS = 4
@@ -63,7 +63,7 @@ def create_private_view(
     uses = FileUses(directories)
     create = partial(PrivateView, directories, shared, scratch, watcher, uses)
     # Try it in a child first: a failed setup can't be undone.
-    return create() if _succeeds_in_fork(lambda: create().run_self_test()) else None
+    return create() if succeeds_in_fork(lambda: create().run_self_test()) else None
 
 
 def supports_private_files(directory: str) -> bool:
@@ -75,7 +75,7 @@ def supports_private_files(directory: str) -> bool:
         return False
     scratch = f"{directory}/.pyboinc-{secrets.token_hex(4)}"
     try:
-        return _succeeds_in_fork(
+        return succeeds_in_fork(
             lambda: create_private_view([directory], [scratch], f"{scratch}/own") is not None
         )
     finally:
@@ -83,21 +83,8 @@ def supports_private_files(directory: str) -> bool:
             remove(scratch)
 
 
-def _succeeds_in_fork(test: Callable[[], bool]) -> bool:
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)  # the child uses no other thread
-        child = os.fork()
-    if child == 0:
-        has_succeeded = False
-        try:
-            has_succeeded = test()
-        finally:
-            os._exit(0 if has_succeeded else 1)
-    return os.waitpid(child, 0)[1] == 0
-
-
 class PrivateView:
-    """The private files of one job at a time; raises ``OSError`` if mounting is not allowed.
+    """The private files of one job at a time.  Raises ``OSError`` if mounting is not allowed.
 
     *roots*, *shared* and *scratch* are as in :func:`create_private_view`.  *watcher* reports the
     files that a job opens, and *uses* records whether it reads a file before changing it.
@@ -125,16 +112,14 @@ class PrivateView:
         # process's working directory.
         os.chdir("/")
         # Only jobs use these, each in its own fork, so they start empty for every job.
-        # `logs` captures writes to every write-only file that the program had open at the fork,
-        # whether or not it is a log.
         self.logs = LogCapture(overlays.SCRATCH_MOUNT)
         self._hook = SharingHook(self.logs, uses, lock_files)
 
     def run_self_test(self) -> bool:
         """Return whether the overlays work, by acting as a job.
 
-        Before Linux 5.15 they don't: the kernel marks every new directory as *opaque*, which should
-        mean that the job has removed a real directory and made another in its place.
+        Before Linux 5.15 they don't: the kernel marks every new directory as *opaque*, which would
+        look as if the job had removed a real directory and made another in its place.
         """
         self.begin_job()
         self._stop_watching()
@@ -163,7 +148,7 @@ class PrivateView:
         self._hook.install()
 
     def keep_private_if_smaller_than(self, size: int) -> None:
-        """Keep the job's changes to smaller files private, even those in place or under a lock."""
+        """Never share a file below *size* bytes, even if it is changed in place or under a lock."""
         self._hook.copy_limit = size
 
     def on_lookup(self, path: str) -> None:
@@ -226,16 +211,12 @@ class PrivateView:
 
     def take_changes(self) -> list[Change]:
         """Return and discard what the job wrote; call this when the job ends."""
-        # `claims` are the directories that the job has made with a mkdir that fails if they exist.
-        # They count as changes even if another job has made them meanwhile, as that is a conflict.
         collector = ChangeCollector(
             self._scratch, self._hook.append_offsets, claims=self._uses.claims
         )
         self._uses.read_events()
         with self._hook.pause:
             self._hook.share_removed_files()
-            # with_basis() adds to each change its *basis*: what the job knew about the file before
-            # it changed it, such as its content.  conflicts.py needs that to find the jobs to redo.
             changes = [
                 change._replace(began_at=self._began_at)
                 for overlay in self._overlays

@@ -39,6 +39,7 @@ def share(paths: LayerPaths) -> None:
 
 
 def _link(path: str, target: str) -> None:
+    """Replace whatever is at *path* by a symbolic link to *target*."""
     # Another job may create the real file at any moment, which then shows through the view.
     while True:
         with suppress(FileNotFoundError):
@@ -95,7 +96,7 @@ def copy_to_real_file(private_path: str, real_path: str) -> None:
 
 
 def rename_real_file(source: LayerPaths, target: LayerPaths) -> None:
-    """Rename the real file, and leave a link that shares *target* once the job has renamed it."""
+    """Rename the real file, and leave a link at *source* for the job's own rename to move."""
     os.makedirs(os.path.dirname(target.lower), exist_ok=True)
     if os.path.isfile(source.upper) and not is_shared(source):
         copy_to_real_file(source.upper, target.lower)

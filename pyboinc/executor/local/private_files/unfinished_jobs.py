@@ -9,8 +9,8 @@ If the job dies, the *job server*, which is the process that forked it, moves bo
 subdirectory.  If the job server is killed too, they stay where they are.  The pool finds them in
 either place, and makes the job's changes to the real files.
 
-A killed call that had only appended leaves nothing.  If it had also written a whole file, its
-appends stay too, although the call is made again.
+If a killed call has only appended to files, those appends are dropped, since the call is made
+again.  If it has also written a whole file, all its changes are kept.
 """
 
 from __future__ import annotations
@@ -46,12 +46,14 @@ class UnfinishedJob(NamedTuple):
     append_offsets: dict[str, int]
 
     def changes(self) -> Iterator[Change]:
-        """Yield its changes, except those that would overwrite something newer."""
+        """Yield the attempt's changes, except those that would overwrite a newer file."""
         directory = str(self.directory)
         collector = ChangeCollector(directory, self.append_offsets, mounted_at=directory)
         for position, root in self.roots:
             overlay = Overlay(position, root, f"{directory}/upper{position}", lower=root)
-            for change in collector.changes_in(overlay) if os.path.isdir(overlay.upper) else ():
+            if not os.path.isdir(overlay.upper):
+                continue
+            for change in collector.changes_in(overlay):
                 path = f"{root}/{change.name}"
                 is_newer = os.path.lexists(path) and os.lstat(path).st_ctime_ns > self.began_at
                 if change.is_append or not is_newer:

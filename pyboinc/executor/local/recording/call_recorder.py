@@ -1,4 +1,8 @@
-"""Sums up, after each call of a worker process, what that call depends on and what it did."""
+"""Records, for each call of a worker process, what it depends on and which side effects it had.
+
+``CallEvents`` collects what Python reports during a call, and ``NativeFileUse`` what C code and
+subprocesses have done.  :class:`CallRecorder` combines both when the call ends.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +37,8 @@ _NAMELESS_TYPES = {*PLAIN_TYPES, FunctionType} - {str}  # values that cannot nam
 
 
 class RecordedCall(NamedTuple):
+    """The fields of a ``CallRecord`` that the recorder provides."""
+
     reads: Reads
     effect: str
     uncertain_writes: tuple[str, ...] = ()
@@ -41,8 +47,8 @@ class RecordedCall(NamedTuple):
 class CallRecorder:
     """Records one call after another, from now until this process ends.
 
-    *overlay* is the job's private view of the files, or None if it uses the real files.
-    *is_trial* means that the reads will decide what is sent to other computers.
+    *overlay* is the job's private view of the files, or None if it uses the real files.  *is_trial*
+    means that the reads will decide which files are sent to other computers.
     """
 
     def __init__(
@@ -104,7 +110,7 @@ class CallRecorder:
                     self._native.watch_argument(argument)
 
     def end_call(self) -> RecordedCall:
-        """Sum up the call that has just ended, and prepare for the next."""
+        """Return what the call that has just ended has read and done, and prepare for the next."""
         events = self.events
         effect = effects.RUNNING_THREAD if self._leftover_threads.outlast_grace_period() else ""
         with self.paused():
@@ -132,7 +138,8 @@ class CallRecorder:
             reads.states |= call_reads.reads_of_modules(modules - self._modules, reads.root)
             self._modules = modules
         self._native.collect()
-        if self.events.writes.changed and self._memory is not None:  # private ones end with the job
+        # Files left open matter only in a long-lived worker; private ones end with the job.
+        if self.events.writes.changed and self._memory is not None:
             self.events.channels.add_open_files(self.events.writes.changed)
 
     def _record_files(self) -> str:
@@ -150,16 +157,22 @@ class CallRecorder:
             return effects.LOCKED_UPDATE
         if has_removed_file:
             return effects.REMOVAL
-        if isinstance(watcher := self._native.watcher, PollingWatcher) and not watcher.is_quiet():
+        if self._blind_watcher():
             return effects.UNWATCHED
         return effects.UPDATE if any(map(os.path.isfile, writes.updated)) else ""
 
+    def _blind_watcher(self) -> PollingWatcher | None:
+        """Return the watcher if it only polls, and so has missed what native code has opened."""
+        watcher = self._native.watcher
+        return watcher if isinstance(watcher, PollingWatcher) and not watcher.is_quiet() else None
+
     def _add_earlier_reads(self, memory: WorkerMemory) -> None:
+        """Make the call depend on what its worker has read before, and remember its own reads."""
         reads = self.events.reads
         writes = self.events.writes
         self._journal.append("used", reads.files - writes.changed.keys())
         inputs = call_reads.without_kind(reads.states, ReadKind.WRITTEN, ReadKind.UNOPENED)
-        if isinstance(watcher := self._native.watcher, PollingWatcher) and not watcher.is_quiet():
+        if watcher := self._blind_watcher():
             memory.keep(watcher.take_possible_reads(writes.by_python))
             # If the folders were not listed after this call, the next listing covers it.
             inputs.pop(call_reads.UNWATCHED, None)
@@ -178,12 +191,14 @@ def _watch_real_files(job_directory: str, journal: FileJournal) -> FileWatcher:
 
 
 class _ReportingArgv(WatchedArguments):
+    """A ``sys.argv`` that reports when it is read, and that is pickled as a plain list."""
+
     def __reduce__(self) -> tuple[Any, ...]:
         return list, (list(self),)  # this counts as a read, since a call's child process gets it
 
 
 class LeftoverThreads:
-    """The threads that are started in this process from now on, and have work to finish.
+    """Detects threads that a call has started and left running.
 
     What such a thread does after a call has returned can't be attributed to a call, so a cache
     could not reproduce it.  Daemon threads and those of a ``ThreadPoolExecutor`` do not count,

@@ -25,8 +25,8 @@ The next run condenses these into lines ``["expect", NAME, WRITE, STATE]``: a re
 WRITE is valid while the file has STATE.  Without such a line, the file must still have the state
 WRITE.  So losing the journal costs only recomputation.
 
-What C code writes is stored by all calls that were running, with the same WRITE.  Reusing one of
-them must not vouch for the others.  So a reused call logs such a WRITE with a *tag* of its own.
+A file that C code writes is recorded for all calls that were running, with the same WRITE.  Reusing
+one of them must not vouch for the others.  So a reused call adds its own *tag* to such a WRITE.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ _journals_recording_opens: set[tuple[int, str]] = set()
 
 
 class LoggedWrite(NamedTuple):
-    """A call has left the file *name* in *state*.  It has a *tag* if it may not be the writer."""
+    """The *state* in which a call left the file *name*.  *tag* is set if the writer is unsure."""
 
     name: str
     state: str
@@ -90,7 +90,7 @@ class FileJournal:
         """Return the ctime that a file of the job directory would get if it were changed now.
 
         The system's clock does not tell this: a file system may round times, or have its own clock.
-        Returns 0, which is before any change, if the journal cannot be written.
+        Return 0, which is before any change, if the journal cannot be written.
         """
         try:
             with self._open_for_append() as file:
@@ -143,7 +143,8 @@ class FileJournal:
                             self.append("output", [path])
 
         def on_removal(event: file_events.FileEvent) -> None:
-            # Otherwise a call that finds the file gone would log that as the state to expect.
+            # Log the removal as a use.  Otherwise a call that finds the file gone would log that as
+            # the state to expect.
             if os.getpid() != pid or LISTENER.is_paused_in_this_thread():
                 return
             with suppress(OSError, ValueError), LISTENER.paused_in_this_thread():
@@ -213,11 +214,11 @@ class FileJournal:
             disk.publish(Path(self._path), "".join(lines).encode())
         self.record_opens(is_program=True)
 
-    def is_bystander(self, dependency: Dependency) -> bool:
-        """Whether a call's *dependency* was recorded on a suspicion that has proved wrong.
+    def is_false_dependency(self, dependency: Dependency) -> bool:
+        """Whether *dependency* was recorded as a precaution, and has proved unnecessary.
 
-        It is one of the program's outputs, which an argument only named.  Or it is a file in the
-        scratch directory of another call, whose subprocess opened it at the same time.
+        That is so for one of the program's own outputs that an argument merely named, and for a
+        file in the scratch directory of another call that was running at the same time.
         """
         kind, name = dependency
         if kind is ReadKind.OPENED:

@@ -45,12 +45,12 @@ class InotifyWatcher:
         """Whether :meth:`take` would report *path*."""
         return self._watcher.covers(path)
 
+    def _is_complete(self) -> bool:
+        return not (self._watcher.has_missed_events or self._is_watch_incomplete)
+
     def is_quiet(self) -> bool:
         """Whether it is certain that no file was opened since the last :meth:`take`."""
-        watcher = self._watcher
-        return not (
-            watcher.has_missed_events or self._is_watch_incomplete or watcher.may_have_events()
-        )
+        return self._is_complete() and not self._watcher.may_have_events()
 
     def begin_call(self) -> None:
         """Discard the files that other processes opened while this one was idle."""
@@ -65,7 +65,7 @@ class InotifyWatcher:
         if self.is_quiet():  # the usual case for short calls, which must be quick
             return {}
         events = list(self._watcher.read_raw_events(of_directories=True))
-        if not (events or self._watcher.has_missed_events or self._is_watch_incomplete):
+        if not events and self._is_complete():
             return {}
         opens: Counter[str] = Counter()
         written = set()
@@ -79,7 +79,7 @@ class InotifyWatcher:
                 for file in self._watcher.watch_tree(path, _EVENTS):
                     opens[file] += 1
                     written.add(file)
-        is_complete = not (self._watcher.has_missed_events or self._is_watch_incomplete)
+        is_complete = self._is_complete()
         # An open is announced before it happens.  So its announcement may be read before its event,
         # but never after it.  Announcements without an event are therefore kept for the next time.
         announced = Counter(self._journal.new_lines("opened"))

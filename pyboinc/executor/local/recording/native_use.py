@@ -40,24 +40,28 @@ FileWatcher = PrivateView | InotifyWatcher | PollingWatcher
 
 
 class NativeFileUse:
-    """Follows one process's calls.  *is_trial* means that their reads decide what hosts get."""
+    """Finds the files that native code uses, for one call of this process after another.
+
+    *is_trial* means that the reads will decide which files are sent to hosts.
+    """
 
     def __init__(self, watcher: FileWatcher, journal: FileJournal, is_trial: bool) -> None:
         self.watcher = watcher
         self._has_overlay = isinstance(watcher, PrivateView)
         self._journal = journal
         self._is_trial = is_trial
-        self._ever_opened: set[str] = set()  # this process may have cached them, or kept them open
+        # A call may use these without opening them, as this process may have them cached or open.
+        self._ever_opened: set[str] = set()
 
     def reset(self, reads: ReadSet, writes: WriteSet) -> None:
         """Prepare for the next call, which has these *reads* and *writes*."""
         self._reads = reads
         self._writes = writes
-        self.named_files: dict[str, object] = {}  # with their stamps
-        self._databases: dict[str, tuple[object, ...]] = {}  # likewise
+        self.named_files: dict[str, object] = {}  # the stamp of each, before the call
+        self._databases: dict[str, tuple[object, ...]] = {}  # the state of each, before the call
         self._missing_paths: list[str] = []  # named inside an argument, perhaps as an output
         self.quoted_sources: set[str] = set()
-        """The files that Python has opened only to show a line of them."""
+        """The source files that Python has opened only to show a line, as in a traceback."""
         self.uncertain_writes: list[str] = []
         """The names of the written files whose writer may have been another call."""
 
@@ -91,7 +95,7 @@ class NativeFileUse:
                 self._missing_paths.append(os.path.abspath(text))
 
     def watch_command(self, words: Iterable[str]) -> None:
-        """Watch the files among the *words* of a command line, and take them to be opened."""
+        """Watch the files among the *words* of a command line, and assume that it opens them."""
         for word in words:
             self._watch_path(word)
             if os.path.abspath(word) in self.named_files:
@@ -136,10 +140,7 @@ class NativeFileUse:
         """Return the files that the watcher has seen, each with whether it was written."""
         opened: dict[str, bool] | None
         if isinstance(self.watcher, PrivateView):  # it also sees what Python code opens
-            files = (
-                path for path in self.watcher.opened_files() if path not in self.quoted_sources
-            )
-            opened = dict.fromkeys(files, False)
+            opened = dict.fromkeys(self.watcher.opened_files() - self.quoted_sources, False)
             has_missed_some = self.watcher.has_missed_reads
         else:
             opened = self.watcher.take()
@@ -173,6 +174,7 @@ class NativeFileUse:
         return not any(path in paths for paths in opened) and self.watcher.covers(path)
 
     def _add_opened_file(self, path: str, was_written: bool) -> None:
+        """Record a file that the watcher has seen as a read, a write or a temporary file."""
         if path.endswith(".pyc") and "/__pycache__/" in path:
             path = source_from_cache(path)
             was_written = False

@@ -29,7 +29,8 @@ from pyboinc.reuse.native_code import NATIVE_CODE
 from pyboinc.reuse.record import ReadKind, quick_state
 from pyboinc.slave.files_left import is_log_file
 
-# A worker stops looking at the folders while it has spent more than this on them.
+# A worker stops listing the folders while that has taken more than a fixed allowance plus a share
+# of its running time.
 _FREE_SECONDS = 1.0
 _MAX_SHARE_OF_TIME = 0.2
 
@@ -44,7 +45,7 @@ class FolderListing:
         self._has_given_up = False
 
     def update(self, working_directories: Iterable[str]) -> None:
-        """Log the files that are new; call this before calls that were just submitted get jobs."""
+        """Log the files that are new.  Call this before making jobs for newly submitted calls."""
         if self._has_given_up:
             return
         files = list_files([os.path.realpath(self._job_directory), *working_directories])
@@ -161,9 +162,8 @@ class PollingWatcher:
                 continue
             self._inputs[path] = changed_at
             is_settled = changed_at < self._call_began_at
-            reads[self._dependency_on(path)] = (
-                (quick_state(path) or MISSING) if is_settled else UNKNOWN
-            )
+            state = (quick_state(path) or MISSING) if is_settled else UNKNOWN
+            reads[self._dependency_on(path)] = state
         return reads
 
     def _dependency_on(self, path: str) -> Dependency:
@@ -171,6 +171,7 @@ class PollingWatcher:
 
 
 def _state_so_far(path: str) -> str:
+    """Return the state of a file that the program is still writing."""
     is_log = is_log_file(os.path.basename(path))  # the next run finds it longer
     return appended_state(path, 0) if is_log else quick_state(path) or MISSING
 

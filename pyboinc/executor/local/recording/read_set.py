@@ -1,4 +1,4 @@
-"""Collects the dependencies of the call that is running, each in the state in which it found it."""
+"""Collects the dependencies of the running call, each in the state that it had when first read."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ class ReadSet:
         self.root = root
         self.states: Reads = {}
         self.files: set[str] = set()
-        """The paths that it has opened, listed or named, as opposed to only looked for."""
+        """The paths that the call has opened, listed or named, rather than only tested for."""
         self.listings: dict[str, dict[str, os.stat_result]] = {}
-        """For each directory that it has listed, the status of each entry."""
+        """For each directory that the call has listed, the status of each entry."""
         self._listed_variables: set[str] = set()  # listed, but not looked up since
 
     def __contains__(self, path: str) -> bool:
@@ -38,6 +38,7 @@ class ReadSet:
         return Dependency(kind, name.removeprefix(self.root))
 
     def add(self, name: str, kind: ReadKind = ReadKind.PATH) -> None:
+        """Record a dependency with its current state, unless it has been recorded before."""
         dependency = self.dependency_on(name, kind)
         if self.states.get(dependency, EXAMINED) == EXAMINED:
             self.states[dependency] = state_of(dependency, self.root)
@@ -77,7 +78,7 @@ class ReadSet:
             self.listings[directory] = StateReader(self.root, {}).entries(directory)
 
     def add_entries(self, changed_paths: Iterable[str]) -> None:
-        """Record the sizes and dates in the listed directories, except of the call's outputs."""
+        """Record the sizes and dates of the listed directories' entries, except *changed_paths*."""
         for directory, entries in self.listings.items():
             if directory in self:
                 prefix = os.path.join(directory, "")

@@ -14,7 +14,6 @@ import json
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
 
 from pyboinc.executor.call_reads import (
     EARLIER_READS,
@@ -46,7 +45,7 @@ class WorkerMemory:
             self._unsaved.append(new_reads)
 
     def end_call(self, reads: Reads) -> Reads:
-        """Return what a call inherits from earlier ones, and keep its own *reads* for the next."""
+        """Return a call's dependency on earlier reads, and keep its own *reads* for later calls."""
         if not (reads or self._known):
             return {}
         if self._unsaved:
@@ -64,22 +63,19 @@ class WorkerMemory:
             path.write_bytes(data)
 
 
-class ReadsLink(NamedTuple):
-    previous: str
-    """The name of the link before this one; empty for the first."""
-    reads: list[Reads]
-    """A list, because a file may have been read in several states."""
+def load_link(job_directory: str, name: str) -> tuple[str, list[Reads]]:
+    """Return the name of the link before *name* ("" for the first), and this link's reads.
 
-
-def load_link(job_directory: str, name: str) -> ReadsLink:
-    """Read the link *name*.  One that is missing or damaged never counts as unchanged."""
+    The reads are a list, because a file may have been read in several states.  A link that is
+    missing or damaged has a read that always counts as changed.
+    """
     try:
         previous, records = json.loads(_path_of(job_directory, name).read_bytes())
     except (OSError, ValueError):
-        return ReadsLink("", [{Dependency(ReadKind.UNKNOWN, "what a worker had read"): UNKNOWN}])
+        return "", [{Dependency(ReadKind.UNKNOWN, "what a worker had read"): UNKNOWN}]
     # Earlier releases stored pairs of a name and a state.
     records = [each if isinstance(each, dict) else dict([each]) for each in records]
-    return ReadsLink(previous, list(map(reads_in, records)))
+    return previous, list(map(reads_in, records))
 
 
 def _path_of(job_directory: str, name: str) -> Path:

@@ -3,7 +3,7 @@
 A worker process runs one call after another, so what one call leaves in a variable reaches the
 later ones.  Comparing two *fingerprints* of the variables shows whether that has happened.
 
-A fingerprint must be cheap, so it is not complete.  See the limits below.
+A fingerprint must be cheap, so it misses some changes; the constants below give the limits.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _ARRAY_TYPE_NAMES = ("ndarray", "array", "bytearray")
 
 
 class WorkerVariables:
-    """Takes fingerprints of the variables of the user's modules, and of those in a function."""
+    """Takes fingerprints of the globals of the user's modules, and of a function's own data."""
 
     def __init__(self) -> None:
         self._modules: list[str] = []
@@ -69,7 +69,7 @@ class WorkerVariables:
 
 
 def _fingerprint(roots: list[Any], namespaces: list[dict[str, Any]]) -> int:
-    """Hash what is reachable from *roots*, nearest first."""
+    """Hash the objects that are reachable from *roots*, breadth first."""
     objects = [*roots]
     seen = {id(vars(sys.modules["builtins"])), *map(id, namespaces)}
     marks: list[object] = []
@@ -112,7 +112,7 @@ def _size_of_container(item: Any) -> int:
 def _checksum(array: Any) -> int:
     with suppress(TypeError, ValueError, BufferError), memoryview(array) as view:
         return zlib.crc32(view.tobytes()) if view.nbytes <= _MAX_ARRAY_BYTES else view.nbytes
-    return 0  # its items are not numbers
+    return 0  # the array holds objects, so it has no buffer
 
 
 def _referents(item: Any) -> list[Any]:

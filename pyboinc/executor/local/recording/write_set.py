@@ -1,7 +1,7 @@
 """Collects the files that the running call writes and removes, and turns them into dependencies.
 
-A cached result stands for the files that its call has left, so it is valid only while they are
-intact.  What the call has made and removed again is *scratch*, and nothing depends on it.
+A cached result is valid only while the files that its call has left are intact.  What the call has
+created and removed again is *scratch*, and nothing depends on it.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _PATH_KINDS = (
 
 
 class WriteSet:
-    """What the call with these *reads* has written, to the real files or to its *overlay*."""
+    """What one call has written, to the real files or to its *overlay*.  *reads* are its reads."""
 
     def __init__(self, reads: ReadSet, journal: FileJournal, overlay: PrivateView | None) -> None:
         self._reads = reads
@@ -36,13 +36,13 @@ class WriteSet:
         self._overlay = overlay
         self.started_at = time.time_ns()
         self.by_python: set[str] = set()
-        """The paths that Python code has changed, including logs and others that are no data."""
+        """The paths that Python code has changed, including logs and other non-data files."""
         self.changed: dict[str, None] = {}
-        """The data that the call has changed in any way, as an ordered set."""
+        """The data files that the call has changed in any way, as an ordered set."""
         self.inspected: set[str] = set()
-        """The files that it has read or looked for."""
+        """The files that the call has read or tested for."""
         self.updated: set[str] = set()
-        """Those of them that it has then written."""
+        """The inspected files that it has then written."""
         self.temporary: set[str] = set()
         """The files that a subprocess or C library wrote, and that Python code may have removed."""
         self.new_directories: set[str] = set()
@@ -111,9 +111,9 @@ class WriteSet:
         self._reads.states[self._reads.dependency_on(path, ReadKind.WRITTEN)] = state
 
     def _record_private(self, path: str) -> None:
-        """A private file is stored with the result, so it matters only if the call has read it.
+        """Accept both the old and the new state of a private file that the call has read.
 
-        It may then be as it was before the call, or after it.
+        A private file that it has not read is no dependency, because it is stored with the result.
         """
         reads = self._reads
         if path in reads:
@@ -123,7 +123,7 @@ class WriteSet:
             reads.states[dependency] += f"|{state}"
 
     def _record_directory(self, path: str) -> None:
-        """The entries of a directory that the call has made matter only if it has listed them."""
+        """Record that a directory exists, and also its entries if the call has listed them."""
         reads = self._reads
         # `os.makedirs` may have found the parent missing just before another call created it.
         # Drop that read, or the result would be valid only while the parent is missing.
@@ -134,7 +134,7 @@ class WriteSet:
             reads.add(path)
 
     def _record_removed(self, path: str, is_scratch: bool) -> None:
-        """Other calls may have seen the file while it existed, and have taken it for theirs."""
+        """Log a removed file, which other calls may have recorded as theirs while it existed."""
         if is_scratch:
             self._journal.append("replaced", [path])
         elif path not in self.by_python or path in self._reads:
@@ -159,20 +159,21 @@ class Removals:
         return _gone(self.new_directories)
 
     def forget_scratch(self, reads: ReadSet) -> bool:
-        """Drop the *reads* of scratch; return whether the call may have removed another's file.
+        """Drop the *reads* of scratch files; return whether any other file may have been removed.
 
-        Scratch can never be as the call found it, so it would make even a resumed run repeat the
-        call.  Nothing is dropped if it had a link, because what that led to is still there.
+        A scratch file is gone after the call, so depending on it would make even a resumed run
+        repeat the call.  Nothing is dropped if a link was removed, because its target still exists.
         """
         directories = self.scratch_directories()
         scratch = directories | _gone(self.new_files)
         doubtful = _gone(self.older_paths)  # a file that was created again is an ordinary output
-        for dependency in list(reads.states) if scratch and not self.has_link else ():
-            path = os.path.join(reads.root, dependency.name)
-            is_scratch = dependency.kind in _PATH_KINDS and is_in_any(path, scratch)
-            if is_scratch and not reads.is_current(dependency):
-                del reads.states[dependency]
-                doubtful.add(path)
+        if scratch and not self.has_link:
+            for dependency in list(reads.states):
+                path = os.path.join(reads.root, dependency.name)
+                is_scratch = dependency.kind in _PATH_KINDS and is_in_any(path, scratch)
+                if is_scratch and not reads.is_current(dependency):
+                    del reads.states[dependency]
+                    doubtful.add(path)
         return not all(is_in_any(path, directories) for path in doubtful)
 
 

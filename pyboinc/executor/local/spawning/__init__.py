@@ -3,11 +3,12 @@
 In the program, a ``StateSender`` pickles what an import of the script would not restore.  In the
 new process, a ``ProgramImporter`` imports the script, applies that, and warns of what differs.
 
-There is no warning if the main block has changed a library in another way than by setting a number
-or a string in a package or its direct submodule.  A trial misses such a change too.  A variable
-that calls reach only through a string gets a warning only if it has a simple value.
+These limits remain:
 
-The variables of one function still share their objects and their arrays' data, except for pandas
-tables and subclasses of ``ndarray``.  They share nothing with another function's variables, or with
-a named function's default arguments.
+* There is no warning if the main block has changed a library, unless it has set a number or a
+  string in a package or a direct submodule.  A trial misses such a change too.
+* A variable that calls reach only through a string gets a warning only if its value is simple.
+* The variables of one function still share their objects and their arrays' data, except for pandas
+  tables and subclasses of ``ndarray``.  But they share nothing with another function's variables,
+  or with a named function's default arguments.
 """

@@ -1,8 +1,8 @@
 """Finds the variables that share an object, so that their copies in a worker share it too.
 
-After ``solver = config["solver"]``, a change through one name shows through the other.  One pickle
-keeps such a link, but only if a worker takes both variables from it.  NumPy's views need more,
-because pickle gives each a copy of its data.
+After ``solver = config["solver"]``, a change through one name shows through the other: the two
+variables are *linked*.  Pickle keeps such a link only if a worker takes both variables from the
+same pickle.  NumPy's views need extra care, because pickle gives each a copy of its data.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ _PICKLED_BY_NAME = ModuleType, FunctionType, type, Enum, Logger
 
 
 class VariableLayout(NamedTuple):
-    """The *group* of a linked variable, and where its arrays are in their owners' data."""
+    """The *group* of a linked variable, and the offset and strides of each of its array *views*."""
 
     group: frozenset[VariableName]
     views: frozenset[object]
 
 
 class Links:
-    """What the *variables* share."""
+    """Finds which of the *variables* share mutable objects or array data."""
 
     def __init__(self, variables: Mapping[VariableName, Any]) -> None:
         group_of = {name: {name} for name in variables}
@@ -57,7 +57,7 @@ class Links:
         }
         """The layout of each linked variable."""
         self.overlapping_arrays = {item for ids in arrays.values() if len(ids) > 1 for item in ids}
-        """The ``id`` of each array whose data belongs to the same array as another's."""
+        """The ids of the arrays that share their data with another array."""
 
 
 def owner_of_data(array: Any) -> Any:
@@ -74,7 +74,7 @@ def offset_in_owner(array: Any) -> int:
 
 
 def is_array(item: Any) -> bool:
-    """Return whether *item* is a NumPy array, and not of a subclass."""
+    """Whether *item* is a NumPy array, and not of a subclass."""
     return type(item).__name__ == "ndarray" and type(item).__module__ == "numpy"
 
 

@@ -17,7 +17,10 @@ from pyboinc.utils.introspection.user_code import users_file
 
 
 def assigned_only_by_imports(names: Iterable[str]) -> set[str]:
-    """Return those *names* that the user's source assigns in no main block and in no function."""
+    """Return the *names* that the user's code assigns only at import time.
+
+    No ``__main__`` block, ``global`` statement or attribute assignment sets such a name.
+    """
     remaining = set(names)
     for module in (sys.modules["__main__"], *list(sys.modules.values())):
         if remaining and (path := users_file(module)).endswith(".py"):

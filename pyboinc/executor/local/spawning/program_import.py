@@ -44,10 +44,11 @@ _LOGGING_WARNING = (
 
 
 class ProgramImporter:
-    """Restores *state* in this process; *runner* is the program's, without its functions.
+    """Imports the script, and restores the program's *state* in this process.
 
-    Afterwards, ``runner`` has the pool's first function and its initializer.  *is_worker* is
-    false in a program copy on Linux, whose import is neither restricted nor checked.
+    *runner* is the program's runner without its functions.  Afterwards, the attribute ``runner``
+    has the pool's first function and its initializer.  *is_worker* is false for a program copy on
+    Linux, whose import is neither restricted nor checked.
     """
 
     def __init__(self, state: ProgramState, runner: LocalRunner, is_worker: bool) -> None:
@@ -62,11 +63,12 @@ class ProgramImporter:
         self._configured_loggers = state.configured_loggers
         self._uses_logging = False
         self._is_trial = runner.is_trial
-        # Only such a script can have been written for workers that keep the import's values.
+        # Only a script that imports to its end can have been written for spawned workers, which
+        # keep the values that their own import gives.
         self._may_expect_own_values = is_worker and imported.is_whole and not runner.is_trial
         # The updates that seemed to differ from the program, each with its function.
         self._suspects: list[tuple[Any, StateUpdate, set[str]]] = []
-        self._replaced: set[VariableName] = set()  # those that have the program's value instead
+        self._replaced: set[VariableName] = set()  # variables that were given the program's value
         self._imported_caches = imported.filled_caches if is_worker else []
         self._imported_variables: dict[str, dict[str, Any]] = {}  # by module
         # The first argument is the directory for relative paths.  Here, all are absolute.
@@ -97,6 +99,7 @@ class ProgramImporter:
         return self._runner_for(function, update)
 
     def _load(self, update: StateUpdate) -> Any:
+        """Assign the variables of *update*, and return its function and initializer."""
         # What the initializer or a call has assigned here stays, as it would in a fork.
         assigned = self._assigned_variables()
         add_late_imports(update.imports)
@@ -141,6 +144,7 @@ class ProgramImporter:
                 self._report_differences([f"the cache of {cached.__name__}()"])
 
     def _check_replaced_values(self, before: Mapping[VariableName, Any]) -> None:
+        """Warn if variables that only the import assigns had other values *before* the update."""
         replaced = [
             name[1]
             for name, value in before.items()
@@ -177,7 +181,7 @@ class ProgramImporter:
         return replace(self.runner, function=function, random_streams=streams, databases=databases)
 
     def _find_differences(self, function: Any, update: StateUpdate) -> set[str]:
-        """Return the names of the parts, and of the package settings, unlike the program's."""
+        """Return the names of the dependencies and package settings that differ from *update*'s."""
         dependencies = self._dependencies_of(function, update)
         self._uses_logging |= "logging" in dependencies.modules
         keys = dependencies.keys
@@ -194,7 +198,7 @@ class ProgramImporter:
         return find_dependencies([imported_attribute(*name) for name in update.definitions], "")
 
     def _find_warnings(self) -> list[str]:
-        """After a call: say how this process still differs, now that the initializer has run."""
+        """Return the warnings that still apply after a call, when the initializer has run."""
         while self._suspects:
             self._confirm(*self._suspects.pop())
         loggers = self._configured_loggers if self._uses_logging and not self._is_trial else ()
@@ -203,6 +207,7 @@ class ProgramImporter:
         return self._warnings
 
     def _confirm(self, function: Any, update: StateUpdate, suspected: set[str]) -> None:
+        """Report those of the *suspected* differences that the initializer has not resolved."""
         # A value that is not sent is fine if this process has made its own.
         unsent = {*update.unsent, *update.package_variables}
         own = {".".join(name) for name in self._assigned_variables() & unsent}
@@ -239,7 +244,7 @@ def _is_logger_set_up(expected: LoggerSetup) -> bool:
 def _relinked_variables(
     names: Set[VariableName], links: Mapping[VariableName, VariableLayout]
 ) -> set[VariableName]:
-    """Return those of *names* that the import links otherwise than the program, by its *links*."""
+    """Return the *names* that share objects differently here than in the program's *links*."""
     imported = Links({name: imported_attribute(*name) for name in {*names, *links}}).layouts
     return {name for name in names if imported.get(name) != links.get(name)}
 
@@ -252,8 +257,8 @@ def _value_of(name: VariableName) -> Any:
 def _assign_package_variables(update: StateUpdate) -> None:
     """Give installed packages the program's settings.
 
-    Such a variable may also describe the package's state in the program, and must then not be
-    copied.  Only a trial can risk that, because its result is merely compared.
+    Only a trial may do this, because its result is merely compared.  Such a variable may really
+    describe the package's internal state, which a copy would corrupt.
     """
     for (module, name), value in update.package_variables.items():
         variables = getattr(sys.modules.get(module), "__dict__", {})
@@ -278,7 +283,7 @@ def _apply_settings(state: ProgramState) -> None:
                 variable.assign(pickle.loads(state.settings[name]))
     sys.setrecursionlimit(state.recursion_limit)
     if state.warning_filters is not None:
-        with suppress(Exception):  # likewise
+        with suppress(Exception):  # a filter may name a class that cannot be loaded here
             filters = pickle.loads(state.warning_filters)
             warnings.resetwarnings()
             warnings.filters[:] = filters  # type: ignore[index]

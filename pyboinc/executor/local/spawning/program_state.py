@@ -67,7 +67,7 @@ class StateUpdate(NamedTuple):
     generator_digests: Mapping[str, str] = {}
     databases: tuple[str, ...] = ()
     definitions: tuple[VariableName, ...] = ()
-    """If there is no function: the functions and classes among a call's arguments."""
+    """The functions and classes among a call's arguments, if the update has no function."""
     expected_keys: Mapping[str, bytes] = {}
     """The hashes of what is not sent, such as code.  The import should give the same."""
     package_variables: Mapping[VariableName, Any] = {}
@@ -148,7 +148,7 @@ class StateSender:
         )
 
     def take_state(self) -> ProgramState:
-        """Return the initial state, once: it may be too large to keep."""
+        """Return the initial state and forget it, since it may be large.  Call this only once."""
         state = self._state
         assert state is not None
         self._state = None
@@ -159,8 +159,8 @@ class StateSender:
     ) -> bytes | None:
         """Return the pickled update for another function; None if it needs new processes.
 
-        It does if it uses something that has changed since it was sent, that shares an object with
-        what was sent, or that only a process's start can pass on, such as a queue.
+        New processes are needed if the function uses something that has changed since it was sent,
+        that shares an object with what was sent, or that can only be inherited, such as a queue.
         """
         if any(self._sent_keys.get(name, key) != key for name, key in _shared(runner, keys)):
             return None
@@ -260,7 +260,8 @@ def _script_to_import(main: ModuleType) -> str:
 
 
 def _package_settings(dependencies: Dependencies) -> dict[VariableName, Any]:
-    # A package that exports a value to the environment, as polars does, builds on it in a child.
+    """Return the scalar variables of the packages in *dependencies* that a worker should match."""
+    # Skip what a package exports to the environment, as polars does: a child derives its own value.
     exported = set(os.environ.values())
     return {
         name: value
@@ -270,7 +271,7 @@ def _package_settings(dependencies: Dependencies) -> dict[VariableName, Any]:
 
 
 def _names_this_process(value: object) -> bool:
-    """Whether *value* has this process's ID, as "/joblib-4711-x" does, and so differs in another.
+    """Whether *value* contains this process's ID, as "/joblib-4711-x" does.
 
     A short ID is too likely to occur by chance, as in "utf-8".
     """
@@ -283,7 +284,7 @@ def _is_single_value(value: Any) -> bool:
 
 
 def _shared(runner: LocalRunner, keys: Mapping[str, bytes]) -> Iterator[tuple[str, bytes]]:
-    """Yield the *keys* of what other functions may use too, and not the function's own."""
+    """Yield the *keys* that other functions may have too, leaving out the function's own."""
     own_name = function_name(runner.function)
     for name, key in keys.items():
         if name != own_name and not name.startswith(OWN_OBJECT):
@@ -338,9 +339,10 @@ def _pickle(value: Any) -> bytes | None:
 
 
 class _SameComputerPickler(VariablePickler):
-    """Also pickles the locks, queues and shared memory of ``multiprocessing``, into *kept* too.
+    """A pickler for a process on this computer, which can take ``multiprocessing``'s objects.
 
-    The arrays whose ``id`` is among the *views* stay views of the array that owns their data.
+    Its locks, queues and shared memory are appended to *kept*, to keep them alive.  Arrays whose
+    ``id`` is among *views* stay views of the array that owns their data.
     """
 
     def __init__(
@@ -379,7 +381,7 @@ class _SameComputerPickler(VariablePickler):
 
 
 def _is_attribute_dict(value: Any) -> bool:
-    """Return whether ``value`` is a dict that has set ``self.__dict__ = self``."""
+    """Whether *value* is a dict that has set ``self.__dict__ = self``."""
     return issubclass(type(value), dict) and getattr(value, "__dict__", None) is value
 
 
@@ -401,13 +403,13 @@ def _reduce_view(array: Any) -> Any:
 
 
 def _reduce_swapped_array(array: Any) -> Any:
-    """Keep the byte order, on which views depend; NumPy's own pickles change it to the native."""
+    """Reduce an array with a non-native byte order, which NumPy's own pickles would not keep."""
     order = "F" if array.flags.f_contiguous else "C"
     return type(array), (array.shape, array.dtype, bytearray(array.tobytes(order)), 0, None, order)
 
 
 def _reduce_memory_map(array: Any) -> Any:
-    """Have the other process map the same file, unless the program's changes are not in it."""
+    """Reduce a ``memmap`` so that the other process maps the same file, unless it is private."""
     if array.mode == "c" or not os.path.isfile(array.filename or ""):
         return NotImplemented
     mode = "r" if array.mode == "r" else "r+"
@@ -416,7 +418,10 @@ def _reduce_memory_map(array: Any) -> Any:
 
 
 class _DescriptorCollector:
-    """Takes the place of the ``Popen`` that ``multiprocessing`` asks to pass descriptors on."""
+    """A stand-in for the ``Popen`` of ``multiprocessing/popen_spawn_posix.py``.
+
+    It collects the descriptors that pickled queues and connections need a child to inherit.
+    """
 
     DupFd = _DupFd
 

@@ -30,14 +30,16 @@ from pyboinc.utils.introspection.user_code import is_users_file
 
 
 class ImportOutcome(NamedTuple):
+    """What has happened while the script was imported again."""
+
     is_whole: bool
     """False if the import has stopped at the statement that creates a pool."""
     changed_files: list[str]
-    """The user's files that it has changed, apart from logs."""
+    """The user's files that the import has changed, apart from logs."""
     protected_files: list[str]
-    """Those that it was not allowed to change."""
+    """The files that it was not allowed to change."""
     filled_caches: list[Any]
-    """The user's functions whose ``functools.cache`` it has filled."""
+    """The user's functions whose ``functools.cache`` the import has filled."""
 
 
 def import_script_again(state: ProgramState, protects_files: bool) -> ImportOutcome:
@@ -58,7 +60,7 @@ def import_script_again(state: ProgramState, protects_files: bool) -> ImportOutc
     os.chdir(directory)
     os.environ.clear()
     os.environ.update(environment)
-    # Definitions that no variable holds, such as decorated functions, still name the import.
+    # Rename the module of all definitions, even those that no variable holds, as with decorators.
     caches = []
     for item in gc.get_objects():
         if issubclass(type(item), FunctionType | type) and item.__module__ == "__mp_main__":
@@ -66,17 +68,16 @@ def import_script_again(state: ProgramState, protects_files: bool) -> ImportOutc
         elif type(item) is functools._lru_cache_wrapper and item.cache_info().currsize:
             caches.append(item)
     users_caches = [item for item in caches if is_users_module(item.__module__)]
-    changed, protected = (
-        [*map(os.path.relpath, paths)] for paths in (changed_files, changes.refused)
-    )
+    changed = list(map(os.path.relpath, changed_files))
+    protected = list(map(os.path.relpath, changes.refused))
     return ImportOutcome(is_whole, changed, protected, users_caches)
 
 
 @contextmanager
 def refusing_programs() -> Iterator[None]:
-    """Make a statement of the script fail where the user's code would start a program.
+    """Raise ``PermissionError`` in this context whenever the user's code starts a subprocess.
 
-    Nothing could keep that from changing files again, as ``rm -r results`` would.
+    There is no other way to keep a command such as ``rm -r results`` from changing files again.
     """
     is_active = True
 
@@ -157,7 +158,7 @@ class _FileChanges:
 
 
 def _is_in_import_of_module() -> bool:
-    """Whether the script is importing a module, all of which an error would make it lose."""
+    """Whether the script is importing another module, which an error would abort as a whole."""
     frame = sys._getframe().f_back
     while frame is not None and frame.f_code is not import_script.__code__:
         if frame.f_code.co_filename.startswith("<frozen importlib"):

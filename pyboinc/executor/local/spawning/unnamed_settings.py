@@ -1,8 +1,8 @@
-"""Finds the settings that a call may read although no code that could be followed names them.
+"""Finds the user's settings that a call may read through ``eval`` or a late import.
 
-A call that imports one of the user's modules, or that uses ``eval``, runs code that the search for
-dependencies has not seen.  A fork has that code's variables anyway.  A spawned worker has them as
-its import leaves them, so it compares these settings with its own, and warns if they differ.
+The search for a function's dependencies cannot follow such code.  A fork has its variables anyway.
+But a spawned worker has only what its own import gives them, so it compares these settings with the
+program's, and warns if they differ.
 """
 
 from __future__ import annotations

@@ -26,5 +26,5 @@ def test_link_of_an_earlier_release_is_read(tmp_path):
 
 
 def test_missing_link_counts_as_changed(tmp_path):
-    (reads,) = load_link(str(tmp_path), "lost").reads
+    _, (reads,) = load_link(str(tmp_path), "lost")
     assert first_change(reads, str(tmp_path), {}) is not None
