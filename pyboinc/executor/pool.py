@@ -22,7 +22,7 @@ from contextlib import ExitStack, contextmanager
 from functools import cached_property, partial
 from itertools import islice
 from queue import Empty, SimpleQueue
-from typing import Any, NamedTuple, Self, Unpack, cast
+from typing import Any, Self, Unpack, cast
 
 from pyboinc.config.keywords import SettingKeywords
 from pyboinc.errors import PyboincError
@@ -58,15 +58,6 @@ _Callback = Callable[[Any], object] | None
 _Completion = tuple[bool, Any]
 """Whether a call succeeded, and its result or exception."""
 _Deliver = Callable[[int, _Completion], object]
-
-
-class _FinishedCall(NamedTuple):
-    """A call whose completion has yet to be passed to *deliver*, with its *position* in the map."""
-
-    deliver: _Deliver
-    position: int
-    argument_bytes: int
-    future: Future[Any]
 
 
 class ApplyResult(multiprocessing.pool.ApplyResult[Any]):
@@ -359,7 +350,7 @@ class _ResultHandler:
     def __init__(self, executor: ProcessPoolExecutor, workers: int) -> None:
         self._executor = executor
         self._min_chunks_ahead = _MIN_CHUNKS_AHEAD_PER_WORKER * workers
-        self._finished: SimpleQueue[_FinishedCall | None] = SimpleQueue()
+        self._finished: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._changed = threading.Condition()
         self._unfinished = 0  # the number of calls whose completions have not been delivered
         self._unfinished_bytes = 0  # the size of their arguments
@@ -382,7 +373,7 @@ class _ResultHandler:
         return sum(sizes)
 
     def _enqueue(self, deliver: _Deliver, index: int, size: int, future: Future[Any]) -> None:
-        self._finished.put(_FinishedCall(deliver, index, size, future))
+        self._finished.put(partial(self._deliver, deliver, index, size, future))
 
     @contextmanager
     def feeding(self) -> Iterator[None]:
@@ -462,9 +453,9 @@ class _ResultHandler:
             return
         waiting = min(self._finished.qsize(), _MAX_BATCH_CALLS)
         batch += [self._finished.get() for _ in range(waiting)]
-        for finished in batch:
-            if finished is not None and not self.is_stopped:
-                self._deliver(*finished)
+        for delivery in batch:
+            if delivery is not None and not self.is_stopped:
+                delivery()
         with self._changed:
             self._changed.notify_all()
 

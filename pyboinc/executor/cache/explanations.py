@@ -41,13 +41,13 @@ class CacheMissExplainer:
         self._earlier = earlier
         self._changed_arguments = self._compare_first_arguments()
         self._last_plain_hashes = self._exchange_hashes(
-            "plain-arguments", function.constant_arguments.first_hashes
+            "plain-arguments", function.pickler.constant_arguments.first_hashes
         )
 
     def explain(self, calls: Collection[PoolCall]) -> str | None:
         """Return a note on why the *calls* miss the cache, or None if the miss is expected."""
         function = self._function
-        if function.has_shared_memory:
+        if function.pickler.has_shared_memory:
             return (
                 f"{function.name}() is recomputed: it uses memory that processes share "
                 "(to cache its calls, pass and return plain values)"
@@ -77,7 +77,8 @@ class CacheMissExplainer:
         return f"{reason} ({'; '.join(remedies)})" if remedies else reason
 
     def _explain_other_arguments(self) -> str:
-        if changed := self._function.constant_arguments.changed_since(self._last_plain_hashes):
+        arguments = self._function.pickler.constant_arguments
+        if changed := arguments.changed_since(self._last_plain_hashes):
             return self._explain_changed(changed)
         return f"{self._function.name}() is computed for other arguments than in the last run"
 
@@ -90,7 +91,7 @@ class CacheMissExplainer:
 
     def _compare_first_arguments(self) -> list[str]:
         """Save the hashes of the first call's arguments; return the arguments that changed."""
-        current = self._function.first_arguments
+        current = self._function.pickler.first_arguments
         previous = self._exchange_hashes("arguments", current)
         return [name for name in current if previous.get(name) != current[name]]
 

@@ -1,9 +1,11 @@
 """Notices new files that the calls of a pool's finished job would have found on their host.
 
-A job reports the names and patterns for which it has searched.  Its
-archive lists the user's files as they were then.  A match that is not in that list is new.  If the
-report or the list had to be shortened, a match proves nothing, and only leads to a note.  Nor does
-a file that matches the setting ``outputs``, since it may be the result of another program.
+A job reports the names and patterns that its calls searched for, and its archive lists the files
+that the user had at the time.  A file that matches a search but is not in that list is new, and
+makes the job's results stale.
+
+A match leads only to a note if the report or the list had to be shortened, or if the file matches
+the setting ``outputs`` and so may be the result of another program.
 
 Hidden files, ``.py`` files, and the searches of C code and subprocesses are not covered.
 """
@@ -32,7 +34,7 @@ class _NewMatches(NamedTuple):
 
 
 class HostSearches:
-    """The searches of the jobs in *directory*."""
+    """Stores the searches of the jobs in *directory*, and repeats them on this computer."""
 
     def __init__(self, directory: JobDirectory) -> None:
         self._root = str(directory.path)

@@ -186,7 +186,9 @@ class CallGrouper:
         jobs = self._batch.jobs
         if queue.is_learning and self.sizes.has_enough_for_now(jobs.count_of(queue)):
             return False
-        return jobs.may_start(queue) and self._sizes_for(queue).has_room(queue.call_time, len(jobs))
+        if jobs.private_changes.must_wait(queue):
+            return False
+        return self._sizes_for(queue).has_room(queue.call_time, len(jobs))
 
     def _take_calls(self, queue: CallQueue) -> list[PoolCall]:
         """Remove the calls of the next job from *queue*."""

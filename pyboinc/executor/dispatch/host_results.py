@@ -12,13 +12,12 @@ pool that has only such jobs does not load this module.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Container, Sequence
 from functools import cache
 from itertools import filterfalse
 
-from pyboinc.config import Settings
 from pyboinc.errors import EncodeError, RejectedResult, SlaveError
-from pyboinc.executor.cache.earlier_results import EarlierResults
+from pyboinc.executor.cache.change_finder import ChangeFinder
 from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.dispatch.job_state import PendingJob
 from pyboinc.executor.dispatch.review_log import JobStatus, ReviewLog
@@ -43,24 +42,17 @@ from pyboinc.slave.needed_programs import NeededPrograms
 
 
 class HostResults:
-    """Reviews the results that hosts return for *batch*.
-
-    *earlier* is a getter for the cache, because that object is replaced when the settings change.
-    """
+    """Reviews the results that hosts return for *batch*, and stores the verdicts in *log*."""
 
     def __init__(
-        self,
-        batch: MasterBatch,
-        earlier: Callable[[], EarlierResults],
-        summary: PlacementSummary,
-        log: ReviewLog,
+        self, batch: MasterBatch, changes: ChangeFinder, summary: PlacementSummary, log: ReviewLog
     ) -> None:
         self._summary = summary
         self._batch = batch
-        self._earlier = earlier
+        self._changes = changes
         self._directory = batch.directory
         self._returned_files = ReturnedFiles(batch.directory, batch.warn_once)
-        self.log = log
+        self._log = log
         self._reasons: dict[int, str | None] = {}  # by sequence: why a job is not reused
         self._current_programs: dict[str, NeededPrograms] = {}  # by archive
         self._changed_modules: dict[str, list[str]] = {}  # by archive
@@ -68,20 +60,16 @@ class HostResults:
         self._digest_of_stamps = cache(digest_of_stamps)
         self._has_told_of_unread_file = False
 
-    @property
-    def _settings(self) -> Settings:
-        return self._batch.settings
-
     def check_output(self, job: PendingJob, output: JobOutput) -> None:
         """Raise ``RejectedResult`` if *output* has a file that must not be put in place."""
-        if sent := self.log.sent_job(job.sequence):
+        if sent := self._log.sent_job(job.sequence):
             self._returned_files.check(sent, job.queue, output)
         elif output.returned_files:
             raise RejectedResult("it has files, although its job has run on this computer")
 
     def has_returned_any_file(self, job: PendingJob) -> bool:
         """Whether *job* was told to return every file that it wrote, with no list of patterns."""
-        sent = self.log.sent_job(job.sequence)
+        sent = self._log.sent_job(job.sequence)
         return sent is not None and sent.requirements.returns_any_file and sent.options.only is None
 
     def review(self, job: PendingJob, output: JobOutput, position: int) -> CallVerdict:
@@ -104,7 +92,7 @@ class HostResults:
         changed = self._changed_prefetched.get(sequence)
         if not (changed and report.used_prefetched):
             return False
-        inputs = self._earlier().stored.digests_of_inputs(self._directory.spool.call(sequence))
+        inputs = self._changes.stored.digests_of_inputs(self._directory.spool.call(sequence))
         if name := min(changed.intersection(inputs), default=None):
             self._batch.show_note_once(f"{name} was changed: calls that used it are recomputed")
         return name is not None
@@ -127,7 +115,7 @@ class HostResults:
             )
 
     def _why_not_loaded(self, queue: CallQueue) -> str:
-        has_setting = self._settings.trust_results
+        has_setting = self._batch.settings.trust_results
         reason = "may come from untrusted hosts" if has_setting else "need trust_results"
         return f"stored results of {queue.name}() are pickles that {reason}: they are recomputed"
 
@@ -135,7 +123,7 @@ class HostResults:
         """Act on what a host's job has reported about its use of files."""
         report = job.queue.examine_job(job.sequence, details, output, [*job.calls.values()])
         if report is not None:
-            self._earlier().changes.searches.record(job.sequence, report)
+            self._changes.searches.record(job.sequence, report)
             if report.extended:
                 self._returned_files.keep_files_replaced_by(job.sequence)
 
@@ -145,9 +133,9 @@ class HostResults:
         If the call returned None and its result file could not be saved, the returned output has an
         exception for it.
         """
-        sent = self.log.sent_job(job.sequence)
+        sent = self._log.sent_job(job.sequence)
         assert sent is not None
-        outputs = declared_outputs(self._settings, sent.job_directory)
+        outputs = declared_outputs(self._batch.settings, sent.job_directory)
         files = [
             ReceivedFile(file, sent, job.queue, output.report(position), outputs)
             for file in output.returned_files[position]
@@ -183,15 +171,15 @@ class HostResults:
     def _find_reason(
         self, queue: CallQueue, sequence: int, call: PoolCall, is_finished: bool
     ) -> str | None:
-        sent = self.log.sent_job(sequence)
+        sent = self._log.sent_job(sequence)
         if sent is None:
             return None
-        status = self.log.status_of(sequence)
+        status = self._log.status_of(sequence)
         if status is JobStatus.REJECTED or (
             status is JobStatus.PROVISIONAL and queue.jobs_need_copy
         ):
             return f"calls of {queue.name}() that no trial has confirmed are recomputed"
-        has_included_files = self._settings.include or sent.requirements.input_patterns
+        has_included_files = self._batch.settings.include or sent.requirements.input_patterns
         requirements = (
             sent.requirements.with_files(sent.digests) if has_included_files else sent.requirements
         )
@@ -222,7 +210,7 @@ class HostResults:
         old = self._directory.archives.programs_of(job.archive)
         if job.archive not in self._current_programs:
             self._current_programs[job.archive] = programs_for_archive(
-                self._settings.programs, job.requirements.programs
+                self._batch.settings.programs, job.requirements.programs
             )
         new = self._current_programs[job.archive]
         if not is_finished and not set(old.required) <= set(new.required):
@@ -231,7 +219,7 @@ class HostResults:
 
     def _may_have_left_wanted_files(self, job: SentJob) -> bool:
         """Whether the setting ``outputs`` now asks for files that *job* may not have returned."""
-        settings = self._settings
+        settings = self._batch.settings
         outputs = declared_outputs(settings, job.job_directory)
         has_new_patterns = not set(outputs) <= set(job.requirements.outputs)
         if has_new_patterns and not job.requirements.returns_any_file:

@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any
 
 from pyboinc.errors import EncodeError, SlaveError
 from pyboinc.executor.cache.earlier_results import CacheEntry, EarlierResults
-from pyboinc.executor.cache.stored_jobs import StoredJobs
 from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.dispatch.job_state import PendingJob
 from pyboinc.executor.dispatch.private_changes import PrivateChanges
@@ -30,7 +29,7 @@ from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.local.finished_calls import CallLogs
 from pyboinc.executor.program_calls import CallVerdict, PoolCall
 from pyboinc.executor.remote.results.placement_summary import PlacementSummary
-from pyboinc.jobs.backend_api import Backend, Failure, Job, failure_to_bytes
+from pyboinc.jobs.backend_api import Failure, Job, failure_to_bytes
 from pyboinc.jobs.backend_api.attempts import INCONCLUSIVE, NO_REPLY
 from pyboinc.jobs.backend_api.statuses import CallStatus
 from pyboinc.jobs.jobdir import OUTPUT, OutcomeFile
@@ -70,11 +69,11 @@ class PendingJobs:
         self._directory = batch.directory
         self._call_logs = CallLogs(batch.directory.state)
         self._jobs: dict[int, PendingJob] = {}
-        self._delivery = ResultDelivery(batch, lambda: self.earlier)
+        self._delivery = ResultDelivery(batch, earlier.changes)
         self.review_log = ReviewLog(batch.directory)
         self._summary = summary
         self._host_results: HostResults | None = None
-        self._private = PrivateChanges(batch, self._jobs, self._retry)
+        self.private_changes = PrivateChanges(batch, self._jobs, self._retry)
         self._provisional: dict[int, PendingJob] = {}  # jobs sent before their trial has ended
         self._held: list[PendingJob] = []  # finished jobs whose calls wait for a trial's verdict
         self._failed_jobs: set[int] = set()
@@ -92,19 +91,9 @@ class PendingJobs:
                 from pyboinc.executor.dispatch.host_results import HostResults
 
             self._host_results = HostResults(
-                self._batch, lambda: self.earlier, self._summary, self.review_log
+                self._batch, self.earlier.changes, self._summary, self.review_log
             )
         return self._host_results
-
-    # These are properties because both objects are replaced when the pool gets other settings.
-
-    @property
-    def _backend(self) -> Backend:
-        return self._batch.backend
-
-    @property
-    def _stored(self) -> StoredJobs:
-        return self.earlier.stored
 
     def _index_of(self, sequence: int) -> int | None:
         """Return the index of a job, or None if this run has not asked for it."""
@@ -134,14 +123,6 @@ class PendingJobs:
         if calls[0].is_spot_check:
             self._delivery.spot_check_jobs[queue] = sequence
 
-    def may_start(self, queue: CallQueue) -> bool:
-        """Whether *queue* may get another job.  After a file conflict, its jobs run one by one."""
-        return not self._private.must_wait(queue)
-
-    def recover_files(self) -> None:
-        """Apply the private files that the jobs of a killed run wrote."""
-        self._private.recover(self._stored)
-
     def abandon(self, queue: CallQueue) -> None:
         """Cancel the jobs of *queue*; their outcomes are not delivered."""
         queue.cancel_trials()
@@ -159,7 +140,7 @@ class PendingJobs:
             job.calls.clear()
             self._failed_jobs.add(job.sequence)
         if jobs:
-            self._backend.withdraw([job.sequence for job in jobs])
+            self._batch.backend.withdraw([job.sequence for job in jobs])
         for queue in {job.queue for job in jobs}:
             queue.end_jobs([job.sequence for job in jobs if job.queue is queue])
 
@@ -171,7 +152,7 @@ class PendingJobs:
                 job.request_stop(self._call_logs)
             job.is_stopping = True
         if sequences := [job.sequence for job in jobs if not job.queue.runs_in_place]:
-            self._backend.stop_early(sequences)
+            self._batch.backend.stop_early(sequences)
 
     # Reusing earlier jobs.
 
@@ -233,16 +214,17 @@ class PendingJobs:
         return None
 
     def _use_earlier_job(self, sequence: int, is_finished: bool) -> None:
+        stored = self.earlier.stored
         self._used_jobs.add(sequence)
         if is_finished:
-            self.oldest_reused_at = min(self.oldest_reused_at, self._stored.finished_at(sequence))
-        if self._stored.has_only_call_log(sequence):
-            self._outputs[sequence] = self._stored.read_output(sequence) or JobOutput()
+            self.oldest_reused_at = min(self.oldest_reused_at, stored.finished_at(sequence))
+        if stored.has_only_call_log(sequence):
+            self._outputs[sequence] = stored.read_output(sequence) or JobOutput()
         elif self._index_of(sequence) is None:
             self._batch.calls.assign_job(sequence)
 
     def _report_stale_results(self, queue: CallQueue) -> None:
-        """Tell the user why cached results were not reused, if any."""
+        """Tell the user why any cached results were not reused."""
         for note in queue.matcher.end_lookups():
             self._batch.show_note_once(note)
 
@@ -293,7 +275,7 @@ class PendingJobs:
             self._handle_failure(job, replace(outcome, index=index))
             self._resolve_held_back_jobs(job)
             return
-        outcome = self._stored.load_pickles(sequence, outcome)
+        outcome = self.earlier.stored.load_pickles(sequence, outcome)
         if outcome.exceptions:
             self.earlier.history.record_raised_call()
         call_count = len(outcome.results)
@@ -302,12 +284,12 @@ class PendingJobs:
         are_all_awaited = is_new or all(position in job.calls for position in range(call_count))
         self._outputs[sequence] = JobOutput() if are_all_awaited else outcome
         name = arrival.file.rpartition(".")[0]
-        details = Job(index, name, self._backend.describe, self._batch.calls.input_of)
+        details = Job(index, name, self._batch.backend.describe, self._batch.calls.input_of)
         job.details = details
         is_typical = self._review_and_deliver(job, outcome) or job.queue.jobs_need_copy
         self._resolve_held_back_jobs(job)
         self._call_logs.remove(self._call_logs.by_sequence().get(sequence, []))
-        self._private.warn_of_collision()
+        self.private_changes.warn_of_collision()
         if is_typical:  # a call that stopped at a missing file would distort the time estimate
             job.queue.call_time.record_job(details, call_count)
 
@@ -351,14 +333,14 @@ class PendingJobs:
         """Put the job's files in place, and then deliver or retry each of its calls."""
         job = self._jobs.pop(sequence)
         if output.records and output.records[-1].unhandled_lock:
-            output = self._private.without_refused_call(job, output)
+            output = self.private_changes.without_refused_call(job, output)
         for record in output.records[-1:]:
             for warning in filter(None, (record.lock_warning, *record.warnings)):
                 self._batch.warn_once(f"calls of {job.queue.name}() {warning}")
         # The files are those of the job's last call.  If that call is recomputed, it rewrites them.
         is_last_redone = job.is_cached and len(output.results) - 1 in output.exceptions
         has_files = output.file_changes and not is_last_redone
-        if has_files and not self._private.apply(job, output):
+        if has_files and not self.private_changes.apply(job, output):
             return
         for position, call in job.calls.items():
             if position >= len(output.results):  # the job has ended before this call
@@ -375,7 +357,7 @@ class PendingJobs:
                 self._delivery.deliver(job.queue, call, output, position)
 
     def _resolve_held_back_jobs(self, finished: PendingJob) -> None:
-        for job, output in self._private.release_held_back(finished):
+        for job, output in self.private_changes.release_held_back(finished):
             self._jobs[job.sequence] = job
             self._deliver_output(job.sequence, output)
 
@@ -413,7 +395,7 @@ class PendingJobs:
         rejected = [job for job in jobs if job.status is JobStatus.REJECTED]
         self._failed_jobs.update(job.sequence for job in rejected)
         if running := [job.sequence for job in rejected if job.sequence in self._jobs]:
-            self._backend.withdraw(running)
+            self._batch.backend.withdraw(running)
         for job in rejected:
             calls = list(job.calls.values())
             job.calls.clear()
@@ -428,7 +410,7 @@ class PendingJobs:
         if job.held_failure:
             self._handle_failure(job, job.held_failure)
         else:  # held outputs are not kept in memory, since there may be thousands
-            output = self._stored.load_output(job.sequence)
+            output = self.earlier.stored.load_output(job.sequence)
             self._review_and_deliver(job, output or JobOutput())
 
     # Failures.
@@ -475,7 +457,7 @@ class PendingJobs:
 
     def _fail_call(self, job: PendingJob, call: PoolCall, failure: Failure) -> None:
         """Give ``JobsFailed`` to *call*, which was alone in the failed *job*."""
-        self._private.keep_files_of(job.sequence)
+        self.private_changes.keep_files_of(job.sequence)
         job.queue.forget_checkpoint(call)
         cause = group_by_cause([failure])[0].text
         replay = f"{failure.replay}{directory_suffix(self._directory.path)}"
@@ -489,7 +471,7 @@ class PendingJobs:
 
     def cancel_timed_out_jobs(self) -> None:
         """Cancel local jobs that keep reaching their time limit, as further retries would too."""
-        backend = self._backend
+        backend = self._batch.backend
         limit = self._batch.settings.delay_bound  # ignore timeouts under an earlier, lower limit
         for name, attempts in backend.retried():
             sequence = int(name.rpartition("_")[2])  # jobs are named BATCH_SEQUENCE

@@ -227,7 +227,7 @@ class PoolBatch(MasterBatch):
             self._jobs.jobs_of_earlier_masters = (
                 set() if previous is None else previous.jobs_of_run()
             )
-            self._jobs.recover_files()
+            self._jobs.private_changes.recover(earlier.stored)
         else:
             self.jobs.earlier = earlier
         if is_fresh_from_now:

@@ -22,7 +22,6 @@ from pyboinc.executor.dispatch.call_grouper import CallGrouper, count_usable_cor
 from pyboinc.executor.dispatch.call_progress import CallProgress
 from pyboinc.executor.dispatch.inbox import CallInbox
 from pyboinc.executor.dispatch.job_control import JobControl
-from pyboinc.executor.dispatch.pending_jobs import PendingJobs
 from pyboinc.executor.dispatch.pool_batch import PoolBatch
 from pyboinc.executor.dispatch.program_wait import ProgramWait
 from pyboinc.master.batch import WAIT_SECONDS
@@ -91,10 +90,6 @@ class PoolMaster:
             self._use_new_grouper()
         else:
             self._replace_batch(other)
-
-    @property
-    def _jobs(self) -> PendingJobs:
-        return self.batch.jobs
 
     @property
     def has_local_jobs(self) -> bool:
@@ -180,7 +175,7 @@ class PoolMaster:
 
     def _begin_phase(self) -> None:
         with self.batch.recording_first_jobs():
-            self._cached_before_phase = self._jobs.delivered_from_cache
+            self._cached_before_phase = self.batch.jobs.delivered_from_cache
             with self._allowing_forks():
                 self._inbox.wait_for_pause(
                     _SUBMIT_PAUSE_SECONDS, max_seconds=self._grouper.sizes.max_wait
@@ -259,7 +254,7 @@ class PoolMaster:
                 )
 
     def _report_reuse(self) -> None:
-        jobs = self._jobs
+        jobs = self.batch.jobs
         count = jobs.reused_calls - self._reported_calls
         if not count:
             return
@@ -289,8 +284,9 @@ class PoolMaster:
         if now < self._followed_jobs_at + _FOLLOW_SECONDS:
             return
         self._followed_jobs_at = now
-        self._jobs.deliver_finished_calls()
-        self._jobs.take_back_calls(sizes.seconds_until_split(len(self._jobs)), sizes.min_gain)
+        jobs = self.batch.jobs
+        jobs.deliver_finished_calls()
+        jobs.take_back_calls(sizes.seconds_until_split(len(jobs)), sizes.min_gain)
 
     def _follow_jobs_on_hosts(self) -> None:
         if self._grouper.sizes.are_local:
@@ -327,7 +323,7 @@ class PoolMaster:
         # always retried.
         if retries > self._retries_seen and are_jobs_local:
             self._retries_seen = retries
-            self._jobs.cancel_timed_out_jobs()
+            self.batch.jobs.cancel_timed_out_jobs()
 
     def _may_lack_unnamed_program(self) -> bool:
         """Whether jobs may be waiting for a program that the user has not declared as needed."""

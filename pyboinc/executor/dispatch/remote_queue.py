@@ -1,6 +1,7 @@
-"""Queues the calls of a function that runs on hosts, and judges them when they come back.
+"""Queues the calls of a function that runs on hosts, and reviews their results.
 
-This is all that dispatch knows of the package ``remote``.
+The queue connects ``dispatch`` with the package ``remote``, which packs the function, runs its
+trials and checks what hosts return.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ from pyboinc.slave.calls.results.call_report import CallReport
 from pyboinc.slave.file_report import FileReport
 
 _WEIGHT_OF_SHARED_FILES = MAX_INPUT_BYTES // 32
-"""A call that adds large shared values to a job counts as this, so that a job has few of them."""
+"""The input size charged to a call that adds large shared values, to keep them few per job."""
 
 
 class RemoteCallQueue(CallQueue):
@@ -124,7 +125,7 @@ class RemoteCallQueue(CallQueue):
         return self.call_time.seconds is not None
 
     def input_size(self, call: RemoteCall, counted: set[str]) -> int:
-        """Also count the call's separate values, and the files that its arguments name."""
+        """Estimate a call's bytes, with its separate values and the files that it names."""
         in_archive = self._archives.latest_files
         paths = {path for path in call.files if self._program.recorded_name(path) not in in_archive}
         own_bytes = call.content_bytes() + self._needs.size_of(paths | call.extra_paths)
@@ -177,7 +178,7 @@ class RemoteCallQueue(CallQueue):
                 if archive.requirements.trial is TrialState.RUNNING:
                     return
                 status = self._compare(archive, self._sent(sequence), calls)
-            except (ConfigurationError, EncodeError):  # each call gets it in place of its next job
+            except (ConfigurationError, EncodeError):  # preparing the next job raises it again
                 status = JobStatus.REJECTED
             self._log.set_status(sequence, status)
 
@@ -302,7 +303,7 @@ class RemoteCallQueue(CallQueue):
 
 
 def _needs_review(job: SentJob, output: JobOutput, position: int, is_cached: bool) -> bool:
-    """Most calls return just a value, which leaves nothing to review."""
+    """Whether a call has anything to review.  Most return just a value, and do not."""
     if position in output.exceptions:
         return not is_cached or position in output.reports
     if position in output.reports or position in output.returned_files:

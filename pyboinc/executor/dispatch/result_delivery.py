@@ -9,10 +9,9 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable
 from typing import TextIO
 
-from pyboinc.executor.cache.earlier_results import EarlierResults
+from pyboinc.executor.cache.change_finder import ChangeFinder
 from pyboinc.executor.cache.updated_files import paths_written
 from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.inherited_files import write_logs
@@ -27,14 +26,11 @@ from pyboinc.utils.messages.formatting import Alert
 
 
 class ResultDelivery:
-    """Delivers the results of *batch*.
+    """Delivers the results of *batch*, and tells the cache's *changes* which files they wrote."""
 
-    *earlier* is a getter for the cache, because that object is replaced when the settings change.
-    """
-
-    def __init__(self, batch: MasterBatch, earlier: Callable[[], EarlierResults]) -> None:
+    def __init__(self, batch: MasterBatch, changes: ChangeFinder) -> None:
         self._batch = batch
-        self._earlier = earlier
+        self._changes = changes
         self._directory = batch.directory
         self._roots = writable_directories(batch.directory.path)
         self._queues_with_repeated_update: set[CallQueue] = set()
@@ -75,7 +71,7 @@ class ResultDelivery:
         show_messages(report, str(self._directory.path))
 
     def _warn_of_repeated_update(self, queue: CallQueue, output: JobOutput, position: int) -> None:
-        path = self._earlier().changes.record_computed(output, position)
+        path = self._changes.record_computed(output, position)
         if path and queue not in self._queues_with_repeated_update:
             self._queues_with_repeated_update.add(queue)
             self._batch.warn_once(

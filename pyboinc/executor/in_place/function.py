@@ -58,7 +58,7 @@ class InPlaceFunction(FunctionSnapshot):
         sources = read_sources()
         files.saved_sources.update(sources)  # functions are pickled by their line in the source
         self._sender = StateSender(live.runner, live.dependencies, live.keys_of_objects)
-        self._pickler.on_dependencies = self._prepare_for_arguments
+        self.pickler.on_dependencies = self._prepare_for_arguments
         runner = live.runner.without_user_code()
         program = SavedProgram(
             self._sender.take_state(),
@@ -96,7 +96,7 @@ class InPlaceFunction(FunctionSnapshot):
     def encode_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[PoolCall]:
         arguments = list(arguments)
         calls = super().encode_calls(function, arguments)
-        if self.has_shared_memory:
+        if self.pickler.has_shared_memory:
             for index, (positional, keywords) in enumerate(arguments):
                 values = {f"an argument of {self.name}()": [function, positional, keywords]}
                 if explanation := explain_shared_object(values):

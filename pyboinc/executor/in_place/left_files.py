@@ -103,7 +103,9 @@ class LeftFiles:
             if not _is_by_script(event):
                 continue
             if not (_only_looks(event) and self._put_stub(path, min(hosts))):
-                self._stop(path, min(hosts))
+                message = _explain(path, min(hosts))
+                self._error = self._error or message
+                raise LeftFileNeeded(message)
 
     def _put_stub(self, path: str, host: str) -> bool:
         """Create a stub at *path* if possible; return whether there is one."""
@@ -131,11 +133,6 @@ class LeftFiles:
         if not event.flags & (os.O_TRUNC | os.O_EXCL):
             yield event.path
         yield from map(str, PurePath(event.path).parents)
-
-    def _stop(self, path: str, host: str) -> None:
-        message = _explain(path, host)
-        self._error = self._error or message
-        raise LeftFileNeeded(message)
 
 
 def _explain(path: str, host: str) -> str:

@@ -162,26 +162,17 @@ class FunctionSnapshot:
         self.generators = SharedGenerators(
             live.runner.function, live.runner.random_streams, live.runner.kept_states is not None
         )
-        self._pickler = CallPickler(
+        self.pickler = CallPickler(
             live.runner.function, live.dependencies, self.values, call_counts, self.generators
         )
-        self.constant_arguments = self._pickler.constant_arguments
         self.version, self.version_without_comments = (
-            _format_version(self._pickler.function_digest, number, live, program_digest)
+            _format_version(self.pickler.function_digest, number, live, program_digest)
             for program_digest in _hash_program(live)
         )
         imports = reads_of_modules(list(sys.modules), str(live.directory))
         self.local_archive = _local_archive(self.name, self.version, imports, self.slave_source)
         self.copy: ProgramCopy | None = None
         self.has_one_worker = False
-
-    @property
-    def has_shared_memory(self) -> bool:
-        return self._pickler.has_shared_memory
-
-    @property
-    def first_arguments(self) -> dict[str, str]:
-        return self._pickler.first_arguments
 
     def start_copy(
         self, live: LiveFunction, options: WorkerOptions, latest: ProgramCopy | None
@@ -204,7 +195,7 @@ class FunctionSnapshot:
             self.copy = latest
         else:
             self.copy = ProgramCopy(function, options, start_fresh_process)
-        self._pickler.on_dependencies = self.copy.prepare_for_arguments
+        self.pickler.on_dependencies = self.copy.prepare_for_arguments
 
     def announce_copy(self) -> None:
         """Tell keepers where the program copy listens; the caller holds the master's lock."""
@@ -218,7 +209,7 @@ class FunctionSnapshot:
 
     def encode_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[PoolCall]:
         """Encode one call per item of *arguments* now, before the program can mutate them."""
-        return self._pickler.pickle_calls(function, arguments)
+        return self.pickler.pickle_calls(function, arguments)
 
     def arguments_of(self, call: PoolCall) -> Any:
         """Return the arguments of *call*, or ``()`` if they are encoded for hosts."""

@@ -16,12 +16,12 @@ import multiprocessing.util
 import os
 import signal
 import sys
-from collections.abc import Sequence
 from functools import partial
 from socket import socket
-from typing import Any, Protocol, TextIO
+from typing import Any, TextIO
 
 from pyboinc import slave
+from pyboinc.executor.local.local_runner import LocalRunner
 from pyboinc.executor.local.private_files.collisions import watch_for_collisions
 from pyboinc.executor.local.private_files.private_view import PrivateView, create_private_view
 from pyboinc.jobs.state_names import STATE_DIRECTORY
@@ -47,20 +47,7 @@ is_in_job = False
 """Whether this process is running a job of a pool."""
 
 
-class JobRunner(Protocol):
-    """Executes jobs; ``state_directory`` is the job directory's ``.pyboinc``."""
-
-    writable_directories: list[str]
-    state_directory: str
-
-    def directories_to_overlay(self) -> Sequence[str]:
-        """Return the ``writable_directories``, followed by any others that should be private."""
-
-    def run_job(self, job: slave.Instance, view: PrivateView | None, instance: str) -> int:
-        """Run *job*, and return the exit status; *view* is None if files can't be kept private."""
-
-
-def serve_jobs(runner: JobRunner, connection: socket, pipes: PipeEnds, lifeline: int) -> None:
+def serve_jobs(runner: LocalRunner, connection: socket, pipes: PipeEnds, lifeline: int) -> None:
     """Run jobs until the keeper closes the *pipes*.
 
     First this process sends its ID and its memory use to the keeper, on *connection*.
@@ -114,7 +101,7 @@ def _prepare_process(pipes: PipeEnds, lifeline: int) -> None:
     os.dup2(pipes.stderr, 2)
 
 
-def run_request(runner: JobRunner, request: RunRequest, view: PrivateView | None) -> int:
+def run_request(runner: LocalRunner, request: RunRequest, view: PrivateView | None) -> int:
     """Run a job in this process, with the faults that *request* asks for."""
     job = begin_job(request.slot, request.max_output)
     run_job = partial(runner.run_job, job, view, request.name)

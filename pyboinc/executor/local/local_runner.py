@@ -175,6 +175,7 @@ class LocalRunner:
         return self._call_logs.records_of_stopped_job(instance) if self.logs_calls else []
 
     def directories_to_overlay(self) -> Sequence[str]:
+        """Return the ``writable_directories``, followed by any others that should be private."""
         return self.writable_directories
 
     def _has_written(self, view: PrivateView | None) -> bool:
@@ -390,7 +391,7 @@ class LocalRunner:
             effect,
             recorder.has_initializer_written,
             outcome.unhandled_lock,
-            view.lock_warning if view else "",
+            view.hook.lock_warning if view else "",
             tuple(warnings),
             uncertain_writes,
         )
@@ -472,7 +473,7 @@ class TrialRunner(LocalRunner):
         if seconds:
             start_new_thread(_kill_subprocesses_after, (seconds + _KILL_DELAY_SECONDS,))
         if view:
-            view.keep_private_if_smaller_than(MAX_COPIED_BYTES)
+            view.hook.copy_limit = MAX_COPIED_BYTES
         plain_function, _, _ = split_callable(self.function)
         write_dependency_hashes(plain_function, self.initializer, job.slot)
         self._writes = TrialWrites(os.path.join(job.slot, "originals"), self._unrecorded)

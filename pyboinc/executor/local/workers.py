@@ -198,7 +198,9 @@ class Workers:
         for worker in [worker for worker in self._workers if worker.process.exitcode is not None]:
             self._remove(worker)
         _reap_children_except({worker.process.pid for worker in self._workers})
-        while self._waiting and self._count_busy() < self._max_workers:
+        while self._waiting:
+            if sum(bool(worker.order) for worker in self._workers) >= self._max_workers:
+                break
             order = self._waiting.popleft()
             try:
                 self._start_job(order)
@@ -207,9 +209,6 @@ class Workers:
                     os.write(order.keeper.pids, b"0\n")  # no process was started
                     os.write(order.keeper.stderr, traceback.format_exc(limit=-3).encode())
                     send_exit(order.keeper, SlaveExit(_FAILED_WAIT_STATUS))
-
-    def _count_busy(self) -> int:
-        return sum(bool(worker.order) for worker in self._workers)
 
     def stop(self, signal_number: int | None) -> None:
         """Wait for all workers to exit, after sending them a signal if one is given."""

@@ -113,7 +113,7 @@ class PrivateView:
         os.chdir("/")
         # Only jobs use these, each in its own fork, so they start empty for every job.
         self.logs = LogCapture(overlays.SCRATCH_MOUNT)
-        self._hook = SharingHook(self.logs, uses, lock_files)
+        self.hook = SharingHook(self.logs, uses, lock_files)
 
     def run_self_test(self) -> bool:
         """Return whether the overlays work, by acting as a job.
@@ -145,11 +145,7 @@ class PrivateView:
         self._watcher.start()
         self._uses.start()
         shared_files.open_through_links()
-        self._hook.install()
-
-    def keep_private_if_smaller_than(self, size: int) -> None:
-        """Never share a file below *size* bytes, even if it is changed in place or under a lock."""
-        self._hook.copy_limit = size
+        self.hook.install()
 
     def on_lookup(self, path: str) -> None:
         """Record that the job checks whether *path* exists; share the file if the job waits for it.
@@ -160,11 +156,11 @@ class PrivateView:
         """
         if paths := overlays.locate(path):
             self._uses.on_lookup(paths.visible)
-            has_waited = self._uses.lookups[paths.visible] >= _MIN_POLLS or self._hook.has_locked
+            has_waited = self._uses.lookups[paths.visible] >= _MIN_POLLS or self.hook.has_locked
             is_missing = has_waited and not os.path.lexists(paths.visible)
-            is_hidden = is_missing and not self._hook.is_private(paths)
+            is_hidden = is_missing and not self.hook.is_private(paths)
             if is_hidden and os.path.isfile(paths.lower) and not has_subprocess():
-                with self._hook.pause:
+                with self.hook.pause:
                     shared_files.share(paths)
 
     @property
@@ -173,17 +169,9 @@ class PrivateView:
         return self._watcher.has_missed_events
 
     @property
-    def has_locked(self) -> bool:
-        return self._hook.has_locked
-
-    @property
-    def lock_warning(self) -> str:
-        return self._hook.lock_warning
-
-    @property
     def is_handling_event(self) -> bool:
         """Whether this thread is running the view's own code, and not the user's."""
-        return self._hook.pause.depth > 0
+        return self.hook.pause.depth > 0
 
     def has_written(self) -> bool:
         return any(os.listdir(overlay.upper) for overlay in self._overlays)
@@ -212,11 +200,11 @@ class PrivateView:
     def take_changes(self) -> list[Change]:
         """Return and discard what the job wrote; call this when the job ends."""
         collector = ChangeCollector(
-            self._scratch, self._hook.append_offsets, claims=self._uses.claims
+            self._scratch, self.hook.append_offsets, claims=self._uses.claims
         )
         self._uses.read_events()
-        with self._hook.pause:
-            self._hook.share_removed_files()
+        with self.hook.pause:
+            self.hook.share_removed_files()
             changes = [
                 change._replace(began_at=self._began_at)
                 for overlay in self._overlays

@@ -82,9 +82,9 @@ class SharingHook:
         self.append_offsets: dict[str, int] = {}
         """The original size of each file that was opened for appending."""
         self.lock_warning = ""
-        """Why a lock may not have its usual effect, as the end of a sentence about the calls."""
+        """A warning that a lock may not work as usual.  It completes "calls of f() ..."."""
         self.copy_limit = 0
-        """Files of fewer bytes are never shared."""
+        """Files below this size are never shared, even if they are changed in place or locked."""
         self.pause = process_hooks.ThreadPause()
         """This thread's events are ignored inside this context."""
         self._logs = logs
@@ -144,13 +144,14 @@ class SharingHook:
     def is_private(self, paths: overlays.LayerPaths) -> bool:
         """Whether the view has its own entry for a file, which hides the real one."""
         if paths.visible in self._really_removed and not os.path.lexists(paths.visible):
-            return False  # only the trace of its link is left
+            return False  # the upper layer has only a whiteout, left by removing its link
         return os.path.lexists(paths.upper)
 
     def _may_share(self, paths: overlays.LayerPaths) -> bool:
         return not (self.is_private(paths) or self._is_never_shared(paths))
 
     def _is_never_shared(self, paths: overlays.LayerPaths) -> bool:
+        """Whether ``copy_limit`` applies to a file.  Trials set it, to protect the user's files."""
         if not self.copy_limit:
             return False
         if not os.path.lexists(paths.lower):
@@ -254,7 +255,7 @@ class SharingHook:
                     self._record_append(paths.visible, file.tell())
 
     def _warn_of_private_outputs(self, event: FileEvent) -> None:
-        """Warn if the job writes a shared file, such as ``done``, but hides a subprocess's."""
+        """Warn if the job shares a file like ``done`` while its subprocess's files stay private."""
         is_further_append = event.flags & os.O_APPEND and os.path.exists(event.name)  # as to a log
         if is_further_append or not shared_files.is_shared(overlays.locate_entry(event.name)):
             return
@@ -280,7 +281,7 @@ class SharingHook:
         path = shared_files.path_of_descriptor(descriptor)
         if is_in_state_directory(path):
             return  # PyBOINC's own lock says nothing about how the calls use their files
-        # Private rows are never mixed, and appear once.  A resumed run would repeat shared ones.
+        # Keep a log private: its rows then never interleave, and a resumed run cannot repeat them.
         if self._is_private_log(path, descriptor):
             self.lock_warning = _PRIVATE_LOG_WARNING.format(os.path.basename(path))
             return
@@ -310,9 +311,10 @@ class SharingHook:
         return mode == os.O_WRONLY | os.O_APPEND or self._must_stay_private(paths)
 
     def _publish_files_written_between_locks(self) -> None:
-        """Copy them to the real directory, because the next holder of a lock may expect them.
+        """Copy the files that the job wrote while it held no lock to the real directory.
 
-        The job keeps its private copies, as they may be scratch files.
+        The next holder of the lock may expect them.  The job keeps its private copies too, as they
+        may be scratch files.
         """
         while self._written_between_locks:
             paths = self._written_between_locks.pop()

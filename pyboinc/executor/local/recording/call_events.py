@@ -48,7 +48,7 @@ class CallEvents(Recorder):
         self._journal = journal
         self._native = native
         self._is_trial = is_trial
-        # Taken now, because a call may change them.
+        # Save these now, because a call may change them.
         self._initial_directory = call_reads.state_of(call_reads.WORKING_DIRECTORY, self._root)
         self._initial_search_path = os.get_exec_path()
         self.channels = OpenChannels()
@@ -152,6 +152,7 @@ class CallEvents(Recorder):
         super().on_removal(path)
 
     def _note_loss(self, path: str) -> None:
+        """Record the removal or renaming of *path*, if it is data that is older than the call."""
         is_own = path in self.written or self.writes.is_recent(path)
         if not is_own and os.path.lexists(path) and may_be_data(path):
             self.removals.older_paths.add(path)
@@ -198,7 +199,7 @@ class CallEvents(Recorder):
             self._add_program(word, directory, search_path)
         if start.directory is None:  # the subprocess inherits the working directory
             self.on_relative_path(os.getcwd())
-        # In this case the subprocess inherits all environment variables.
+        # Unless it gets its own environment, the subprocess inherits all variables.
         if environment is None or environment is os.environ:
             for name in (os_hooks.ALL_VARIABLES, *os_hooks.variable_names()):
                 self.reads.add(name, ReadKind.INHERITED_VARIABLE)
@@ -219,7 +220,7 @@ class CallEvents(Recorder):
 
 
 def _file_examined(kind: ReadKind, name: str) -> str | None:
-    """Return the path of the file whose existence or status a call has asked for, if it has."""
+    """Return the path if this read only asks for an existing file's existence or status."""
     path = unescape(name) if kind is ReadKind.MATCHES else name
     return path if kind in (ReadKind.MATCHES, ReadKind.METADATA) and os.path.isfile(path) else None
 
@@ -232,7 +233,7 @@ class _OpenChannel(NamedTuple):
 class OpenChannels:
     """The sockets that calls have used, and the files that they have left open for writing.
 
-    Python reports no event if a later call uses one, so all are assumed to while it is open.
+    Python reports no event when a later call uses one, so each call counts as using all open ones.
     """
 
     def __init__(self) -> None:

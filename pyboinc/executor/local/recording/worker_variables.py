@@ -112,7 +112,7 @@ def _size_of_container(item: Any) -> int:
 def _checksum(array: Any) -> int:
     with suppress(TypeError, ValueError, BufferError), memoryview(array) as view:
         return zlib.crc32(view.tobytes()) if view.nbytes <= _MAX_ARRAY_BYTES else view.nbytes
-    return 0  # the array holds objects, so it has no buffer
+    return 0  # the buffer protocol does not support its items, such as dates
 
 
 def _referents(item: Any) -> list[Any]:

@@ -84,7 +84,7 @@ class WriteSet:
     def has_updated_shared_file(self) -> bool:
         """Whether a call with private files has read and written a real one, under a lock."""
         overlay = self._overlay
-        if overlay is None or not overlay.has_locked:
+        if overlay is None or not overlay.hook.has_locked:
             return False
         shared = (path for path in self.changed if not overlay.has_private_copy(path))
         return any(path in self._reads for path in shared)

@@ -409,7 +409,7 @@ def _reduce_swapped_array(array: Any) -> Any:
 
 
 def _reduce_memory_map(array: Any) -> Any:
-    """Reduce a ``memmap`` so that the other process maps the same file, unless it is private."""
+    """Reduce a ``memmap`` so that the other process maps the file, unless it is copy-on-write."""
     if array.mode == "c" or not os.path.isfile(array.filename or ""):
         return NotImplemented
     mode = "r" if array.mode == "r" else "r+"
