@@ -66,7 +66,7 @@ class CallTime:
 
     @property
     def expected_seconds(self) -> float:
-        """Like :attr:`seconds`, with a guess if nothing has been measured."""
+        """The estimated seconds per call, or a guess if nothing has been measured."""
         return self._ASSUMED_SECONDS if self.seconds is None else self.seconds
 
     @property

@@ -175,7 +175,7 @@ def encode_users_path(value: Any, job_directory: str) -> str | None:
 
 
 def _encode_variable(value: Any, job_directory: str) -> str | None:
-    """Like :func:`encode_users_path`, but also encode conda's commands, whose location varies."""
+    """Return the portable form of a user's path or of one of conda's commands; else None."""
     if type(value) is str and is_conda_command(value):
         return encode_program(os.path.basename(value) if is_users_file(value) else value)
     return encode_users_path(value, job_directory)

@@ -59,7 +59,7 @@ class FoundChange(NamedTuple):
 
     phrase: str
     is_inherited: bool = False
-    """Whether it is a dependency only because an earlier call in the same worker has read it."""
+    """Whether only an earlier call in the same worker has read what changed."""
 
 
 class _LinkToCheck(NamedTuple):

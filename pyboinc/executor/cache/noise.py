@@ -27,7 +27,7 @@ from pyboinc.utils.introspection.value_parts import parts_by_syntax
 _MAX_DEPTH = 8  # a result may contain itself
 
 _MAX_ARRAY_ITEMS = 1000
-"""A larger array or column is compared as a whole, and not item by item."""
+"""The largest array or column that is compared item by item, rather than as a whole."""
 
 _MAX_ARGUMENT_PARTS = 1000
 

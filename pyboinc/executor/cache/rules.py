@@ -58,7 +58,7 @@ class ResultFacts(NamedTuple):
     is_unverified: bool = False
     """The call suits a spot check, and no spot check of this run has covered it yet."""
     is_being_checked: bool = False
-    """A spot check is running whose failure would reject the result."""
+    """Whether a spot check is running whose failure would reject the result."""
 
     @property
     def heeded_effects(self) -> frozenset[str]:

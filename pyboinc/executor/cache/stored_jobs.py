@@ -103,9 +103,9 @@ class StoredJobs:
         self.directory = directory
         self._unpack = unpack
         self.load_pickles: Callable[[int, JobOutput], JobOutput] = lambda sequence, output: output
-        """A pool sets this to load the pickles in an output, if the job's host is trusted."""
+        """Loads the pickles in a job's output, if its host is trusted.  Set by the pool."""
         self.allow_classes: Callable[[StoredArchive], None] = lambda archive: None
-        """A pool sets this to let outputs contain the classes that an archive lists."""
+        """Lets outputs contain the classes that an archive lists.  Set by the pool."""
         self.job_count: int = previous.job_count if previous else len(directory.spool)
         self.last_run: Set[int] = previous.last_run if previous else {*directory.program.jobs()}
         """The sequences of the jobs that the previous run of the program asked for."""
@@ -167,7 +167,7 @@ class StoredJobs:
         return None
 
     def load_output(self, sequence: int) -> JobOutput | None:
-        """Like :meth:`read_output`, but with the values of any trusted pickles."""
+        """Return a job's output as :meth:`read_output` does, with any trusted pickles loaded."""
         output = self.read_output(sequence)
         return output and self.load_pickles(sequence, output)
 

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from pyboinc.executor.dispatch.host_route import HostQueues
 
 _ACTIVE_HOST_SECONDS = 3_600.0
-"""A host counts as available if it has contacted the project within this time."""
+"""How recently a host must have contacted the project to count as available."""
 
 _RECOUNT_SECONDS = 30.0
 _RECOUNT_IN_PLACE_SECONDS = 2.0  # allocations come and go, and their server is on this computer

@@ -39,7 +39,7 @@ FUNCTION_FILE = "function"
 when the call begins."""
 
 DEBUG_FILE = "debug"
-"""If this file exists in the slot, a failing call opens the debugger."""
+"""The file in the slot whose presence makes a failing call open the debugger."""
 
 
 def function_id(state_directory: str, script_name: str, version: str) -> str:

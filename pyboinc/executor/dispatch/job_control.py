@@ -30,7 +30,7 @@ _PAUSE_FACTOR = 50
 """The pause after a poll is this many times its duration, which bounds the load on the server."""
 
 _SLOW_FACTOR = 4
-"""A call is slow once it has taken this many times as long as expected."""
+"""The multiple of its expected duration after which a call counts as slow."""
 
 _STUCK_SECONDS = 30.0
 """A slow call that has run this long loses all other calls of its job, even if no core is idle."""

@@ -21,7 +21,7 @@ from pyboinc.jobs.backend_api import Failure, Job
 from pyboinc.jobs.backend_api.statuses import CallStatus
 
 _SHORT_JOB_SECONDS = 0.25
-"""A job's call log is read only after this time.  The output of a shorter job comes soon enough."""
+"""How long a job runs before its call log is read.  A shorter job's output comes soon enough."""
 
 
 @dataclass(eq=False)
@@ -33,7 +33,7 @@ class PendingJob:
     calls: dict[int, PoolCall] = field(default_factory=dict)
     """The calls that the program is waiting for, by position in the job."""
     timeout_failure: Failure | None = None
-    """Set if the job was cancelled because it kept timing out."""
+    """The failure to report, if the job was cancelled because it kept timing out."""
     was_held_back: bool = False
     """Whether delivery has been postponed, because the job's files may conflict with others."""
     is_cached: bool = False
@@ -41,7 +41,7 @@ class PendingJob:
     details: Job | None = None
     """The backend's record of the job.  It is set when the job's output arrives."""
     held_failure: Failure | None = None
-    """Set if the job has failed while its function's trial was still running."""
+    """The job's failure, if it has failed while its function's trial was still running."""
     has_lost_calls: bool = False
     """Whether some of the job's calls were cancelled, or were given to other jobs."""
     is_kept: bool = False

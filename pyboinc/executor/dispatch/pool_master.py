@@ -41,7 +41,7 @@ _FOLLOW_SECONDS = 0.1
 _TRIAL_POLL_SECONDS = 0.05
 
 _LONG_CHECK_SECONDS = 3.0
-"""If a spot check or a trial takes longer, the user is told what the pool is waiting for."""
+"""How long a spot check or a trial may take before the user is told about the wait."""
 
 
 class PoolMaster:

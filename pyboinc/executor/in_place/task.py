@@ -35,7 +35,7 @@ from pyboinc.worker import host_variables, processes
 from pyboinc.worker.slots import read_printed
 
 CHECKPOINTED_FILE = "has_checkpointed"
-"""A worker creates this file in its slot when a call saves a checkpoint."""
+"""The file that a worker creates in its slot when a call saves a checkpoint."""
 
 _RETRY_SECONDS = 10
 _WATCH_SECONDS = 0.1

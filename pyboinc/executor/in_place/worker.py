@@ -116,7 +116,7 @@ class _InPlaceRunner(LocalRunner):
         )
 
     def _must_stop(self, call_log: CallLogWriter) -> bool:
-        """Also stop if another call as long as the last would outlast the host's allocation."""
+        """Whether the job was asked to stop, or another call would outlast the allocation."""
         now = time.time()
         return now + (now - self._began_at) > self.ends_at or call_log.must_stop()
 

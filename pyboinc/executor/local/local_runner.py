@@ -58,7 +58,7 @@ from pyboinc.system.process_table import descendants
 from pyboinc.worker.run_request import RunRequest
 
 MAX_TRIAL_SECONDS = 30
-"""A trial is interrupted after this time, and only its finished calls are compared."""
+"""The time limit of a trial.  Only the calls that finish within it are compared."""
 
 _KILL_DELAY_SECONDS = 0.1  # so that the alarm comes first
 
@@ -105,7 +105,7 @@ class _ProcessState:
     logs: LogCapture | None = None
     """Captures what calls write to files that the program already had open, such as a log."""
     turns: Turns | None = None
-    """Set if the runner ``takes_turns``."""
+    """The locks on overwritten files, if the runner ``takes_turns``."""
     generators: list[tuple[GeneratorAdapter, str]] = field(default_factory=list)
     """The random generators that exist only in this process, for example because the initializer
     created them, each with the digest of its state."""

@@ -35,7 +35,7 @@ class TrialSymptoms:
         self._recorded: set[str] = set()
         self.watch = SymptomWatch(self._add)
         self.is_stopped = False
-        """Set when the trial is interrupted, to ignore the symptoms that this causes."""
+        """Whether the trial was interrupted.  The symptoms that this causes are ignored."""
 
     def _add(self, symptom: Symptom, stack: Stack) -> None:
         places = "", *(place_of(frame, line) for frame, line in stack)

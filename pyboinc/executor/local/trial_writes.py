@@ -30,7 +30,7 @@ from pyboinc.system import overlays
 from pyboinc.utils.introspection.user_code import is_users_file
 
 MAX_COPIED_BYTES = 64 << 20
-"""A trial would take long to copy a larger file, and hosts cannot change one anyway."""
+"""The size limit for a backup.  A larger file is slow to copy, and hosts cannot change one."""
 
 ANYWHERE = -1
 """The ``root`` of these changes: the index of a trial's last root directory, which is "/"."""

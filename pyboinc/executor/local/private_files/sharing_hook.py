@@ -86,7 +86,7 @@ class SharingHook:
         self.copy_limit = 0
         """Files below this size are never shared, even if they are changed in place or locked."""
         self.pause = process_hooks.ThreadPause()
-        """This thread's events are ignored inside this context."""
+        """A context manager inside which the current thread's events are ignored."""
         self._logs = logs
         self._uses = uses
         self._lock_files = lock_files

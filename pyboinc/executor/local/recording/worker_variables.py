@@ -23,9 +23,9 @@ from pyboinc.utils.introspection.lazy_imports import is_lazy_import
 
 _MAX_OBJECTS = 5000
 _MAX_CONTAINER_ITEMS = 200
-"""For a larger container, only a change of its length is noticed."""
+"""The longest container whose items are compared.  For a longer one, only its length is."""
 _MAX_ARRAY_BYTES = 1 << 16
-"""A change inside a larger array is not noticed."""
+"""The size of the largest array whose content is compared."""
 
 _CONTAINERS = (list, tuple, dict, set, deque)
 _ARRAY_TYPE_NAMES = ("ndarray", "array", "bytearray")
