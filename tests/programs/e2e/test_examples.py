@@ -10,6 +10,8 @@ import sys
 from pathlib import Path
 
 import pytest
+from launching import starter
+from runs.masters import finish
 from source import ROOT
 
 EXAMPLES = ROOT / "examples"
@@ -118,8 +120,10 @@ def test_the_program_of_the_design_document_runs_as_printed(example: Path) -> No
 )
 def test_example_passes_all_checks_strictly(example: Path, program: str) -> None:
     flags = (*FAULT_FLAGS, "--strict", "--time-budget=600")  # so that no check is cut short
-    run = run_python(example, "-m", "pyboinc", "simulate", program, *flags)
-    assert run.returncode == 0, run.stdout + run.stderr
+    command = [sys.executable, "-m", "pyboinc", "simulate", program, *flags]
+    environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1"}
+    run = finish(starter.start(command, example, environment), timeout=900)
+    assert run.code == 0, run.stdout + run.stderr
 
 
 def test_design_document_program_has_no_added_imports() -> None:

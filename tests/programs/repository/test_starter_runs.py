@@ -1,7 +1,4 @@
-"""Tests that a process forked by ``support/launching/starter.py`` behaves like a fresh interpreter.
-
-The quick tests are in ``test_starter.py``.
-"""
+"""Tests that keepers, probes and commands from ``support/launching`` are like fresh ones."""
 
 from __future__ import annotations
 
@@ -14,6 +11,7 @@ from pathlib import Path
 import pytest
 from launching import starter
 from runs.masters import Run, Workdir, finish
+from simulations.quick_simulations import quick_simulations
 
 pytestmark = pytest.mark.linux  # the fork server
 
@@ -56,6 +54,24 @@ def test_forked_keeper_gives_slave_same_environment(tmp_path: Path, isolation: s
     forked, fresh = run_forked_and_fresh(workdir, *flags)
     assert forked.stdout.split(", ") == fresh.stdout.split(", ")
     assert len(forked.stdout) > 1000, forked
+
+
+REPORTING_PROBE = """
+import gc, os, signal, sys
+from pyboinc import pyboinc_return_output
+pyboinc_return_output([
+    sorted(sys.modules), sys.path[1:], len(sys.argv), str(sys.flags), sys.stdin.read(), hash("text"),
+    sorted(os.environ), sorted(os.listdir("/proc/self/fd")), sorted(os.listdir()),
+    os.getsid(0) == os.getpid(), gc.get_threshold(), str(signal.getsignal(signal.SIGINT)),
+])
+"""
+
+
+def test_forked_probe_gives_slave_same_environment(tmp_path: Path, pyboinc_slave) -> None:
+    slave = Workdir(tmp_path, {"app_slave.py": REPORTING_PROBE}) / "app_slave.py"
+    fresh = pyboinc_slave(slave, 0).output
+    with quick_simulations():
+        assert pyboinc_slave(slave, 0).output == fresh
 
 
 def test_command_gets_arguments_stdin_and_environment(tmp_path: Path) -> None:

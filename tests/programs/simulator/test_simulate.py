@@ -17,7 +17,7 @@ import shlex
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -32,7 +32,7 @@ from pyboinc_simulator.checks import faults
 from pyboinc_simulator.checks.running.experiments import Experiments
 from runs.cli_apps import run_cli
 from runs.masters import MASTER, SLAVE, Workdir
-from simulations.quick_simulations import REAL_START_PYTHON, quick_simulations
+from simulations.quick_simulations import REAL_START_PYTHON
 from source import ROOT
 
 from pyboinc.cli.simulate import checking
@@ -40,13 +40,6 @@ from pyboinc.master.program_lookup import Program
 from pyboinc.worker import processes
 
 SUM_OF_SQUARES = ROOT / "examples" / "sum_of_squares" / "app_master.py"
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _share_processes() -> Iterator[None]:
-    """Let the simulations in this module share their helper processes, to save time."""
-    with quick_simulations():
-        yield
 
 
 @pytest.fixture

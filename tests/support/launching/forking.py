@@ -19,6 +19,13 @@ LONGEST = 1 << 17
 """The maximum size of a request, in bytes."""
 
 
+def close_from(first):
+    """Close all descriptors from *first* on.  In conda's Python, ``os.closerange`` takes 25 ms."""
+    for number in map(int, os.listdir("/proc/self/fd")):
+        if number >= first:
+            os.closerange(number, number + 1)  # which ignores that of the listing, now closed
+
+
 class Forking:
     """The server's loop, which runs until the peer of the socket *control* closes it.
 

@@ -19,6 +19,7 @@ import io
 import marshal
 import os
 import posix
+import re
 import runpy
 import signal
 import sys
@@ -30,7 +31,7 @@ from contextlib import suppress
 from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from types import ModuleType
-from typing import Any, NoReturn
+from typing import IO, Any, NoReturn
 
 from boinc_project.pauses import shorten_pauses
 from fakes import quick_keys
@@ -44,9 +45,11 @@ from pyboinc.executor.local.trial_options import (
     READABLE_PATHS,
     VISIBLE_PATHS,
 )
+from pyboinc.slave_detection import USERS_PATH
 
 HOOKS = SUPPORT / "crash_hook"
 KEEPERS = Path(__file__).parent / "keepers.py"
+PROBES = Path(__file__).parent / "probes.py"
 
 WARM = (
     "shipping.archive.packing backends.boinc.backend backends.local server.emulated.server "
@@ -206,7 +209,7 @@ def be(
     play: Callable[[], object]
     try:
         become(command, workdir, environ, streams)
-        os.closerange(3, 1 << 16)
+        forking.close_from(3)
         play = program(command)
     except BaseException:  # noqa: BLE001 # never return into the forking code
         traceback.print_exc()
@@ -357,16 +360,54 @@ def _forked_keeper(arguments: Sequence[str], options: Mapping[str, Any]) -> fork
     environ = options["env"]
     # A fork keeps its parent's hash seed despite PYTHONHASHSEED. Tests that depend on the seed
     # start a fresh interpreter.
-    ignored = "PYTHONHASHSEED", *SANDBOX_VARIABLES
-    others = {name: value for name, value in environ.items() if name not in ignored}
-    if keepers is None or others != keepers.environ:
+    ignored = "PYTHONHASHSEED", USERS_PATH, *SANDBOX_VARIABLES
+    if keepers is None:
+        return None
+    if any(name not in ignored for name, _ in environ.items() ^ keepers.environ.items()):
         return None
     message = marshal.dumps((list(arguments), os.getcwd(), environ))
     return forking.Fork(keepers.address, message, [*options["pass_fds"], 2])
 
 
+_probe_servers: dict[frozenset[tuple[str, str]], forking.Server] = {}
+"""The servers that fork probes (see ``probes.py``), by the variables that affect Python's start."""
+
+
+def close_probe_servers() -> None:
+    """Stop the servers that have forked this process's probes."""
+    while _probe_servers:
+        _probe_servers.popitem()[1].close(wait=True)
+
+
+class ForkedProbe:
+    """Stands in for :class:`subprocess.Popen` when the simulator starts a probe."""
+
+    def __init__(self, order: str, cwd: str, env: dict[str, str], stderr: IO[bytes], **_: Any):
+        key = frozenset(item for item in env.items() if not re.match("PYBOINC_|HOME$", item[0]))
+        if key not in _probe_servers:
+            _probe_servers[key] = forking.Server([sys.executable, "-P", str(PROBES)], env)
+        reader, self._lifeline = os.pipe()
+        message = marshal.dumps((order, cwd, env))
+        self._fork = forking.Fork(_probe_servers[key].address, message, [reader, stderr.fileno()])
+        os.close(reader)
+        self.pid = self._fork.pid
+        self.returncode: int | None = None
+
+    def __enter__(self) -> ForkedProbe:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        os.close(self._lifeline)
+        self.returncode = self._fork.wait()
+
+    def poll(self) -> int | None:
+        """Return the exit code, or None if the probe is still running."""
+        self.returncode = self._fork.wait(0)
+        return self.returncode
+
+
 def _starting(start: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap ``processes.start_python`` so that servers and keepers are forked.
+    """Wrap ``processes.start_python`` so that servers, keepers and probes are forked.
 
     The server is forked from the master, in which another thread may be waiting for results.
     """
@@ -374,6 +415,8 @@ def _starting(start: Callable[..., Any]) -> Callable[..., Any]:
     def started(what: str, *arguments: str, **options: Any) -> Any:
         if "keeper" in arguments and (forked := _forked_keeper(arguments, options)):
             return forked
+        if what == "a probe" and not options["pass_fds"]:
+            return ForkedProbe(arguments[-1], **options)
         if arguments[1:2] and arguments[1] in SERVERS and not options["pass_fds"]:
             try:
                 return ForkedServer([sys.executable, "-P", *arguments], **options)

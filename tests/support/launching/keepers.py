@@ -55,7 +55,7 @@ def become(message, descriptors):
         os.dup2(descriptor, 100 + number)
     for number in range(4):
         os.dup2(100 + number, number, inheritable=number < 3)
-    os.closerange(4, 1 << 16)
+    forking.close_from(4)
     os.environ.clear()
     os.environ.update(environ)
     for name in sys.modules.keys() - OF_A_KEEPER:

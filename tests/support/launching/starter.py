@@ -37,14 +37,15 @@ _PYTHON = sys.executable
 
 OWN = re.compile(
     r"(PYBOINC_(?!TEST_(TRACER|CLOCK))|PYTEST_|KMP_"
-    r"|(TMPDIR|PHASES|TIMELINE|FIRST|COUNT|OTHER|RATE|SCALE"
+    r"|(PATH|TMPDIR|PYTHONDONTWRITEBYTECODE|PHASES|TIMELINE|FIRST|COUNT|OTHER|RATE|SCALE"
+    r"|NUMBERS|END|COLOUR|SEED|METAL|ELSEWHERE|BOINC_KILL|AS_RELEASED|ACTIVATED"
     r"|NOTES|ONLY_HERE|UP_TO|SETTLED|SIGNS|SIZE_.|DB_PASSWORD|WINDOWID|TERM_PROGRAM"
     r"|XDG_CONFIG_HOME|UV_PYTHON_INSTALL_MIRROR)$)"
 )
 """Matches the variables that do not affect Python's start-up, and so may differ in a fork.
 
-joblib and scikit-learn set the KMP_ variables on import.  The names that are listed in full are
-used by programs in tests.
+joblib and scikit-learn set the KMP_ variables on import.  Most names that are listed in full are
+used by programs in tests.  Add a new one, or each run with it takes several times as long.
 """
 
 WITHOUT_FORKING = {"PYTHON_WHOLE": "1"}

@@ -1,8 +1,8 @@
 """Speeds up tests of the simulator, most of whose time would go into starting processes.
 
 Within :func:`quick_simulations`, the fork servers that start masters are reused from one simulation
-to the next.  Where a fork is safe, keepers are forked instead of started afresh, as in other tests
-(``forks.py``).
+to the next.  Where a fork is safe, keepers and probes are forked instead of started afresh, as in
+other tests (``forks.py``).
 """
 
 from __future__ import annotations
@@ -44,6 +44,7 @@ def _get_fork_server(hash_seed: int, preload: Sequence[str]) -> ForkServer:
 def _close_all() -> None:
     for server in _fork_servers.values():
         ForkServer.close(server)
+    forks.close_probe_servers()
     if forks.keepers is not None:
         forks.keepers.close(wait=True)
 

@@ -10,7 +10,7 @@ import json
 import os
 import shutil
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -20,15 +20,6 @@ from pyboinc_simulator.answers.files_written import files_written, read_stamps
 from pyboinc_simulator.campaign.shared_large_files import LARGE_FILE_BYTES
 from runs.cli_apps import run_cli
 from runs.masters import MASTER, SLAVE, Workdir
-from simulations.quick_simulations import quick_simulations
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _share_processes() -> Iterator[None]:
-    """Let the simulations in this module share their helper processes, to save time."""
-    with quick_simulations():
-        yield
-
 
 # ---------------------------------------------------------------- programs that write files
 

@@ -46,7 +46,6 @@ from pyboinc_simulator.fork_pool import OnProgress, run_in_forks
 from pyboinc_simulator.volunteers.availability import DAY
 from runs.cli_apps import run_cli
 from runs.masters import MASTER, Workdir
-from simulations.quick_simulations import quick_simulations
 from source import ROOT
 
 from pyboinc import codec
@@ -56,13 +55,6 @@ from pyboinc.shipping.validation.differences import describe_difference
 
 Simulate = Callable[..., Any]
 EXAMPLES = ROOT / "examples"
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _share_processes() -> Iterator[None]:
-    """Let the simulations in this module share their helper processes, to save time."""
-    with quick_simulations():
-        yield
 
 
 # ---------------------------------------------------------------- the examples

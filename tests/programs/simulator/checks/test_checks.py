@@ -27,18 +27,10 @@ from simulations.planted_bugs import (
     simulate,
     write_program,
 )
-from simulations.quick_simulations import quick_simulations
 
 from pyboinc import config
 from pyboinc.executor.job_sizes import JobSizes
 from pyboinc.jobs.backend_api.hosts import SIMULATED
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _share_processes() -> Iterator[None]:
-    """Let the simulations in this module share their helper processes, to save time."""
-    with quick_simulations():
-        yield
 
 
 @pytest.fixture

@@ -8,7 +8,6 @@ In ``make_program(slave, ...)``, *slave* is code that computes ``output`` from `
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -19,7 +18,6 @@ from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.master_program import MasterProgram
 from pyboinc_simulator.campaign.scenario import Scenario
 from simulations.planted_bugs import make_program, simulate, write_program
-from simulations.quick_simulations import quick_simulations
 
 from pyboinc.shipping.analysis.job_files import MAX_ARCHIVE_BYTES
 
@@ -30,13 +28,6 @@ with open("rows.txt", "w", encoding="ascii") as file:
     print("square", number * number, file=file)
 output = {}"""
 READS_ROWS = 'results[job.input] = job.files["rows.txt"].read_text().strip()'
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _share_processes() -> Iterator[None]:
-    """Let the simulations in this module share their helper processes, to save time."""
-    with quick_simulations():
-        yield
 
 
 def write_sparse(path: Path, beginning: bytes, size: int = LARGE) -> None:

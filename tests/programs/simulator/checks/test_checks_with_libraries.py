@@ -6,7 +6,6 @@ Each bug meets all libraries together, and each library is also used alone once.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -17,15 +16,6 @@ from simulations.planted_bugs import (
     simulate,
     write_program,
 )
-from simulations.quick_simulations import quick_simulations
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _share_processes() -> Iterator[None]:
-    """Let the simulations in this module share their helper processes, to save time."""
-    with quick_simulations():
-        yield
-
 
 LIBRARIES = {
     "numpy": """

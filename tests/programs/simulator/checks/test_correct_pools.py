@@ -6,7 +6,6 @@ import json
 
 from runs.cli_apps import run_cli
 from simulations.planted_bugs import make_program, write_program
-from simulations.quick_simulations import quick_simulations
 
 SCRIPT = """
 import os, tempfile
@@ -25,8 +24,7 @@ with Pool() as pool:
 def simulate(directory, body, *flags, rounds=((0, 1, 2),)):
     directory.mkdir(exist_ok=True)
     (directory / "fit.py").write_text(SCRIPT.format(body=body, rounds=rounds))
-    with quick_simulations():
-        result = run_cli("simulate", directory / "fit.py", "--json", *flags)
+    result = run_cli("simulate", directory / "fit.py", "--json", *flags)
     return result.exit_code, json.loads(result.stdout)
 
 
@@ -72,6 +70,5 @@ def test_new_file_on_another_disk_does_not_break_later_runs(tmp_path):
     end = f"open({str(tmp_path / 'done')!r}, 'x').close(); print(sorted(results))"
     (tmp_path / "job").mkdir()
     master = write_program(tmp_path / "job", make_program(end=end, jobs=2))
-    with quick_simulations():
-        assert run_cli("simulate", master, "--select=baseline,order").exit_code == 0
+    assert run_cli("simulate", master, "--select=baseline,order").exit_code == 0
     assert not (tmp_path / "done").exists()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -21,7 +20,6 @@ from pyboinc_simulator.probes.local_device import NO_GPU_NOTE
 from pyboinc_simulator.testing.slave_runs import SlaveRunner
 from runs.cli_apps import run_cli
 from simulations.planted_bugs import make_program, simulate, write_program
-from simulations.quick_simulations import quick_simulations
 
 from pyboinc.config.faults import FaultKind
 from pyboinc.slave.files_left import FILES_LEFT_ADVICE
@@ -31,12 +29,11 @@ RETURNS_DEVICE = 'output = os.environ["CUDA_VISIBLE_DEVICES"]'
 
 
 @pytest.fixture
-def gpus(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
+def gpus(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The GPUs that this computer seems to have."""
     names: list[str] = []
     monkeypatch.setattr(local_gpus, "local_gpus", lambda min_memory: names)
-    with quick_simulations():
-        yield names
+    return names
 
 
 @pytest.mark.usefixtures("gpus")

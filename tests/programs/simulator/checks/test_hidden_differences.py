@@ -18,19 +18,10 @@ that code.  *before* and *end* run before and after the batch, and *more* is a f
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from simulations.planted_bugs import daytime_zone, make_program, simulate, write_program
-from simulations.quick_simulations import quick_simulations
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _share_processes() -> Iterator[None]:
-    """Let the simulations in this module share their helper processes, to save time."""
-    with quick_simulations():
-        yield
 
 
 def run_check(tmp_path: Path, files: dict[str, str], name: str) -> dict:

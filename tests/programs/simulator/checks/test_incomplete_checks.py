@@ -11,7 +11,6 @@ that submits the numbers 1 to ``jobs``.  Job 0 therefore has the number 1.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from xml.etree.ElementTree import fromstring
@@ -27,14 +26,6 @@ from simulations.planted_bugs import (
     simulate,
     write_program,
 )
-from simulations.quick_simulations import quick_simulations
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _share_processes() -> Iterator[None]:
-    """Let the simulations in this module share their helper processes, to save time."""
-    with quick_simulations():
-        yield
 
 
 def statuses_by_check(report: dict) -> dict[str, str]:

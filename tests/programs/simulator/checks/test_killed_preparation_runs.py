@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 from simulations.planted_bugs import make_program, simulate, write_program
-from simulations.quick_simulations import quick_simulations
 
 COMMITS_EACH_TASK = """\
 import sqlite3
@@ -46,8 +45,7 @@ def test_unfinished_preparation_is_found(
     tmp_path: Path, preparation: str, kill: str, line: int
 ) -> None:
     program = write_program(tmp_path, make_program(before=preparation))
-    with quick_simulations():
-        (finding,) = simulate(program, "--select=master-restart")["findings"]
+    (finding,) = simulate(program, "--select=master-restart")["findings"]
     assert finding["scenario"] == f"the master is killed {kill}"
     assert finding["location"] == f"app_master.py:{line}"
     assert "unfinished preparation" in finding["cause"]
@@ -55,12 +53,10 @@ def test_unfinished_preparation_is_found(
 
 def test_atomic_preparation_passes(tmp_path: Path) -> None:
     program = write_program(tmp_path, make_program(before=PREPARES_ATOMICALLY))
-    with quick_simulations():
-        report = simulate(program, "--select=master-restart")
+    report = simulate(program, "--select=master-restart")
     assert (report["findings"], report["complete"]) == ([], True)
 
 
 def test_write_that_never_comes_makes_the_check_incomplete(tmp_path: Path) -> None:
     flags = "--select=master-restart", "--scenario=the master is killed before write 1"
-    with quick_simulations():
-        assert not simulate(write_program(tmp_path, make_program()), *flags)["complete"]
+    assert not simulate(write_program(tmp_path, make_program()), *flags)["complete"]

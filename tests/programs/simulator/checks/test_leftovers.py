@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from pyboinc_simulator.probes.temporary_files import abandoned_files
 from simulations.planted_bugs import make_program, simulate, write_program
-from simulations.quick_simulations import quick_simulations
 
 CREATES_A_TABLE = """\
 import sqlite3
@@ -81,8 +80,7 @@ if __name__ == "__main__":
 
 def findings_of(tmp_path: Path, files: dict[str, str], check: str, scenario: str) -> Any:
     program = write_program(tmp_path, files)
-    with quick_simulations():
-        report = simulate(program, f"--select={check}", f"--scenario={scenario}")
+    report = simulate(program, f"--select={check}", f"--scenario={scenario}")
     assert report["complete"]
     return report["findings"]
 
@@ -126,8 +124,7 @@ def test_leftover_of_a_job_is_blamed(tmp_path: Path, name: str) -> None:
 
 def test_sample_does_not_claim_that_a_leftover_is_dispensable(tmp_path: Path) -> None:
     program = write_program(tmp_path, make_program(INSERTS_ROWS.replace("0, 3)", "0, 30)")))
-    with quick_simulations():
-        (finding,) = simulate(program, "--select=checkpoint", "--sample=1")["findings"]
+    (finding,) = simulate(program, "--select=checkpoint", "--sample=1")["findings"]
     assert "its next checkpoints are right" in finding["cause"]
     assert finding["fix"] == ""
 
@@ -146,8 +143,7 @@ def test_returned_temporary_file_matters_only_if_the_answer_changes(
 def test_deliberate_stop_after_a_restart_passes_strict_without_a_fix(tmp_path: Path) -> None:
     guard = 'if os.path.exists("rates"): raise SystemExit("already sampled")'
     files = make_program(before=guard, end='print(results, file=open("rates", "w"))')
-    with quick_simulations():
-        report = simulate(write_program(tmp_path, files), "--select=master-restart", "--strict")
+    report = simulate(write_program(tmp_path, files), "--select=master-restart", "--strict")
     (finding,) = report["findings"]
     line = files["app_master.py"].splitlines().index(guard) + 1
     assert (report["passed"], finding["fix"]) == (True, "")

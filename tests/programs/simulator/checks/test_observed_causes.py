@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 from simulations.planted_bugs import make_program, simulate, write_program
-from simulations.quick_simulations import quick_simulations
 
 POOL = """\
 import random, time, uuid
@@ -18,12 +17,6 @@ if __name__ == "__main__":
 """
 
 LEAKS = "print('at', number); seen.append(number); return len(seen)"
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _share_processes():
-    with quick_simulations():
-        yield
 
 
 @pytest.fixture

@@ -11,13 +11,6 @@ import pytest
 from pyboinc_simulator.checks.running import budget
 from runs.cli_apps import run_cli
 from simulations.planted_bugs import BUGS, make_program, simulate, write_program
-from simulations.quick_simulations import quick_simulations
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _share_processes():
-    with quick_simulations():
-        yield
 
 
 def test_order_is_not_blamed_without_a_run_in_job_order(tmp_path, monkeypatch):

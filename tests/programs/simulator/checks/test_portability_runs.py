@@ -9,22 +9,14 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from pyboinc_simulator.probes.unsent_files import MAX_BYTES
 from simulations.planted_bugs import make_program, simulate, write_program
-from simulations.quick_simulations import quick_simulations
 
 from pyboinc.system.covers import can_cover
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _share_processes() -> Iterator[None]:
-    with quick_simulations():
-        yield
 
 
 def findings_of(tmp_path: Path, files: dict[str, str]) -> list[dict[str, Any]]:

@@ -13,7 +13,6 @@ import pytest
 from disks.file_trees import read_tree, write_tree
 from pyboinc_simulator.repository import mounts, survey
 from runs.cli_apps import run_cli
-from simulations.quick_simulations import quick_simulations
 
 from pyboinc.system.short_paths import MAX_SOCKET_PATH_BYTES
 
@@ -61,12 +60,6 @@ class Finder:
 
 sys.meta_path.append(Finder())
 """
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _share_processes():
-    with quick_simulations():
-        yield
 
 
 @pytest.fixture

@@ -5,12 +5,10 @@ The quick tests are in ``test_checkpoint_causes.py``.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from simulations.planted_bugs import make_program, simulate, write_program
-from simulations.quick_simulations import quick_simulations
 
 LOSES_AN_ATTRIBUTE = """\
 class Mover:
@@ -73,13 +71,6 @@ CAUSES = {
 }
 
 
-@pytest.fixture(scope="module")
-def _shared_processes() -> Iterator[None]:
-    with quick_simulations():
-        yield
-
-
-@pytest.mark.usefixtures("_shared_processes")
 @pytest.mark.parametrize("name", CAUSES)
 def test_cause_is_confirmed_by_a_repair(tmp_path: Path, name: str) -> None:
     slave, cause = CAUSES[name]
@@ -113,7 +104,6 @@ USES_OF_A_SET = {
 }
 
 
-@pytest.mark.usefixtures("_shared_processes")
 @pytest.mark.parametrize("name", USES_OF_A_SET)
 def test_new_hash_seed_is_a_bug_only_if_the_resume_changes_the_answer(
     tmp_path: Path, name: str

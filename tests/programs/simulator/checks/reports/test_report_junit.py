@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from dataclasses import replace
 from html.parser import HTMLParser
 from pathlib import Path
@@ -22,7 +21,6 @@ from pyboinc_simulator.checks.running.options import Options
 from pyboinc_simulator.checks.session import CheckReport
 from runs.cli_apps import run_cli
 from runs.masters import Workdir
-from simulations.quick_simulations import quick_simulations
 
 from pyboinc import config
 from pyboinc.cli.simulate import checking
@@ -40,13 +38,6 @@ ERROR = Finding(
     fix="Save the next step",
 )
 WARNING = Finding("limits", Severity.WARNING, "close to the limit")
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _share_processes() -> Iterator[None]:
-    """Let the simulations in this module share their helper processes, to save time."""
-    with quick_simulations():
-        yield
 
 
 @pytest.fixture(scope="module")
