@@ -61,19 +61,21 @@ MARKED_TEST = "import pytest\n@pytest.mark.pyboinc_seeds({})\ndef test_it({}): p
 
 
 def run_pytest(
-    path: Path, *flags: str, runner: str = "", stdin: str = ""
+    path: Path, *flags: str, runner: str = "", stdin: str = "", asserts: str = "plain"
 ) -> subprocess.CompletedProcess[str]:
     """Run pytest in the directory *path*, with no other plugin loaded automatically.
 
-    *runner* holds extra arguments for Python, such as "-m coverage run".
+    *runner* holds extra arguments for Python, such as "-m coverage run".  With pytest's default
+    for *asserts*, "rewrite", it compiles all of PyBOINC again, which takes seconds.
     """
     environment = {name: value for name, value in os.environ.items() if "PYTEST" not in name}
     overrides = {"PYTHONDONTWRITEBYTECODE": "1", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     plugins = "-p", "pyboinc", "-p", "no:cacheprovider"
+    flags = "-q", f"--assert={asserts}", *flags
     if runner or "pytest_cov" in flags:  # don't nest two coverage measurements
         environment = {name: environment[name] for name in environment if "COVERAGE" not in name}
     return subprocess.run(
-        [sys.executable, *runner.split(), "-m", "pytest", *plugins, "-q", *flags],
+        [sys.executable, *runner.split(), "-m", "pytest", *plugins, *flags],
         input=stdin,
         cwd=path,
         env=environment | overrides,
@@ -136,7 +138,7 @@ def test_examples_in_the_manual_pass(tmp_path: Path) -> None:
         with (tmp_path / (name or "test_app.py")).open("a") as file:
             file.write(code.replace("seeds(5)", "seeds(2)") + "\n")
     before = sorted(os.listdir(tmp_path))
-    run = run_pytest(tmp_path, "-W", "error")
+    run = run_pytest(tmp_path, "-W", "error", asserts="rewrite")
     assert run.returncode == 0, run.stdout + run.stderr
     assert "9 passed" in run.stdout
     assert sorted(os.listdir(tmp_path)) == before

@@ -331,51 +331,64 @@ def test_existence_check_of_own_output_keeps_inputs(tmp_path: Path) -> None:
 
 
 FILE_LOOKUPS = {
-    "exists": "sum(int(open(name).read()) for name in ['extra/b'] if os.path.exists(name))",
-    "path": "int((HERE / 'extra' / 'b').read_text()) if (HERE / 'extra' / 'b').is_file() else 0",
-    "glob": "sum(int(open(name).read()) for name in glob.glob('extra/*'))",
-    "walk": "sum(int(open(f'extra/{name}').read()) for name in next(os.walk('extra'))[2])",
-    "rglob": "sum(int(path.read_text()) for path in (HERE / 'extra').rglob('*'))",
-    "error": "read_extra('b')",
+    "exists": "sum(int(open(name).read()) for name in ['exists/b'] if os.path.exists(name))",
+    "path": "int((HERE / 'path' / 'b').read_text()) if (HERE / 'path' / 'b').is_file() else 0",
+    "glob": "sum(int(open(name).read()) for name in glob.glob('glob/*'))",
+    "walk": "sum(int(open(f'walk/{name}').read()) for name in next(os.walk('walk'))[2])",
+    "rglob": "sum(int(path.read_text()) for path in (HERE / 'rglob').rglob('*'))",
+    "error": "read_or_zero('b')",
 }
+"""Ways to look for a file ``b``, each by the name of the folder in which it looks."""
 
 LOOKS_FOR = """
 import glob, os
 from pathlib import Path
 HERE = Path(__file__).parent
 
-def read_extra(name):
+def read_or_zero(name):
     try:
-        with open(f"extra/{{name}}") as file:
+        with open(f"error/{{name}}") as file:
             return int(file.read())
     except FileNotFoundError:
         return 0
 
 def square(number):
-    return number ** 2 + ({looks})
+    return number ** 2 + sum([{looks}])
 """
 
 
-@pytest.mark.parametrize("lookup", FILE_LOOKUPS)
-def test_creating_file_slave_looked_for_invalidates_results(tmp_path: Path, lookup: str) -> None:
-    """The same code runs as a slave and in a pool.  The master asks, and the pool recomputes."""
-    text = LOOKS_FOR.format(looks=FILE_LOOKUPS[lookup])
+def study_with_lookups(path: Path) -> tuple[Study, str]:
+    """Return a job directory with a folder for each lookup, and the code that makes them all."""
+    study = Study(path, "range(3)")
+    for folder in FILE_LOOKUPS:
+        (study / folder).mkdir()
+        (study / f"{folder}/a").write_text("0")
+    return study, LOOKS_FOR.format(looks=", ".join(FILE_LOOKUPS.values()))
+
+
+def test_creating_file_slave_looked_for_invalidates_results(tmp_path: Path) -> None:
+    study, text = study_with_lookups(tmp_path / "job")
     call = "\npyboinc_return_output(Output(square(pyboinc_get_input().number)))\n"
-    study = Study(tmp_path / "job", "range(3)")
     (study / "app_slave.py").write_text(
         f"from pyboinc import *\nfrom app_types import *\n{text}{call}"
     )
+    assert study.run_and_collect()[0] == "squares 0 1 4"
+    for folder in FILE_LOOKUPS:
+        (study / f"{folder}/b").write_text("5")
+        run = study.run()
+        assert (run.code, f"{folder}/b is new" in run.stderr) == (4, True), (folder, run.stderr)
+        (study / f"{folder}/b").unlink()
+
+
+def test_creating_file_pool_looked_for_recomputes_its_calls(tmp_path: Path) -> None:
+    study, text = study_with_lookups(tmp_path / "job")
     pool = "\nfrom pyboinc import Executor\nwith Executor(directory='pool') as pool:\n    "
     (study / "pool.py").write_text(f"{text}{pool}print(*pool.map(square, range(3)))\n")
-    (study / "extra").mkdir()
-    (study / "extra/a").write_text("0")
     in_pool = [sys.executable, "pool.py"]
-    assert study.run_and_collect()[0] == "squares 0 1 4"
     assert study.run(command=in_pool).stdout == "0 1 4\n"
-    (study / "extra/b").write_text("5")
-    run = study.run()
-    assert (run.code, "extra/b is new" in run.stderr) == (4, True), run.stderr
-    assert study.run(command=in_pool).stdout == "5 6 9\n"
+    for count, folder in enumerate(FILE_LOOKUPS, 1):
+        (study / f"{folder}/b").write_text("1")
+        assert study.run(command=in_pool).stdout == f"{count} {count + 1} {count + 4}\n", folder
 
 
 @pytest.mark.parametrize("arguments", ['"template", "case"', 'dst="case", src="template"'])

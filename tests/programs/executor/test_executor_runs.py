@@ -287,8 +287,7 @@ class Script(Workdir):
         return self.run(command=command, environ={**LOCAL_ENVIRONMENT, **environ})
 
 
-@pytest.mark.parametrize("runs", [1, 2])
-def test_output_matches_process_pool_executor(tmp_path: Path, runs: int) -> None:
+def test_output_matches_process_pool_executor(tmp_path: Path) -> None:
     lines = [
         "with Executor(2) as pool:",
         *(f"    {text}" for text in POOL_USES),
@@ -298,9 +297,9 @@ def test_output_matches_process_pool_executor(tmp_path: Path, runs: int) -> None
     script = Script(tmp_path, COMPARISON_SCRIPT.format(body="\n    ".join(lines)))
     expected = script.run_script("here")
     assert len(expected.stdout.splitlines()) == sum("print" in text for text in POOL_USES) + 1
-    for _ in range(runs):
+    for results in ("computed", "cached"):
         actual = script.run_script()
-        assert (actual.code, actual.stdout) == (0, expected.stdout), actual.stderr
+        assert (actual.code, actual.stdout) == (0, expected.stdout), f"{results}: {actual.stderr}"
 
 
 IN_TWO_STEPS = """

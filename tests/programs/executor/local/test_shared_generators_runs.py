@@ -100,18 +100,22 @@ def test_shared_generators_are_reseeded_with_one_note_unless_they_are_kept(tmp_p
 
 
 ROUTES = {
-    "private files": (Workdir, ["private"]),
+    "private_files": (Workdir, ["private"]),
     "macOS": (MacWorkdir, []),
     "hosts": (Workdir, ["--serve=127.0.0.1:0", "--workers=1"]),
 }
 
 
+def assert_same_on_all_routes(path, source, setting, expected):
+    for route, (workdir_class, arguments) in ROUTES.items():
+        workdir = workdir_class(path / route, {"fit.py": source})
+        assert numbers_of(workdir, *arguments, *setting) == expected, route
+
+
 @pytest.mark.parametrize("setting", [[], ["--keep-generators"]], ids=["reseeded", "kept"])
-@pytest.mark.parametrize(("workdir_class", "arguments"), ROUTES.values(), ids=ROUTES)
-def test_numbers_do_not_depend_on_where_calls_run(tmp_path, workdir_class, arguments, setting):
+def test_numbers_do_not_depend_on_where_calls_run(tmp_path, setting):
     expected = numbers_of(Workdir(tmp_path / "forks", {"fit.py": SCRIPT}), *setting)
-    workdir = workdir_class(tmp_path / "other", {"fit.py": SCRIPT})
-    assert numbers_of(workdir, *arguments, *setting) == expected
+    assert_same_on_all_routes(tmp_path, SCRIPT, setting, expected)
 
 
 CLOSURES = """
@@ -158,14 +162,12 @@ if __name__ == "__main__":
 
 
 @pytest.mark.parametrize("setting", [[], ["--keep-generators"]], ids=["reseeded", "kept"])
-@pytest.mark.parametrize(("workdir_class", "arguments"), ROUTES.values(), ids=ROUTES)
-def test_closures_draw_the_same_numbers_everywhere(tmp_path, workdir_class, arguments, setting):
+def test_closures_draw_the_same_numbers_everywhere(tmp_path, setting):
     found, notes = numbers_of(Workdir(tmp_path / "forks", {"fit.py": CLOSURES}), *setting)
     assert found["own"] == found["loop"]
     assert (len(set(found["mapped"])), notes) == ((2, 0) if setting else (6, 1))
     assert (Random(1).random() in found["mapped"]) == bool(setting)
-    workdir = workdir_class(tmp_path / "other", {"fit.py": CLOSURES})
-    assert numbers_of(workdir, *arguments, *setting) == (found, notes)
+    assert_same_on_all_routes(tmp_path, CLOSURES, setting, (found, notes))
 
 
 SEED_FROM_OUTSIDE = """

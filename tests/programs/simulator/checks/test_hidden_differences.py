@@ -24,10 +24,14 @@ import pytest
 from simulations.planted_bugs import daytime_zone, make_program, simulate, write_program
 
 
+def run_checks(tmp_path: Path, files: dict[str, str], *names: str) -> dict[str, dict]:
+    """Simulate the program with only the checks *names*, and return their JSON results by name."""
+    report = simulate(write_program(tmp_path, files), "--select", ",".join(names))
+    return {check["name"]: check for check in report["checks"]}
+
+
 def run_check(tmp_path: Path, files: dict[str, str], name: str) -> dict:
-    """Simulate the program with only the check *name*, and return that check's JSON result."""
-    report = simulate(write_program(tmp_path, files), "--select", name)
-    return next(check for check in report["checks"] if check["name"] == name)
+    return run_checks(tmp_path, files, name)[name]
 
 
 RETURNS_A_SECOND_VALUE = """\
@@ -434,13 +438,12 @@ database.executescript("create table if not exists t(x); insert into t values (1
 output = number"""
 
 
-@pytest.mark.parametrize("name", ["checkpoint", "shared-host"])
-def test_kill_between_commits_to_a_shared_database_is_listed_as_not_checked(
-    tmp_path: Path, name: str
-) -> None:
-    check = run_check(tmp_path, make_program(USES_A_SHARED_DATABASE, jobs=3), name)
+def test_kill_between_commits_to_a_shared_database_is_listed_as_not_checked(tmp_path: Path) -> None:
+    names = "checkpoint", "shared-host"
+    checks = run_checks(tmp_path, make_program(USES_A_SHARED_DATABASE, jobs=3), *names)
     note = "a kill while a C library or another process writes $TMPDIR/scratch.db"
-    assert note in check["not_checked"]
+    for name in names:
+        assert note in checks[name]["not_checked"], name
 
 
 STARTS_A_PROCESS = """\
@@ -449,14 +452,13 @@ subprocess.run([sys.executable, "-c", "pass"], check=True)
 output = number"""
 
 
-@pytest.mark.parametrize("name", ["portability", "timing"])
 @pytest.mark.parametrize("slave", [STARTS_A_PROCESS, "output = number"], ids=["process", "none"])
-def test_process_that_a_job_starts_is_listed_as_not_checked(
-    tmp_path: Path, name: str, slave: str
-) -> None:
-    check = run_check(tmp_path, make_program(slave, jobs=3), name)
-    is_listed = any("processes that jobs start" in note for note in check["not_checked"])
-    assert is_listed == (slave == STARTS_A_PROCESS)
+def test_process_that_a_job_starts_is_listed_as_not_checked(tmp_path: Path, slave: str) -> None:
+    names = "portability", "timing"
+    checks = run_checks(tmp_path, make_program(slave, jobs=3), *names)
+    for name in names:
+        is_listed = any("processes that jobs start" in note for note in checks[name]["not_checked"])
+        assert is_listed == (slave == STARTS_A_PROCESS), name
 
 
 READS_IN_A_WORKER = """\

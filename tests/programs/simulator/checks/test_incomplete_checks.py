@@ -281,19 +281,19 @@ def test_job_is_killed_at_its_writes_of_hidden_files(tmp_path: Path) -> None:
     assert finding["severity"] == "warning"
 
 
-@pytest.mark.parametrize("check", ["checkpoint", "portability"])
 @pytest.mark.parametrize(
     ("value", "status", "reason"),
     [("random.random()", "incomplete", "unseeded"), ("os.getpid()", "ok", "output = ")],
 )
 def test_output_that_varies_by_itself_is_reported(
-    tmp_path: Path, check: str, value: str, status: str, reason: str
+    tmp_path: Path, value: str, status: str, reason: str
 ) -> None:
     slave = f"pyboinc_save_checkpoint(1)\noutput = {value}"
     master = write_program(tmp_path, make_program(slave, end="print(len(results))"))
-    (result,) = simulate(master, "--select", check)["checks"]
-    assert result["status"] == status
-    assert any(reason in note for note in result["not_checked"])
+    report = simulate(master, "--select=checkpoint,portability")
+    assert statuses_by_check(report) == {"checkpoint": status, "portability": status}
+    for check in report["checks"]:
+        assert any(reason in note for note in check["not_checked"]), check["name"]
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,9 @@ The quick tests are in ``test_returned_files.py``.
 
 from __future__ import annotations
 
+import ast
 import os
+import re
 import sys
 
 import pytest
@@ -15,14 +17,6 @@ from runs.masters import Workdir
 
 import pyboinc
 from pyboinc import codec
-from pyboinc.executor.returned_paths import RETURNED_PATHS
-
-
-@pytest.fixture(autouse=True)
-def forget_returned_paths():
-    yield
-    RETURNED_PATHS.clear()
-
 
 CHAIN = """
 import os
@@ -248,22 +242,31 @@ def script_with_odd_call(path, statement):
     return workdir
 
 
-@pytest.mark.parametrize(
-    ("statement", "message"),
-    [
-        ("glob.glob('data/*.csv')", "on a host that lacked data/unsent.csv, so its results"),
-        ("list(Path('.').rglob('*.csv'))", "on a host that lacked data/unsent.csv, so"),
-        ("os.listdir('data')", "lacked data/notes.txt, data/unsent.csv, so its results"),
-        ("Path('extra.txt').touch()", "call() wrote extra.txt, which stays on the computer"),
-        ("os.mkdir('../up'); Path('../up/a.csv').touch()", "call() wrote ../up/a.csv, which"),
-        ("shutil.rmtree('data')", "call() removes or renames data"),
-        ("Path('2.out').write_bytes(bytes(1) + os.getcwdb())", "a path of its host into 2.out"),
-    ],
-)
-def test_call_that_no_trial_covers_is_reported_also_when_cached(tmp_path, statement, message):
-    workdir = script_with_odd_call(tmp_path, statement)
-    for _ in ("computed", "cached"):
-        assert run(workdir, "fit.py", "--quiet").stderr.count(message) == 1
+# The statements of one call have different causes, so that none can bring about another's message.
+ODD_CALLS = {
+    "glob and extra file": {
+        "glob.glob('data/*.csv')": "on a host that lacked data/unsent.csv, so its results",
+        "Path('extra.txt').touch()": "call() wrote extra.txt, which stays on the computer",
+    },
+    "rglob and file outside": {
+        "list(Path('.').rglob('*.csv'))": "on a host that lacked data/unsent.csv, so",
+        "os.mkdir('../up'); Path('../up/a.csv').touch()": "call() wrote ../up/a.csv, which",
+    },
+    "listdir": {"os.listdir('data')": "lacked data/notes.txt, data/unsent.csv, so its results"},
+    "removal and path of a host": {
+        "shutil.rmtree('data')": "call() removes or renames data",
+        "Path('2.out').write_bytes(bytes(1) + os.getcwdb())": "a path of its host into 2.out",
+    },
+}
+
+
+@pytest.mark.parametrize("messages", ODD_CALLS.values(), ids=ODD_CALLS)
+def test_call_that_no_trial_covers_is_reported_also_when_cached(tmp_path, messages):
+    workdir = script_with_odd_call(tmp_path, "; ".join(messages))
+    for results in ("computed", "cached"):
+        stderr = run(workdir, "fit.py", "--quiet").stderr
+        for statement, message in messages.items():
+            assert stderr.count(message) == 1, f"{statement}, {results}: {stderr}"
 
 
 def test_search_that_misses_no_input_causes_no_warning(tmp_path):
@@ -362,22 +365,19 @@ def test_call_continues_from_its_restart_file(tmp_path, step, environ):
     assert "two calls have returned" not in ran.stderr
 
 
-@pytest.mark.parametrize(
-    ("statement", "is_reported"),
-    [
-        ("open('2.out', 'a').close()", False),
-        ("__import__('sqlite3').connect('2.out').execute('create table t(x)').close()", True),
-        ("Path('2.out').write_text('header'); open('2.out', 'a').close()", False),
-        ("Path('2.out').unlink(missing_ok=True); open('2.out', 'a').close()", False),
-    ],
-)
-def test_call_that_extends_an_earlier_runs_file_without_it_is_reported(
-    tmp_path, statement, is_reported
-):
-    workdir = script_with_odd_call(tmp_path, statement)
-    (workdir / "2.out").write_text("from an earlier run")
+def test_call_that_extends_an_earlier_runs_file_without_it_is_reported(tmp_path):
+    statements = {
+        "appended.out": "open('appended.out', 'a').close()",
+        "begun.out": "Path('begun.out').write_text('header'); open('begun.out', 'a').close()",
+        "gone.out": "Path('gone.out').unlink(missing_ok=True); open('gone.out', 'a').close()",
+        "rows.out": "import sqlite3; sqlite3.connect('rows.out').execute('create table t(x)')",
+    }
+    workdir = script_with_odd_call(tmp_path, "; ".join(statements.values()))
+    for name in statements:
+        (workdir / name).write_text("from an earlier run")
     stderr = run(workdir, "fit.py", "--quiet").stderr
-    assert ("call() adds to 2.out, but began with an empty file" in stderr) is is_reported
+    reported = re.findall(r"call\(\) adds to (.*), but began with an empty file", stderr)
+    assert reported == ["rows.out"], stderr
 
 
 READS_THROUGH_C = """import ctypes, subprocess, time
@@ -468,16 +468,31 @@ def test_trial_that_runs_out_of_memory_names_the_limit_and_the_flag(tmp_path):
     assert "give --memory" in ran.stderr
 
 
-def test_path_object_without_a_suffix_is_sent_with_its_call(tmp_path):
-    workdir = script(tmp_path, "return argument.read_text()", arguments="map(Path, 'AB')")
-    for name in "AB":
-        (workdir / name).write_text(name.lower())
-    assert run(workdir, "fit.py").stdout == "['a', 'b']\n"
+TAKES_PATHS = """
+import os
+from pathlib import Path
+from pyboinc import Executor
+
+def call(small, large, folder):
+    own_name = os.path.relpath(Path(large).resolve())
+    return small.read_text(), (own_name, open(large).read(1)), (folder + "a", folder)
+
+if __name__ == "__main__":
+    from pyboinc.executor.remote.trials import function_trial
+    function_trial.PROBE_SECONDS = function_trial.MAX_WAIT_SECONDS = 60
+    with Executor() as pool:
+        results = pool.map(call, map(Path, "AB"), ["scan.bin"] * 2, [os.getcwd() + "/out/"] * 2)
+        print(*zip(*results), sep="\\n")
+"""
 
 
-def test_absolute_path_keeps_its_trailing_slash(tmp_path):
-    workdir = script(tmp_path, "return argument + 'a', argument", "", "[os.getcwd() + '/out/']")
-    assert run(workdir, "fit.py").stdout == f"[('{tmp_path}/out/a', '{tmp_path}/out/')]\n"
+def test_paths_among_the_arguments_are_on_a_host_what_they_are_here(tmp_path):
+    workdir = Workdir(tmp_path, {"fit.py": TAKES_PATHS, "A": "a", "B": "b", "scan.bin": "x"})
+    os.truncate(workdir / "scan.bin", 70_000_000)
+    small, large, folder = map(ast.literal_eval, run(workdir, "fit.py").stdout.splitlines())
+    assert small == ("a", "b"), "a Path without a suffix is sent with its call"
+    assert large == (("scan.bin", "x"),) * 2, "a large file resolves to its own name"
+    assert folder == ((f"{tmp_path}/out/a", f"{tmp_path}/out/"),) * 2, "a trailing slash is kept"
 
 
 def test_later_stage_has_the_same_jobs_in_any_order_of_results(tmp_path):
@@ -517,14 +532,6 @@ def test_later_round_that_replaces_a_file_without_having_got_it_is_told_of_inclu
     # A private host would notice the append, and get the file.
     stderr = run(workdir, "fit.py", PYBOINC_PUBLIC_HOSTS="1").stderr
     assert "a later round is to continue it, name it with include" in stderr
-
-
-def test_large_argument_resolves_to_its_own_name(tmp_path):
-    body = "return os.path.relpath(Path(argument).resolve()), open(argument).read(1)"
-    workdir = script(tmp_path, body, arguments="['scan.bin']")
-    (workdir / "scan.bin").write_text("x")
-    os.truncate(workdir / "scan.bin", 70_000_000)
-    assert run(workdir, "fit.py").stdout == "[('scan.bin', 'x')]\n"
 
 
 def test_failed_trial_does_not_blame_a_function_of_pyboinc(tmp_path):
