@@ -1,4 +1,4 @@
-"""Tests the joblib backend, and how its calls share arrays and files with the program.
+"""Runs scripts whose joblib calls share memory maps, variables and files with the program.
 
 The quick tests are in ``test_joblib_backend.py``.
 """

@@ -1,4 +1,4 @@
-"""The module names of earlier releases can be imported, unpickled and run.
+"""PyBOINC itself imports no former module name, but ``python -m`` can still run one.
 
 The quick tests are in ``test_moved_modules.py``.
 """

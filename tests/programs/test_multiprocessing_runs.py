@@ -1,4 +1,4 @@
-"""Tests ``pyboinc.multiprocessing`` and ``pyboinc.concurrent``, which replace their namesakes.
+"""Runs a script with ``pyboinc.multiprocessing`` locally, on hosts and in a simulation.
 
 The quick tests are in ``test_multiprocessing.py``.
 """

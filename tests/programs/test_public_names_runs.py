@@ -1,4 +1,4 @@
-"""Tests the names that ``pyboinc`` exports, and that importing the package stays cheap.
+"""Tests ``import pyboinc`` in new processes: in a slave, and when it is interrupted.
 
 The quick tests are in ``test_public_names.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests what all ``pyboinc`` commands share: help, usage errors, error messages and exit codes.
+"""Tests that a ``pyboinc`` command ends silently if nobody reads its output.
 
 The quick tests are in ``test_cli.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests that the command line does not mislead, and that its superseded spellings keep working.
+"""Tests that runs and commands say where their results come from, and what a user has forgotten.
 
 The quick tests are in ``test_guidance.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests ``pyboinc keygen``, which creates a project's key pair, and ``pyboinc sign``.
+"""Tests ``pyboinc keygen`` with passphrases, and ``pyboinc sign`` in a job directory.
 
 The quick tests are in ``test_keygen.py``.
 """
@@ -8,10 +8,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
+from runs.cli_apps import run_cli
 from runs.masters import Workdir
 
-from pyboinc import cli
 from pyboinc.cli import keygen
 from pyboinc.shipping.archive import signing
 from pyboinc.shipping.archive.zip_writer import uncompressed_zip
@@ -20,16 +19,11 @@ from pyboinc.slave.archive import open_archive
 ZIPPED = uncompressed_zip({"app_slave.py": b"pass\n", "data/": b"", "data/x.txt": b"seven"})
 
 
-def run(*words: object) -> Result:
-    """Run ``pyboinc WORDS`` in this process."""
-    return CliRunner().invoke(cli.main, [str(word) for word in words])
-
-
 @pytest.fixture(scope="module")
 def key_directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with a key pair without a passphrase."""
     directory = tmp_path_factory.mktemp("keys") / "new"
-    result = run("keygen", directory, "--no-passphrase")
+    result = run_cli("keygen", directory, "--no-passphrase")
     assert result.exit_code == 0, result.output
     return directory
 
@@ -37,14 +31,14 @@ def key_directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_a_passphrase_is_taken_from_a_file(tmp_path: Path) -> None:
     passphrase_file = tmp_path / "words"
     passphrase_file.write_text("ein langer Satz\nmore\n")
-    assert run("keygen", tmp_path, "--passphrase-file", passphrase_file).exit_code == 0
+    assert run_cli("keygen", tmp_path, "--passphrase-file", passphrase_file).exit_code == 0
     archive = tmp_path / "a.zip"
     archive.write_bytes(ZIPPED)
     key = tmp_path / keygen.PRIVATE_KEY_FILE
-    signed = run("sign", archive, "--key", key, "--yes", "--passphrase-file", passphrase_file)
+    signed = run_cli("sign", archive, "--key", key, "--yes", "--passphrase-file", passphrase_file)
     assert signed.exit_code == 0, signed.output
     passphrase_file.write_text("wrong")
-    wrong = run("sign", archive, "--key", key, "--yes", "--passphrase-file", passphrase_file)
+    wrong = run_cli("sign", archive, "--key", key, "--yes", "--passphrase-file", passphrase_file)
     assert (wrong.exit_code, "passphrase is wrong" in wrong.output) == (2, True)
 
 
@@ -76,7 +70,7 @@ def test_sign_finds_pending_archives_in_job_directory(
     job = tmp_path / "job"
     assert Workdir(job).run().code == 0
     monkeypatch.chdir(job)
-    signed = run("sign", "--key", key_directory / keygen.PRIVATE_KEY_FILE, "--yes")
+    signed = run_cli("sign", "--key", key_directory / keygen.PRIVATE_KEY_FILE, "--yes")
     assert signed.exit_code == 0, signed.output
     (archive,) = (job / ".pyboinc" / "bundles").glob("*.zip")
     public = (key_directory / keygen.PUBLIC_KEY_FILE).read_text()
@@ -84,5 +78,5 @@ def test_sign_finds_pending_archives_in_job_directory(
     assert (fields["slave"], zipped) == ("app_slave.py", archive.read_bytes())
     archive.chmod(0o644)
     archive.write_bytes(b"another")
-    refused = run("sign", job, "--key", key_directory / keygen.PRIVATE_KEY_FILE, "--yes")
+    refused = run_cli("sign", job, "--key", key_directory / keygen.PRIVATE_KEY_FILE, "--yes")
     assert "is not the archive of the slave that was called" in refused.output

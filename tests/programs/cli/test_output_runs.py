@@ -1,4 +1,4 @@
-"""Tests ``pyboinc output``, which shows a job's input, its output and what it printed.
+"""Tests what ``pyboinc output`` shows of the jobs of real runs.
 
 The quick tests are in ``test_output.py``.
 """

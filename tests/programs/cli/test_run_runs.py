@@ -1,4 +1,4 @@
-"""Tests ``pyboinc init``, and that ``pyboinc run`` runs a program just as ``python`` does.
+"""Tests the apps that ``pyboinc init`` writes, and compares ``pyboinc run`` with ``python``.
 
 The quick tests are in ``test_run.py``.
 """

@@ -1,4 +1,4 @@
-"""Structured, masked and object arrays round-trip, and forged descriptions are rejected.
+"""Structured arrays with generated dtypes round-trip.
 
 The quick tests are in ``test_arrays.py``.
 """
@@ -10,27 +10,13 @@ from typing import Any
 
 import numpy as np
 from codec_equality import strictly_equal
+from codec_strategies import fields, structured_dtype
 from codec_watch import CLASSES
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from pyboinc import close_to
 from pyboinc.codec import decode, encode, same_value
-
-kinds = st.sampled_from(["?", "i1", "<i4", ">i8", "u2", "f2", "f4", ">f8", "c8", "S2", "M8[s]"])
-shapes = st.sampled_from([(), (), (2,), (1, 3)])
-
-
-def structured_dtype(parts: list[tuple[Any, Any]], align: bool = False) -> Any:
-    """Return a dtype with one field for each (dtype, shape) in *parts*."""
-    return np.dtype([(f"f{index}", *part) for index, part in enumerate(parts)], align=align)
-
-
-fields = st.lists(
-    st.tuples(kinds | st.lists(st.tuples(kinds, shapes), max_size=3).map(structured_dtype), shapes),
-    min_size=1,
-    max_size=4,
-)
 
 
 @settings(max_examples=60, deadline=None)

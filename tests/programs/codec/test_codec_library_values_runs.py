@@ -1,4 +1,4 @@
-"""Tests of sending the *result objects* that functions of numpy, scipy and `statistics` return.
+"""Rebuilding the result objects of libraries runs none of their classes' code.
 
 The quick tests are in ``test_codec_library_values.py``.
 """

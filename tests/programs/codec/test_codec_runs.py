@@ -1,4 +1,4 @@
-"""Tests of `encode` and `decode`: supported values round-trip, others get a helpful error.
+"""Every supported type of value round-trips.
 
 The quick tests are in ``test_codec.py``.
 """

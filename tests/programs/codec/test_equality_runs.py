@@ -1,4 +1,4 @@
-"""Tests of `same_value`, which says whether two different pickles hold the same value.
+"""Tests `same_value` on all sample values, and in processes with other hash seeds.
 
 The quick tests are in ``test_equality.py``.
 """
@@ -6,28 +6,14 @@ The quick tests are in ``test_equality.py``.
 from __future__ import annotations
 
 import os
-import pickle
 import subprocess
 import sys
-from typing import Any
 
 import codec_types
+from codec_equality import CLASSES, same
 from source import IMPORT_PATH
 
-from pyboinc.codec import Registry, decode, encode, same_value
-
-CLASSES = Registry.from_modules([codec_types])
-
-
-def same(a: Any, b: Any) -> bool:
-    """Return whether `same_value` considers *a* and *b* equal, in either order.
-
-    They are pickled with different protocols, so the shortcut for identical bytes never applies.
-    """
-    first = same_value(pickle.dumps(a, 4), pickle.dumps(b, 5), CLASSES)
-    assert same_value(pickle.dumps(b, 4), pickle.dumps(a, 5), CLASSES) == first
-    return first
-
+from pyboinc.codec import decode, encode, same_value
 
 VALUES = {
     **codec_types.plain_values(),

@@ -1,4 +1,4 @@
-"""Tests that hostile pickles run no code, change nothing, and take bounded time and memory.
+"""Tests the side effects and the memory use of hostile pickles.
 
 The loader must reject each pickle, or return an *inert* value: plain data, without functions or
 classes.

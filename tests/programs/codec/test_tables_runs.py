@@ -1,4 +1,4 @@
-"""Tests of sending pandas objects: they round-trip, and forged ones are rejected safely.
+"""Tests generated and mutated pandas objects, and those of other versions of pandas.
 
 The quick tests are in ``test_tables.py``.
 """
@@ -17,11 +17,11 @@ from typing import Any
 
 import codec_hostile
 import codec_tables
-import codec_traps
 import numpy as np
 import pandas as pd
 import pytest
 from codec_arrays import opcodes
+from codec_forgeries import TWO_ZEROS, Call, dumps_unchecked, is_rejected
 from codec_tables import same
 from codec_watch import CLASSES
 from hypothesis import given, settings
@@ -111,39 +111,6 @@ def test_arbitrary_tables_round_trip(table: Any) -> None:
 
 
 # ---- hostile bytes ------------------------------------------------------------------------
-
-
-def is_rejected(data: bytes) -> bool:
-    """Return whether *data* is rejected, and check that no trap in `codec_traps` ran."""
-    codec_traps.ran.clear()
-    try:
-        decode(data, CLASSES)
-    except RejectedResult:
-        return True
-    finally:
-        assert codec_traps.ran == []
-    return False
-
-
-class Call:
-    """Pickles as the call ``function(*args)``, so that a test can choose the arguments."""
-
-    def __init__(self, function: Any, args: Any) -> None:
-        self.function = function
-        self.args = args
-
-    def __reduce__(self) -> Any:
-        return self.function, self.args
-
-
-TWO_ZEROS = np.zeros(2, "i4")
-
-
-def dumps_unchecked(value: Any) -> bytes:
-    """Pickle *value* as `encode` would, but without checking that the loader accepts it."""
-    from pyboinc.codec import picklers
-
-    return picklers.dumps(value)
 
 
 def test_mutated_tables_decode_or_are_rejected(seed: int) -> None:

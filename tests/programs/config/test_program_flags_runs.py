@@ -1,4 +1,4 @@
-"""Tests that a program still receives a flag that has the same name as one of PyBOINC's.
+"""Tests how the scripts of pools and masters share their command line with PyBOINC.
 
 The quick tests are in ``test_program_flags.py``.
 """

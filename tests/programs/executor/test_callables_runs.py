@@ -13,20 +13,8 @@ import sys
 from pathlib import Path
 
 import pytest
+from pools.units_module import UNITS
 from runs.masters import Workdir
-
-UNITS = """
-import functools
-
-SCALE = 1000
-METRIC = object()
-
-def in_millimetres(function):
-    @functools.wraps(function)
-    def wrapper(x):
-        return SCALE * function(x)
-    return wrapper
-"""
 
 PROGRAM = """
 import dataclasses, functools, os

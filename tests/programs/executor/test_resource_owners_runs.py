@@ -1,4 +1,4 @@
-"""A pool keeps the arguments that own a resource until their call has ended, and no others.
+"""A temporary directory that an argument owns lasts as long as its call.
 
 The quick tests are in ``test_resource_owners.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests that a lab gives right answers after a restore, a deleted batch or a full disk.
+"""Tests real masters and commands while their lab is away, is restored or deletes their batch.
 
 ``make_program`` creates a job directory whose master sums squares, and ``start_master`` starts that
 master.

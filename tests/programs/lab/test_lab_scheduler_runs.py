@@ -1,4 +1,4 @@
-"""Tests of the lab's scheduler, which serves all batches of the lab.
+"""Tests that a lab shares its time fairly, and that a failing batch stops no other.
 
 A batch that meets an error is paused, and ``batch.problem`` says why.
 
@@ -13,23 +13,13 @@ from collections import Counter
 from unittest.mock import Mock
 
 import pytest
-from job_hosts.fake_client import FakeClient
-from servers.lab_bench import LabBench, tasks_of
+from servers.lab_bench import UPTIME, LabBench, finish_all, tasks_of
 from servers.served_masters import square
 
 from pyboinc.lab import batch_manager
 from pyboinc.server.batch.uploads import Uploads
 
 # A client's report of how long it has been running, and for how much of that it could compute.
-UPTIME = (
-    "<time_stats><total_duration>{}</total_duration>"
-    "<total_active_duration>{}</total_active_duration></time_stats>"
-)
-
-
-def finish_all(client: FakeClient, elapsed: float = 0.2) -> None:
-    for name, task in client.tasks.items():
-        client.finish(name, square(task.sequence), elapsed)
 
 
 @pytest.mark.parametrize("has_night", [False, True])

@@ -1,4 +1,4 @@
-"""Tests the master's main loop: handling, replay, phases, lost outcomes and interrupts.
+"""Tests the master's main loop over several runs: phases, replay and lost outcomes.
 
 The quick tests are in ``test_master.py``.
 """
@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 from fakes import scripted
-from fakes.scripted import Project, run, sorted_names
+from fakes.scripted import Project, calls, must_not_be_called, open_read_only, run, sorted_names
 
 from pyboinc import Failure, JobsFailed, codec, pyboinc_call, pyboinc_master
 from pyboinc.backends import Counts, Job
@@ -47,21 +47,6 @@ def project(monkeypatch: pytest.MonkeyPatch) -> Project:
 def directory(tmp_path: Path) -> Path:
     """A job directory with two slave programs."""
     return scripted.make_directory(tmp_path / "job", ["app_slave.py", "other_slave.py"])
-
-
-def calls(number: int) -> Callable[[], None]:
-    """Return a ``make_calls`` that makes *number* calls, with the inputs 0, 1, 2 and so on."""
-
-    def make_calls() -> None:
-        for value in range(number):
-            pyboinc_call("app_slave.py", value)
-
-    return make_calls
-
-
-def must_not_be_called() -> None:
-    """A ``make_calls`` for a resumed run, which must reuse the recorded calls."""
-    raise AssertionError("make_calls was called again")
 
 
 # The master would take a make_calls with a different name for a different phase.
@@ -117,12 +102,6 @@ def test_progress_is_reported_for_replay_and_handling(
     run(directory, must_not_be_called, lambda output: None)
     replayed = [entry[1:] for entry in display_calls if entry[0] == "show_replay"]
     assert replayed == [(number, total) for number in range(1, total + 1)]
-
-
-def open_read_only(directory: Path) -> JobDirectory:
-    opened = JobDirectory(directory, read_only=True)
-    opened.load()
-    return opened
 
 
 # ---------------------------------------------------------------- phases

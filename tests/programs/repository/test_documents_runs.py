@@ -1,4 +1,4 @@
-"""Checks module docstrings, and the links, index and API reference of the documentation.
+"""Checks that every module has a docstring.
 
 The quick tests are in ``test_documents.py``.
 """

@@ -1,4 +1,4 @@
-"""Checks the imports in the source against the layer diagram in CONTRIBUTING.md.
+"""Checks the rules on imports and names for which all of the source must be read.
 
 An import's ``when_used`` is true if it is inside a function.
 
@@ -17,7 +17,16 @@ from pathlib import Path
 
 from runs.masters import Workdir
 from source import ROOT, Import, Module
-from tooling.layers import LAYERS, MODULES, SLAVE_HALF, package_of
+from tooling.layers import (
+    LAYERS,
+    MODULES,
+    OWN_PACKAGES,
+    POOLS,
+    SLAVE_HALF,
+    is_inside,
+    own_imports,
+    package_of,
+)
 
 THIRD_PARTY = {
     "pyboinc.cli": {"click", "rich"},
@@ -55,21 +64,6 @@ LAZY_IMPORTERS = {
     "pyboinc.shipping.app_versions",
 }
 """The packages that may import third-party libraries only inside functions."""
-
-OWN_PACKAGES = ("pyboinc", "pyboinc_simulator")
-
-POOLS = ("pyboinc.executor", "pyboinc.slave.calls")
-
-
-def own_imports(module: Module) -> Iterator[tuple[str, int]]:
-    """Yield the name and line of each PyBOINC import in *module*, except ``pyboinc`` itself."""
-    for imported in module.all_imports:
-        if imported.name.split(".")[0] in OWN_PACKAGES and imported.name != "pyboinc":
-            yield imported.name, imported.line
-
-
-def is_inside(name: str, package: str) -> bool:
-    return f"{name}.".startswith(f"{package}.")
 
 
 def test_no_package_imports_from_a_higher_layer() -> None:

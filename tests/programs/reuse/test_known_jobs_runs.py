@@ -1,4 +1,4 @@
-"""Tests the hashes of inputs and of source code, with which calls are matched to earlier jobs.
+"""Tests that equal inputs have equal hashes, also in different processes.
 
 The quick tests are in ``test_known_jobs.py``.
 """

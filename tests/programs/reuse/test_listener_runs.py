@@ -1,4 +1,4 @@
-"""Tests that PyBOINC notices what a master program reads, in whatever way the program does that.
+"""Runs masters that read files in every way, and checks what PyBOINC has noticed.
 
 The quick tests are in ``test_listener.py``.
 """

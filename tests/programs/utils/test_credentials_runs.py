@@ -1,4 +1,4 @@
-"""Tests that credentials are recognized, and are neither sent to other computers nor shown.
+"""Tests that real runs neither send credentials to other computers nor show them.
 
 The imported helper ``run`` runs a program whose jobs go to a served project, because PyBOINC
 refuses credentials only if jobs may leave this computer.

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import pickle
 from collections import deque
 from typing import Any
 
+import codec_types
 import numpy as np
 from codec_types import Plain
+
+from pyboinc.codec import Registry, same_value
 
 
 def strictly_equal(a: Any, b: Any) -> bool:
@@ -30,3 +34,16 @@ def strictly_equal(a: Any, b: Any) -> bool:
     if type(a) is Plain:
         return strictly_equal(vars(a), vars(b))
     return bool(a == b)
+
+
+CLASSES = Registry.from_modules([codec_types])
+
+
+def same(a: Any, b: Any) -> bool:
+    """Return whether `same_value` considers *a* and *b* equal, in either order.
+
+    They are pickled with different protocols, so the shortcut for identical bytes never applies.
+    """
+    first = same_value(pickle.dumps(a, 4), pickle.dumps(b, 5), CLASSES)
+    assert same_value(pickle.dumps(b, 4), pickle.dumps(a, 5), CLASSES) == first
+    return first

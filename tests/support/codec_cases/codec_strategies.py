@@ -65,3 +65,19 @@ def containers(inner: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
 
 
 values = st.recursive(st.one_of(scalars, arrays, hashables), containers, max_leaves=25)
+
+
+kinds = st.sampled_from(["?", "i1", "<i4", ">i8", "u2", "f2", "f4", ">f8", "c8", "S2", "M8[s]"])
+shapes = st.sampled_from([(), (), (2,), (1, 3)])
+
+
+def structured_dtype(parts: list[tuple[Any, Any]], align: bool = False) -> Any:
+    """Return a dtype with one field for each (dtype, shape) in *parts*."""
+    return np.dtype([(f"f{index}", *part) for index, part in enumerate(parts)], align=align)
+
+
+fields = st.lists(
+    st.tuples(kinds | st.lists(st.tuples(kinds, shapes), max_size=3).map(structured_dtype), shapes),
+    min_size=1,
+    max_size=4,
+)

@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 from source import SUPPORT
 
-from pyboinc import codec
+from pyboinc import codec, pyboinc_call
 from pyboinc.backends import Attempt, Counts, Failure, failure_to_bytes, finding
 from pyboinc.config import Settings
 from pyboinc.jobs.jobdir import JobDirectory
@@ -230,3 +230,24 @@ def sorted_names(directory: Path) -> list[str]:
     """Return the sorted names in *directory*; PyBOINC does not record this as a program's read."""
     with LISTENER.paused():
         return sorted(os.listdir(directory))
+
+
+def calls(number: int) -> Callable[[], None]:
+    """Return a ``make_calls`` that makes *number* calls, with the inputs 0, 1, 2 and so on."""
+
+    def make_calls() -> None:
+        for value in range(number):
+            pyboinc_call("app_slave.py", value)
+
+    return make_calls
+
+
+def must_not_be_called() -> None:
+    """A ``make_calls`` for a resumed run, which must reuse the recorded calls."""
+    raise AssertionError("make_calls was called again")
+
+
+def open_read_only(directory: Path) -> JobDirectory:
+    opened = JobDirectory(directory, read_only=True)
+    opened.load()
+    return opened

@@ -18,6 +18,9 @@ from launching import starter
 from pyboinc_simulator.repository import mounts
 
 from pyboinc.cli import main
+from pyboinc.cli.common.stored_master import StoredMaster
+from pyboinc.jobs.jobdir import JobDirectory
+from runs.masters import Workdir
 
 TYPES = """\
 from dataclasses import dataclass
@@ -134,3 +137,13 @@ def wait_for(path: Path, master: starter.Process) -> None:
     while not path.exists():
         assert master.poll() is None, master.communicate()[1]
         time.sleep(0.01)  # the polling interval
+
+
+def stored_command(job: Workdir) -> str:
+    """Return the command that ``pyboinc`` subcommands suggest for resuming the batch in *job*."""
+    directory = JobDirectory(job.path, read_only=True)
+    directory.load()
+    try:
+        return StoredMaster(directory, directory.journal.edition).command
+    finally:
+        directory.close()

@@ -30,6 +30,7 @@ from pyboinc.server.addresses import Address
 from pyboinc.server.batch.jobs import BatchJobs
 from pyboinc.server.scheduler.protocol.scheduler_reply import SchedulerReply, write_reply
 from pyboinc.server.scheduler.protocol.scheduler_request import parse_request
+from pyboinc.server.web.pages import Pages
 from pyboinc.shipping.archive.zip_writer import uncompressed_zip
 from servers.served_bench import answer_upload
 from servers.served_masters import install_keys, square
@@ -157,3 +158,23 @@ def fetch_results(batch: LabBatch, pattern: str = "*") -> None:
 def tasks_of(batch: LabBatch, client: FakeClient) -> list[str]:
     """The names of the tasks of *batch* that *client* holds."""
     return [name for name in client.tasks if name.startswith(batch.name)]
+
+
+def pages_of(batch: LabBatch) -> Pages:
+    """Return the object that serves the web pages of *batch*.
+
+    ``batch.hosted`` is the part of a batch that runs its jobs in the lab's own project, rather than
+    at a full BOINC server.  It also has the batch's web routes.
+    """
+    return batch.hosted.routes["api/batch"].handler.__self__
+
+
+UPTIME = (
+    "<time_stats><total_duration>{}</total_duration>"
+    "<total_active_duration>{}</total_active_duration></time_stats>"
+)
+
+
+def finish_all(client: FakeClient, elapsed: float = 0.2) -> None:
+    for name, task in client.tasks.items():
+        client.finish(name, square(task.sequence), elapsed)

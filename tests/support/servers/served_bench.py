@@ -248,3 +248,21 @@ def has_signed(key: Key, data: bytes, signature: str) -> bool:
     digest = md5(data, usedforsecurity=False).hexdigest().encode()
     block = b"\0\1" + b"\xff" * (125 - len(digest)) + b"\0" + digest
     return number < key.modulus and pow(number, 65537, key.modulus) == int.from_bytes(block, "big")
+
+
+def finish_one_job(bench: ServedBench, client: FakeClient, elapsed: float) -> None:
+    """Let *client* do a job in *elapsed* seconds, and report it without asking for more."""
+    bench.create()
+    client.ask()
+    (name,) = client.tasks
+    bench.jobs._clock_offset += elapsed
+    client.finish(name, output(1), elapsed)
+    client.ask(seconds=0)
+
+
+def checked_bench(path: Path, **options: Any) -> Iterator[ServedBench]:
+    """Yield a bench for a fixture, and check its consistency at the end of the test."""
+    bench = ServedBench(path, **options)
+    yield bench
+    bench.check()
+    bench.jobs.store.close()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -164,3 +164,13 @@ class Cluster:
         for job in map(self.job, range(jobs.tally.total)):
             outcomes = {attempt.outcome for attempt in attempts_of(job)}
             assert outcomes <= {"success", "withdrawn", "in progress"}
+
+
+def checked_cluster(path: Path) -> Iterator[Cluster]:
+    """Yield a cluster for a fixture, and check its consistency at the end of the test."""
+    cluster = Cluster(path)
+    yield cluster
+    jobs = cluster.bench.jobs
+    cluster.bench.check()
+    assert jobs.store.tally(1) == jobs.tally
+    jobs.store.close()

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from source import ROOT, modules
+from collections.abc import Iterator
+
+from source import ROOT, Module, modules
 
 BEGINS, ENDS = "<!-- the layout begins -->\n```text\n", "```\n<!-- the layout ends -->\n"
 
@@ -38,3 +40,18 @@ def package_of(name: str) -> str:
     """Return the entry of the diagram that the module *name* is in."""
     parts = name.split(".")
     return ".".join(parts[:2]) if parts[0] == "pyboinc" else parts[0]
+
+
+OWN_PACKAGES = ("pyboinc", "pyboinc_simulator")
+POOLS = ("pyboinc.executor", "pyboinc.slave.calls")
+
+
+def own_imports(module: Module) -> Iterator[tuple[str, int]]:
+    """Yield the name and line of each PyBOINC import in *module*, except ``pyboinc`` itself."""
+    for imported in module.all_imports:
+        if imported.name.split(".")[0] in OWN_PACKAGES and imported.name != "pyboinc":
+            yield imported.name, imported.line
+
+
+def is_inside(name: str, package: str) -> bool:
+    return f"{name}.".startswith(f"{package}.")

@@ -9,9 +9,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
+from runs.cli_apps import run_cli
 
-from pyboinc import cli
 from pyboinc.cli import keygen
 from pyboinc.cli.common import options
 from pyboinc.shipping.archive import signing
@@ -21,16 +20,11 @@ from pyboinc.slave.archive import open_archive
 ZIPPED = uncompressed_zip({"app_slave.py": b"pass\n", "data/": b"", "data/x.txt": b"seven"})
 
 
-def run(*words: object) -> Result:
-    """Run ``pyboinc WORDS`` in this process."""
-    return CliRunner().invoke(cli.main, [str(word) for word in words])
-
-
 @pytest.fixture(scope="module")
 def key_directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with a key pair without a passphrase."""
     directory = tmp_path_factory.mktemp("keys") / "new"
-    result = run("keygen", directory, "--no-passphrase")
+    result = run_cli("keygen", directory, "--no-passphrase")
     assert result.exit_code == 0, result.output
     return directory
 
@@ -49,7 +43,7 @@ def test_keygen_creates_key_pair_and_never_overwrites(key_directory: Path) -> No
     assert signing.public_key(signing.load(private)) == public.read_text()
     assert private.stat().st_mode & 0o777 == 0o600
     before = private.read_bytes()
-    again = run("keygen", key_directory, "--no-passphrase")
+    again = run_cli("keygen", key_directory, "--no-passphrase")
     assert again.exit_code == 2
     assert "already exists and was kept" in again.output
     assert private.read_bytes() == before
@@ -68,7 +62,7 @@ def test_a_key_made_with_a_byte_order_mark_opens(key_directory: Path, tmp_path: 
 def test_passphrase_in_legacy_encoding_is_rejected(tmp_path: Path) -> None:
     """Its encoding can't be guessed reliably, so the user might later be unable to type it."""
     (tmp_path / "words").write_bytes(b"p\xe4ss\n")
-    refused = run("keygen", tmp_path, "--passphrase-file", tmp_path / "words")
+    refused = run_cli("keygen", tmp_path, "--passphrase-file", tmp_path / "words")
     assert refused.exit_code == 2
     assert "words, line 1: it is not in UTF-8; save the file as UTF-8" in refused.output
 
@@ -114,7 +108,7 @@ def test_keygen_requires_passphrase_or_explicit_opt_out(
     if flags[-1:] == ["/dev/null"]:
         (tmp_path / "empty").touch()
         flags = ["--passphrase-file", str(tmp_path / "empty")]
-    refused = run("keygen", tmp_path, *flags)
+    refused = run_cli("keygen", tmp_path, *flags)
     assert refused.exit_code == 2
     assert message in refused.output
     assert not (tmp_path / keygen.PRIVATE_KEY_FILE).exists()
@@ -134,14 +128,14 @@ def test_keygen_prompts_for_passphrase_on_terminal(
 def test_sign_lists_contents_before_signing(key_directory: Path, tmp_path: Path) -> None:
     archive = tmp_path / "a.zip"
     archive.write_bytes(ZIPPED)
-    signed = run("sign", archive, "--key", key_directory / keygen.PRIVATE_KEY_FILE, "--yes")
+    signed = run_cli("sign", archive, "--key", key_directory / keygen.PRIVATE_KEY_FILE, "--yes")
     assert signed.exit_code == 0, signed.output
     assert hashlib.sha256(ZIPPED).hexdigest() in signed.output
     assert f"{5:>10,} {hashlib.sha256(b'seven').hexdigest()[:16]} data/x.txt" in signed.output
     public = (key_directory / keygen.PUBLIC_KEY_FILE).read_text()
     fields, zipped = open_archive((tmp_path / "a.signed").read_bytes(), public)
     assert (fields["slave"], zipped) == ("app_slave.py", ZIPPED)
-    again = run("sign", archive, "--key", key_directory / keygen.PRIVATE_KEY_FILE)
+    again = run_cli("sign", archive, "--key", key_directory / keygen.PRIVATE_KEY_FILE)
     assert (again.exit_code, "is signed already" in again.output) == (0, True)
 
 
@@ -158,12 +152,12 @@ def test_sign_requires_confirmation(
 
     archive = tmp_path / "a.zip"
     archive.write_bytes(ZIPPED)
-    refused = run("sign", archive, "--key", key_directory / keygen.PRIVATE_KEY_FILE)
+    refused = run_cli("sign", archive, "--key", key_directory / keygen.PRIVATE_KEY_FILE)
     assert (refused.exit_code, "the same command with --yes" in refused.output) == (2, True)
     assert not (tmp_path / "a.signed").exists()
     monkeypatch.setattr(options, "_can_ask", lambda: True)
     monkeypatch.setattr(click, "confirm", confirm)
-    asked = run("sign", archive, "--key", key_directory / keygen.PRIVATE_KEY_FILE)
+    asked = run_cli("sign", archive, "--key", key_directory / keygen.PRIVATE_KEY_FILE)
     assert asked.exit_code == (0 if answer is True else 130)
     assert (tmp_path / "a.signed").exists() is (answer is True)
 
@@ -174,7 +168,7 @@ def test_sign_escapes_or_rejects_deceptive_file_names(key_directory: Path, tmp_p
     words = ("sign", archive, "--key", key_directory / keygen.PRIVATE_KEY_FILE, "--yes")
     archive.write_bytes(uncompressed_zip({"app_slave.py": b"", "data/\u202egpj.exe": b"x"}))
 
-    assert r" data/\u202egpj.exe" in run(*words).output
+    assert r" data/\u202egpj.exe" in run_cli(*words).output
 
     for name in (
         "x\x1b[2K\x1b[1A",
@@ -183,7 +177,7 @@ def test_sign_escapes_or_rejects_deceptive_file_names(key_directory: Path, tmp_p
         "x\x9b2K",
     ):
         archive.write_bytes(uncompressed_zip({"app_slave.py": b"", name: b"steal()"}))
-        refused = run(*words)
+        refused = run_cli(*words)
         assert refused.exit_code == 2
         assert refused.output.count("\n") == 1
         assert "is not signed: the name x\\" in refused.output
@@ -206,7 +200,7 @@ def test_sign_reports_invalid_inputs(key_directory: Path, tmp_path: Path) -> Non
         ([tmp_path, "--key", key], "has no jobs yet"),
         ([archive, "--key", tmp_path / "missing"], "cannot be read"),
     ):
-        refused = run("sign", *words)
+        refused = run_cli("sign", *words)
         assert refused.exit_code == 2, refused.output
         assert message in refused.output
     assert not (tmp_path / "a.signed").exists()
@@ -228,7 +222,7 @@ def test_sign_detects_program_in_archive(key_directory: Path, tmp_path: Path) ->
         ({"a.py": slave_source, "b.py": slave_source, "c.py": b""}, ""),
     ):
         archive.write_bytes(uncompressed_zip(files))
-        signed = run("sign", archive, "--key", key_directory / keygen.PRIVATE_KEY_FILE, "--yes")
+        signed = run_cli("sign", archive, "--key", key_directory / keygen.PRIVATE_KEY_FILE, "--yes")
         if expected_program:
             assert f"\n  runs {expected_program}; " in signed.output
             assert signed.exit_code == 0, signed.output

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pickle
 from collections import OrderedDict, defaultdict, deque
 from datetime import UTC, datetime
 from typing import Any
@@ -10,21 +9,10 @@ from typing import Any
 import codec_types
 import numpy as np
 import pytest
+from codec_equality import CLASSES, same
 from codec_types import Data, Frozen, Metres, Named, Node, Pair, Plain, Rows, Slots, Table
 
-from pyboinc.codec import Registry, RejectedResult, encode, same_value
-
-CLASSES = Registry.from_modules([codec_types])
-
-
-def same(a: Any, b: Any) -> bool:
-    """Return whether `same_value` considers *a* and *b* equal, in either order.
-
-    They are pickled with different protocols, so the shortcut for identical bytes never applies.
-    """
-    first = same_value(pickle.dumps(a, 4), pickle.dumps(b, 5), CLASSES)
-    assert same_value(pickle.dumps(b, 4), pickle.dumps(a, 5), CLASSES) == first
-    return first
+from pyboinc.codec import RejectedResult, encode, same_value
 
 
 def ring(*names: Any) -> Node:

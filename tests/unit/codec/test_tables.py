@@ -19,6 +19,7 @@ import codec_traps
 import numpy as np
 import pandas as pd
 import pytest
+from codec_forgeries import TWO_ZEROS, Call, dumps_unchecked, is_rejected
 from codec_tables import same
 from codec_types import Plain
 from codec_watch import CLASSES
@@ -92,32 +93,8 @@ def test_dtype_that_hosts_of_earlier_labs_accept_in_a_call_is_written_as_they_re
 # ---- hostile bytes ------------------------------------------------------------------------
 
 
-def is_rejected(data: bytes) -> bool:
-    """Return whether *data* is rejected, and check that no trap in `codec_traps` ran."""
-    codec_traps.ran.clear()
-    try:
-        decode(data, CLASSES)
-    except RejectedResult:
-        return True
-    finally:
-        assert codec_traps.ran == []
-    return False
-
-
-class Call:
-    """Pickles as the call ``function(*args)``, so that a test can choose the arguments."""
-
-    def __init__(self, function: Any, args: Any) -> None:
-        self.function = function
-        self.args = args
-
-    def __reduce__(self) -> Any:
-        return self.function, self.args
-
-
 DAY = np.datetime64("2024-01-01", "s")
 LABELS = pd.RangeIndex(2)
-TWO_ZEROS = np.zeros(2, "i4")
 VALID_ARGUMENTS: dict[Any, tuple[Any, ...]] = {
     tables.make_string_array: ("object", "ab", np.ones(2, "i4")),
     tables.make_nullable_array: (np.zeros(2), np.zeros(2, "?")),
@@ -191,13 +168,6 @@ def test_each_table_argument_is_validated(function: Any) -> None:
             for other in hostile_arguments()
         ]
         assert any(rejections), index
-
-
-def dumps_unchecked(value: Any) -> bytes:
-    """Pickle *value* as `encode` would, but without checking that the loader accepts it."""
-    from pyboinc.codec import picklers
-
-    return picklers.dumps(value)
 
 
 def test_table_contents_are_validated() -> None:

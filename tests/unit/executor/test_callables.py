@@ -10,21 +10,9 @@ import threading
 from collections.abc import Callable
 
 import pytest
+from pools.units_module import UNITS
 
 from pyboinc.executor import pickles
-
-UNITS = """
-import functools
-
-SCALE = 1000
-METRIC = object()
-
-def in_millimetres(function):
-    @functools.wraps(function)
-    def wrapper(x):
-        return SCALE * function(x)
-    return wrapper
-"""
 
 
 class Finalized:

@@ -14,7 +14,7 @@ from dataclasses import replace
 
 import pytest
 from job_hosts.fake_client import FakeClient
-from servers.lab_bench import LabBench, finish_tasks, tasks_of
+from servers.lab_bench import UPTIME, LabBench, finish_all, finish_tasks, tasks_of
 from servers.served_masters import square
 
 from pyboinc.errors import JobDirectoryError
@@ -26,21 +26,12 @@ from pyboinc.slave.seal import MAX_SEALED_BYTES, Seal
 from pyboinc.slave.status_reports import OUTPUT_VARIETY, STATUS_VARIETY
 
 # A client's report of how long it has been running, and for how much of that it could compute.
-UPTIME = (
-    "<time_stats><total_duration>{}</total_duration>"
-    "<total_active_duration>{}</total_active_duration></time_stats>"
-)
 
 
 def reason_for_no_work(bench: LabBench, client: FakeClient) -> NoWork | None:
     """Let *client* ask for work, and return why it got none; None if it got some."""
     client.ask()
     return bench.project.computers.presence(bench.host(client)).no_work
-
-
-def finish_all(client: FakeClient, elapsed: float = 0.2) -> None:
-    for name, task in client.tasks.items():
-        client.finish(name, square(task.sequence), elapsed)
 
 
 @pytest.mark.parametrize(

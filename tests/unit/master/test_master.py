@@ -23,7 +23,7 @@ from typing import Any
 
 import pytest
 from fakes import scripted
-from fakes.scripted import Project, run, sorted_names
+from fakes.scripted import Project, calls, must_not_be_called, open_read_only, run, sorted_names
 
 from pyboinc import Failure, JobsFailed, codec, pyboinc_call, pyboinc_master
 from pyboinc.backends import Job, failure_to_bytes
@@ -54,21 +54,6 @@ def project(monkeypatch: pytest.MonkeyPatch) -> Project:
 def directory(tmp_path: Path) -> Path:
     """A job directory with two slave programs."""
     return scripted.make_directory(tmp_path / "job", ["app_slave.py", "other_slave.py"])
-
-
-def calls(number: int) -> Callable[[], None]:
-    """Return a ``make_calls`` that makes *number* calls, with the inputs 0, 1, 2 and so on."""
-
-    def make_calls() -> None:
-        for value in range(number):
-            pyboinc_call("app_slave.py", value)
-
-    return make_calls
-
-
-def must_not_be_called() -> None:
-    """A ``make_calls`` for a resumed run, which must reuse the recorded calls."""
-    raise AssertionError("make_calls was called again")
 
 
 # The master would take a make_calls with a different name for a different phase.
@@ -194,12 +179,6 @@ def test_slave_called_only_by_handler_is_added_to_run_record(
     assert record is not None
     assert record.slaves == ["app_slave.py", "other_slave.py"]
     run(directory, must_not_be_called, handle)
-
-
-def open_read_only(directory: Path) -> JobDirectory:
-    opened = JobDirectory(directory, read_only=True)
-    opened.load()
-    return opened
 
 
 # ---------------------------------------------------------------- phases

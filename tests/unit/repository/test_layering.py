@@ -7,16 +7,21 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
 
 import pytest
-from source import PACKAGE, ROOT, Module
-from tooling.layers import DIAGRAM, LAYERS, MODULES, package_of
+from source import PACKAGE, ROOT
+from tooling.layers import (
+    DIAGRAM,
+    LAYERS,
+    MODULES,
+    POOLS,
+    is_inside,
+    own_imports,
+    package_of,
+)
 
 from pyboinc import process_hooks
-
-OWN_PACKAGES = ("pyboinc", "pyboinc_simulator")
 
 PARENTS_OF_ORDERED_FOLDERS = (
     "pyboinc",
@@ -30,7 +35,6 @@ PARENTS_OF_ORDERED_FOLDERS = (
 )
 """Elsewhere, subfolders are only topics of one package, and may import each other."""
 
-POOLS = ("pyboinc.executor", "pyboinc.slave.calls")
 ABOVE_THE_CORE = (
     *POOLS,
     "pyboinc.public_names",
@@ -46,17 +50,6 @@ CORE = [
     for module in MODULES
     if module.name.startswith("pyboinc.") and not module.name.startswith(ABOVE_THE_CORE)
 ]
-
-
-def own_imports(module: Module) -> Iterator[tuple[str, int]]:
-    """Yield the name and line of each PyBOINC import in *module*, except ``pyboinc`` itself."""
-    for imported in module.all_imports:
-        if imported.name.split(".")[0] in OWN_PACKAGES and imported.name != "pyboinc":
-            yield imported.name, imported.line
-
-
-def is_inside(name: str, package: str) -> bool:
-    return f"{name}.".startswith(f"{package}.")
 
 
 def test_diagram_lists_the_top_level() -> None:

@@ -1,4 +1,4 @@
-"""Tests the checks that ``pyboinc doctor`` makes of this computer and of a job directory.
+"""Tests the checks of ``pyboinc doctor`` that run an app, or read the directory of a real run.
 
 The quick tests are in ``test_doctor.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests of choosing injected faults from a seed, of parsing them, and of garbage outputs.
+"""Tests injected faults and garbage outputs over many draws.
 
 The quick tests are in ``test_faults.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests pipelines in which one function changes, in place, the files that another has written.
+"""Runs, edits and resumes pipelines whose later stage changes the files of an earlier one.
 
 The quick tests are in ``test_updated_files.py``.
 """

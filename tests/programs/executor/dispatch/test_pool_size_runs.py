@@ -1,4 +1,4 @@
-"""Tests that a pool's size is about this computer, and takes no job away from BOINC's clients.
+"""Tests a pool's size on a running server, and in a resumed run.
 
 The quick tests are in ``test_pool_size.py``.
 """

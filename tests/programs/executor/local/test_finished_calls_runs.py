@@ -1,4 +1,4 @@
-"""Tests that the result of a local call is delivered and saved although its job has not ended.
+"""Tests that a blocked call or a kill loses none of the finished calls of a running job.
 
 The calls are fast, so the pool puts many into one job.  One call blocks until a file exists.
 

@@ -1,4 +1,4 @@
-"""Tests which random generators are reseeded, and that calls draw the same numbers everywhere.
+"""Tests that calls draw the same random numbers in forks, on a Mac and on hosts.
 
 The quick tests are in ``test_shared_generators.py``.
 """

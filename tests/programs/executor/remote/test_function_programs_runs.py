@@ -1,4 +1,4 @@
-"""Tests how a pool learns which installed programs its calls need on hosts.
+"""Runs pools whose calls start or look for installed programs, which hosts may lack.
 
 The quick tests are in ``test_function_programs.py``.
 """

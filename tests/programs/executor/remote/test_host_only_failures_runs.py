@@ -1,4 +1,4 @@
-"""Tests that a call which goes wrong only on hosts never passes quietly.
+"""Runs pools whose calls go wrong only on hosts, and checks their messages and exit codes.
 
 In these scripts, ``ON_HOST`` stands for anything that only hosts lack.  The trial tries the call 0.
 

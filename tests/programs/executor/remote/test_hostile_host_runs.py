@@ -1,4 +1,4 @@
-"""Tests that a host gains nothing from derived patterns, nor from the messages that it returns.
+"""Tests in a real run that a public host gets no file merely by asking for it.
 
 The quick tests are in ``test_hostile_host.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests each way in which a file can come to be sent, against each kind of host.
+"""Tests in real runs that public hosts get fewer files than private ones.
 
 The quick tests are in ``test_needs.py``.
 """

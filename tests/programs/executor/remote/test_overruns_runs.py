@@ -1,4 +1,4 @@
-"""Tests that a job on a host ends early if its calls take far longer than was planned.
+"""Tests that the rest of a job that has ended early is sent again, and is cached.
 
 The quick tests are in ``test_overruns.py``.
 """

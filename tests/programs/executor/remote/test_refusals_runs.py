@@ -1,4 +1,4 @@
-"""Tests when a pool raises a refusal again at its shutdown, and when the run fails at exit.
+"""Tests the exit code of scripts that overlook refused or failed calls.
 
 The quick tests are in ``test_refusals.py``.
 """

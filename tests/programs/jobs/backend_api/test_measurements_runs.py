@@ -1,4 +1,4 @@
-"""Tests that the CPU time of a batch's jobs is measured, and shown by ``pyboinc status``.
+"""Tests which work of real jobs counts towards a batch's CPU time.
 
 The quick tests are in ``test_measurements.py``.
 """

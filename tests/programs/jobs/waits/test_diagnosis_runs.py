@@ -1,4 +1,4 @@
-"""Tests the reasons that are given for each kind of fact, and the words of each route.
+"""Tests that a real run reports a long job on this computer.
 
 The quick tests are in ``test_diagnosis.py``.
 """

@@ -1,4 +1,4 @@
-"""The administrator cancels, deletes and cleans programs, and removes computers.
+"""The administrator removes a computer that has a job, and cleans old programs and computers.
 
 A *silent* computer has made no request for a long time.  To *fetch* results is to deliver them to
 their master.

@@ -1,4 +1,4 @@
-"""Tests of what a lab's status, dashboard and log say about its programs (batches) and computers.
+"""Tests how a lab's status and log follow its jobs, programs and load over time.
 
 The quick tests are in ``test_lab_status.py``.
 """
@@ -12,24 +12,13 @@ from pathlib import Path
 
 import pytest
 from job_hosts.fake_client import Report
-from servers.lab_bench import LabBench, fetch_results, finish_tasks
+from servers.lab_bench import LabBench, fetch_results, finish_tasks, pages_of
 
 from pyboinc.lab import batch_manager
-from pyboinc.lab.lab_batch import LabBatch
 from pyboinc.lab.members.access_keys import KeyOwner
 from pyboinc.lab.monitoring import monitor
 from pyboinc.lab.monitoring.dashboard import dashboard
 from pyboinc.lab.monitoring.load_history import INTERVAL_SECONDS
-from pyboinc.server.web.pages import Pages
-
-
-def pages_of(batch: LabBatch) -> Pages:
-    """Return the object that serves the web pages of *batch*.
-
-    ``batch.hosted`` is the part of a batch that runs its jobs in the lab's own project, rather than
-    at a full BOINC server.  It also has the batch's web routes.
-    """
-    return batch.hosted.routes["api/batch"].handler.__self__
 
 
 def test_job_that_waits_at_a_computer_is_queued(bench: LabBench) -> None:

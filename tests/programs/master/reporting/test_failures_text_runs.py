@@ -1,4 +1,4 @@
-"""Tests the messages about failed jobs: grouping by cause, tracebacks, and JSON output.
+"""Tests that a real run prints the advice on a missing module or file once.
 
 The quick tests are in ``test_failures_text.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests that the commands which messages suggest (the *advice*) work exactly as printed.
+"""Follows the commands that the messages of real runs suggest (the *advice*), exactly as printed.
 
 The quick tests are in ``test_next_command.py``.
 """
@@ -14,10 +14,9 @@ import sys
 from pathlib import Path
 
 import pytest
+from runs.cli_apps import stored_command
 from runs.masters import Run, Workdir
 
-from pyboinc.cli.common.stored_master import StoredMaster
-from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.master.reporting.next_command import (
     UNKNOWN_COMMAND,
 )
@@ -305,16 +304,6 @@ def test_copied_command_repeats_arguments_and_directory(tmp_path: Path, kind: st
     files = [path for path in job.path.rglob("*") if path.is_file()]
     modes = {path.name: path.stat().st_mode for path in files if b"swordfish" in path.read_bytes()}
     assert {name: stat.S_IMODE(mode) for name, mode in modes.items()} == {"invocation": 0o600}
-
-
-def stored_command(job: Workdir) -> str:
-    """Return the command that ``pyboinc`` subcommands suggest for resuming the batch in *job*."""
-    directory = JobDirectory(job.path, read_only=True)
-    directory.load()
-    try:
-        return StoredMaster(directory, directory.journal.edition).command
-    finally:
-        directory.close()
 
 
 @pytest.mark.parametrize("kind", WITH_ARGUMENTS)

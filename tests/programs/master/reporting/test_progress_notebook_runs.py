@@ -1,4 +1,4 @@
-"""Tests PyBOINC in a notebook: the progress bar, errors, and functions defined in cells.
+"""Tests that a pool in a notebook uses the definitions of earlier cells.
 
 The quick tests are in ``test_progress_notebook.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests the progress display: a live bar on a terminal, plain lines elsewhere, or nothing.
+"""Tests the progress display of real masters on a terminal.
 
 The quick tests are in ``test_progress.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests that the progress which slaves report shows in the progress bar and in ``pyboinc status``.
+"""Tests that ``pyboinc status`` shows the progress of a slave that is really running.
 
 The quick tests are in ``test_running_progress.py``.
 """

@@ -1,37 +1,18 @@
-"""Tests of a project's SQLite database: the numbering of batches, the schema and its migrations.
+"""Tests that a migration of a project's database is atomic if its process is killed.
 
 The quick tests are in ``test_store.py``.
 """
 
 from __future__ import annotations
 
-import sqlite3
-from contextlib import closing
 from pathlib import Path
-from typing import Any
 
-from released.released_data import WITH_LABS, unpack
+from released.released_data import WITH_LABS
+from released.released_stores import released_store, tables_of
 from runs.cli_apps import python
 
 from pyboinc.server.batch_database import schema
 from pyboinc.server.batch_database.store import Store
-
-
-def tables_of(path: Path) -> dict[str, list[dict[str, Any]]]:
-    """Return all rows of a database, by table."""
-    with closing(sqlite3.connect(path)) as database:
-        database.row_factory = sqlite3.Row
-        names = database.execute("select name from sqlite_master where type = 'table'").fetchall()
-        return {
-            name: list(map(dict, database.execute(f"select * from {name}"))) for (name,) in names
-        }
-
-
-def released_store(commit: str, name: str, workdir: Path) -> Path:
-    """Unpack the data set *name* of the release *commit*, and return its batch's database."""
-    (path,) = unpack(commit, name, workdir).rglob("local/project.sqlite")
-    return path
-
 
 KILLED_AT_EACH_STATEMENT = """
 import itertools, os, shutil, signal, sqlite3, sys

@@ -1,4 +1,4 @@
-"""Tests that trickle messages, which running slaves send, are stored and shown to the user.
+"""Tests that an emulated host delivers a slave's last trickle message.
 
 The quick tests are in ``test_trickles.py``.
 """

@@ -1,4 +1,4 @@
-"""What a Slurm allocation lends, and the seats that allocations use in turn.
+"""Tests the processes on a Slurm node: the client that seats share, and an unreachable server.
 
 The quick tests are in ``test_allocations.py``.
 """

@@ -1,4 +1,4 @@
-"""The emulator gives each GPU job one of this computer's devices.
+"""In a real run, a job that waits for a GPU holds up no other job.
 
 The quick tests are in ``test_gpu_reservations.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests how a served project distributes jobs and backups, with fake clients in simulated time.
+"""Tests whole batches on fake clients that are slow, shared, killed or off, in simulated time.
 
 The quick tests are in ``test_dispatcher.py``.
 """
@@ -10,17 +10,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from servers.timed_cluster import STEP, Cluster
+from servers.timed_cluster import STEP, Cluster, checked_cluster
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path)
-    yield cluster
-    jobs = cluster.bench.jobs
-    cluster.bench.check()
-    assert jobs.store.tally(1) == jobs.tally
-    jobs.store.close()
+    yield from checked_cluster(tmp_path)
 
 
 def test_batch_ends_without_a_killed_and_a_suspended_client(cluster: Cluster) -> None:

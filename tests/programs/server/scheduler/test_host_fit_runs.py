@@ -1,4 +1,4 @@
-"""Tests which hosts of a served project get jobs with large files or several cores.
+"""Tests when a call's file stays on a host, and how many jobs with several cores a host queues.
 
 The quick tests are in ``test_host_fit.py``.
 """

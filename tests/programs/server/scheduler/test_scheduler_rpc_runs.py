@@ -1,4 +1,4 @@
-"""Tests of the scheduler and the upload handler, with fake BOINC clients, some of them hostile.
+"""Tests that the scheduler's state survives kills, restarts, and replayed or fuzzed requests.
 
 The quick tests are in ``test_scheduler_rpc.py``.
 """
@@ -11,8 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from job_hosts.fake_client import FakeClient
-from servers.served_bench import ServedBench, output
+from servers.served_bench import ServedBench, checked_bench, finish_one_job, output
 
 from pyboinc.errors import RejectedRequest
 from pyboinc.server.batch import reruns
@@ -21,10 +20,7 @@ from pyboinc.server.batch import reruns
 @pytest.fixture
 def bench(tmp_path: Path) -> Iterator[ServedBench]:
     """A served project with three accounts; its consistency is checked at the end."""
-    bench = ServedBench(tmp_path, clients=2)
-    yield bench
-    bench.check()
-    bench.jobs.store.close()
+    yield from checked_bench(tmp_path, clients=2)
 
 
 OVER = "OVER"
@@ -57,16 +53,6 @@ def test_failure_before_cancel_or_slave_change_bars_no_host(bench: ServedBench) 
     first.tasks.clear()
     first.ask()
     assert sorted(first.tasks) == ["1_0_2", "1_1_2", "1_2_3"]
-
-
-def finish_one_job(bench: ServedBench, client: FakeClient, elapsed: float) -> None:
-    """Let *client* do a job in *elapsed* seconds, and report it without asking for more."""
-    bench.create()
-    client.ask()
-    (name,) = client.tasks
-    bench.jobs._clock_offset += elapsed
-    client.finish(name, output(1), elapsed)
-    client.ask(seconds=0)
 
 
 def test_results_per_reply_and_host_are_limited(bench: ServedBench) -> None:

@@ -1,4 +1,4 @@
-"""Tests of a served project's limits on connections, memory, accounts, hosts and disk space.
+"""Tests a served project's limits on connections and requests, through its web server.
 
 The quick tests are in ``test_served_limits.py``.
 """

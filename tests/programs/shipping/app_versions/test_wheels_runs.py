@@ -1,4 +1,4 @@
-"""Tests which files and which versions of packages are bundled in an app version.
+"""Tests the call of pip that fetches an app version's packages.
 
 The quick tests are in ``test_wheels.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests that a slave's archive has all that it needs, and the same bytes on every computer.
+"""Tests that every archive of a slave is a proper zip file.
 
 The quick tests are in ``test_archive_packing.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests the setting ``programs``, from its entries to a slave's job.
+"""Tests in a real run that a slave finds a program that the setting ``programs`` names.
 
 The quick tests are in ``test_declared_programs.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests that only an archive signed with the project's key is opened, and how keys are stored.
+"""Tests signatures against altered archives and other keys, and the files of private keys.
 
 The quick tests are in ``test_signing.py``.
 """
@@ -12,16 +12,14 @@ from pathlib import Path
 import pytest
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
+from cryptography.hazmat.primitives.asymmetric import padding, rsa
+from disks.signed_archives import ZIPPED, pem, split_archive
 from fakes import quick_keys
 
 from pyboinc.errors import ConfigurationError, RejectedArchive
 from pyboinc.shipping.archive import signing
-from pyboinc.shipping.archive.zip_writer import uncompressed_zip
 from pyboinc.slave import archive as slave_archive
 from pyboinc.slave.archive import open_archive
-
-ZIPPED = uncompressed_zip({"app_slave.py": b"print('ours')\n", "data/x.bin": bytes(range(256))})
 
 
 @pytest.fixture(autouse=True)
@@ -48,12 +46,6 @@ def public_key(key: rsa.RSAPrivateKey) -> str:
 @pytest.fixture(scope="module")
 def archive(key: rsa.RSAPrivateKey) -> bytes:
     return signing.sign_archive(ZIPPED, "app_slave.py", key)
-
-
-def split_archive(archive: bytes) -> tuple[bytes, bytes, bytes, bytes]:
-    """Return the three header lines, each with its newline, and the signed data."""
-    lines = archive.split(b"\n", 3)
-    return lines[0] + b"\n", lines[1] + b"\n", lines[2] + b"\n", lines[3]
 
 
 # -- valid signatures
@@ -132,14 +124,6 @@ def test_encrypted_key_requires_passphrase(key: rsa.RSAPrivateKey, tmp_path: Pat
     signing.save(key, plain)
     with pytest.raises(ConfigurationError, match="has no passphrase"):
         signing.load(plain, "needless")
-
-
-def pem(key: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey) -> bytes:
-    return key.private_bytes(
-        serialization.Encoding.PEM,
-        serialization.PrivateFormat.PKCS8,
-        serialization.NoEncryption(),
-    )
 
 
 def test_a_damaged_key_is_refused(key: rsa.RSAPrivateKey, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Comparing answers: harmless differences are ignored, and real changes are reported.
+"""Comparing generated tables: their order never matters, and a changed row always does.
 
 The quick tests are in ``test_compare.py``.
 """

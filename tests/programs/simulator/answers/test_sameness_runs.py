@@ -1,4 +1,4 @@
-"""The user can define which answers count as the same, by a tolerance or by a function.
+"""Simulations follow the settings ``tolerance`` and ``same_answer``, and refuse bad ones.
 
 The quick tests are in ``test_sameness.py``.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from runs.cli_apps import run_cli
 from simulations.planted_bugs import make_program, simulate, write_program
 
 RESEEDS_WHEN_RESUMED = """\
@@ -35,3 +36,24 @@ def test_function_is_loaded_from_the_programs_directory(tmp_path: Path) -> None:
     files["pyboinc.toml"] = 'simulate.same_answer = "answers.py:same"'
     files["answers.py"] = "def same(expected, actual):\n    return 1 <= actual.numbers[0] <= 3"
     assert simulate(write_program(tmp_path, files), "--select=order", "--strict")["passed"]
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("tolerance = 5", "below 1"),
+        ('absolute_tolerance = "small"', "is not a tolerance"),
+        ('same_answer = "same"', "FILE.py:FUNCTION"),
+        ('same_answer = "missing.py:same"', "cannot be loaded"),
+        ('same_answer = "answers.py:other"', "has no function other"),
+        ('same_answer = "answers.py:same"\ntolerance = 0.1', "remove one"),
+        ('same_answer = "answers.py:same"', "fault-free answer twice"),
+    ],
+)
+def test_bad_tolerance_or_same_answer_setting_is_refused(
+    tmp_path: Path, line: str, message: str
+) -> None:
+    files = {"pyboinc.toml": f"[simulate]\n{line}", "answers.py": "def same(a, b): pass"}
+    result = run_cli("simulate", write_program(tmp_path, make_program() | files))
+    assert result.exit_code == 2
+    assert message in result.stderr

@@ -1,4 +1,4 @@
-"""The parts of ``pyboinc simulate`` that run no program.
+"""Generated scenarios are read back from their text, and shrink to the events that matter.
 
 To *shrink* a failing scenario is to find the few events that are needed for the failure.
 
@@ -7,39 +7,18 @@ The quick tests are in ``test_scenario.py``.
 
 from __future__ import annotations
 
-from typing import Any
 from unittest.mock import Mock
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
+from pyboinc_simulator.campaign.scenario import Event, Scenario
 from pyboinc_simulator.checks.running.shrink import MAX_EVENTS, shrink
-from pyboinc_simulator.probes.probe import Trait
+from simulations.scenario_strategies import events
 
 few_examples = settings(max_examples=50)
 
 
 # ---------------------------------------------------------------- scenarios
-
-NAMES_IN_EVENTS: dict[Kind, list[str]] = {
-    Kind.FAULT: ["crash", "lost_upload", "restart"],
-    Kind.RESUMED_BEFORE: ["checkpoint", "write"],
-    Kind.RESUMED_AFTER: ["checkpoint", "write"],
-    Kind.HOST: list(Trait),
-}
-PATHS = ["output", "output.fit[2]", "output['a, b']", "output[(1, 2)]"]
-
-
-@st.composite
-def events(draw: st.DrawFn) -> Event:
-    kind = draw(st.sampled_from(Kind))
-    fields = {
-        "job": st.integers(0, 99),
-        "number": st.integers(1, 99),
-        "name": st.sampled_from(NAMES_IN_EVENTS.get(kind, PATHS)),
-    }
-    used: dict[str, Any] = {key: draw(fields[key]) for key in fields if f"{{{key}}}" in kind.value}
-    return Event(kind, **used)
 
 
 @few_examples

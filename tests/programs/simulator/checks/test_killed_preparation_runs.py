@@ -1,4 +1,4 @@
-"""The check *master-restart* also kills a master while it prepares its own files.
+"""Simulates masters that prepare their own files, and are killed while they do.
 
 The quick tests are in ``test_killed_preparation.py``.
 """

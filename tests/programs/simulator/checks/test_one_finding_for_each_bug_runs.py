@@ -1,4 +1,4 @@
-"""A report names each bug once, gives only confirmed causes, and is short by default.
+"""Simulates programs that several checks could blame, and reads what the report says.
 
 The quick tests are in ``test_one_finding_for_each_bug.py``.
 """

@@ -1,4 +1,4 @@
-"""The check *portability* tells bugs from harmless differences, and confirms its causes.
+"""Simulates jobs that depend on their host's cores, files and programs, and harmless ones.
 
 The quick tests are in ``test_portability.py``.
 """

@@ -1,4 +1,4 @@
-"""Simulating a *plan*: a batch of jobs on given hosts, without a user's program.
+"""Simulated plans agree with formulas, are repeatable, and leave no process behind.
 
 The quick tests are in ``test_plan.py``.
 """
@@ -22,6 +22,7 @@ from pyboinc_simulator.plan.plan import (
     Plan,
 )
 from pyboinc_simulator.plan.simulation import MAX_SAMPLES, Progress, simulate
+from simulations.plans import write_hosts_file
 
 from pyboinc.errors import BackendError
 
@@ -41,13 +42,6 @@ def test_long_runs_keep_few_samples() -> None:
     plan = Plan(("reference/0.5:2",), jobs=2_000, job_gflop=20_000, days=300)
     samples = simulate(plan, 1).samples
     assert MAX_SAMPLES / 3 < len(samples) <= MAX_SAMPLES + 1
-
-
-def write_hosts_file(directory: Path, text: str) -> str:
-    """Write *text* to a TOML file, and return its path as a value for ``--hosts``."""
-    path = directory / "hosts.toml"
-    path.write_text(text)
-    return str(path)
 
 
 def test_reliable_host_throughput_matches_formula() -> None:

@@ -1,4 +1,4 @@
-"""Simulated batches under PyBOINC's schedulers, compared with the optimum and with BOINC's own.
+"""In a simulated batch, PyBOINC's server waits for a new host if outputs disagree.
 
 The quick tests are in ``test_plan_scheduling.py``.
 """
@@ -6,20 +6,7 @@ The quick tests are in ``test_plan_scheduling.py``.
 import math
 
 import pytest
-from pyboinc_simulator.plan.plan import Plan
-from pyboinc_simulator.plan.simulation import simulate
-
-
-def write_hosts_file(tmp_path, text):
-    """Write *text* to a TOML file, and return it as the ``hosts`` of a plan."""
-    (tmp_path / "hosts.toml").write_text(text)
-    return (str(tmp_path / "hosts.toml"),)
-
-
-def simulate_two_hosts(tmp_path, faults, scheduler, more_hosts=""):
-    text = f'[[hosts]]\ncount = 2\npreset = "reference"\n{faults}\n{more_hosts}'
-    plan = Plan(write_hosts_file(tmp_path, text), 30, 300, quorum=2, scheduler=scheduler)
-    return simulate(plan, 1)
+from simulations.plans import simulate_two_hosts
 
 
 @pytest.mark.parametrize("scheduler", ["served", "lab"])

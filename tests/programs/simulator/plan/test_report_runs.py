@@ -1,4 +1,4 @@
-"""The HTML report on a simulated batch, its charts, and the command that produces it.
+"""The pages and summaries that ``pyboinc simulate`` makes of a plan, and the effect of its flags.
 
 The quick tests are in ``test_report.py``.
 """
@@ -12,11 +12,12 @@ from html import escape
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner, Result
+from click.testing import CliRunner
 from pyboinc_simulator.plan.metrics import METRICS, WASTE_CAUSES, Summary
 from pyboinc_simulator.plan.plan import Plan, days_text
 from pyboinc_simulator.plan.report import render_report
 from pyboinc_simulator.plan.simulation import simulate
+from simulations.plans import run_simulate
 from source import ROOT
 
 from pyboinc import cli
@@ -34,10 +35,6 @@ def summary() -> Summary:
 @pytest.fixture(scope="module")
 def page(summary: Summary) -> str:
     return render_report("60 jobs", "pyboinc simulate --jobs 60", [summary], [PLAN])
-
-
-def run_simulate(*words: object) -> Result:
-    return CliRunner().invoke(cli.main, ["simulate", "--processes", "1", *map(str, words)])
 
 
 # ---------------------------------------------------------------- the page

@@ -1,4 +1,4 @@
-"""Populations of simulated hosts: their random properties, the presets, and ``--hosts`` values.
+"""In a large population, the share of hosts that are on is the same from the start.
 
 The quick tests are in ``test_population.py``.
 """

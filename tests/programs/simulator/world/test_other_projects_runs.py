@@ -1,4 +1,4 @@
-"""Hosts that also work for other projects give their cores by the rules of BOINC's client.
+"""Over many seeds, a project waits for other projects' jobs, and gets its resource share.
 
 The quick tests are in ``test_other_projects.py``.
 """
@@ -7,24 +7,10 @@ from dataclasses import replace
 from statistics import fmean
 
 import pytest
-from pyboinc_simulator.plan.plan import Plan
-from pyboinc_simulator.plan.simulation import simulate
-from pyboinc_simulator.volunteers.availability import DAY, HOUR
-from pyboinc_simulator.volunteers.population import HostGroup
+from pyboinc_simulator.volunteers.availability import HOUR
+from simulations.plans import SHARED, durations, for_all_schedulers
 
 from pyboinc.config.faults.distributions import constant
-
-SHARED = HostGroup(count=1, speed_gflops=constant(1.0), shared=constant(1.0))
-for_all_schedulers = pytest.mark.parametrize("scheduler", ["served", "lab", "project", "stock"])
-
-
-def durations(group, jobs, seconds, scheduler="served", seeds=40, **fields):
-    """Return how many seconds the batch takes with each seed."""
-    plan = Plan((), jobs, seconds, host_groups=(group,), scheduler=scheduler, **fields)
-    plan = plan.with_value("report_delay", 0)
-    if scheduler == "stock":  # its first request comes before the jobs exist
-        plan = plan.with_value("backoff_min", 1)
-    return [simulate(plan, seed).metrics["days"] * DAY for seed in range(seeds)]
 
 
 @for_all_schedulers

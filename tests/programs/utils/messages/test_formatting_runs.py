@@ -1,4 +1,4 @@
-"""Tests that printed text can't control the terminal, and that printed commands can be pasted.
+"""Tests control characters, quoting and odd file names in what PyBOINC prints.
 
 The quick tests are in ``test_formatting.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests of parsing hand-typed input: numbers, units, quotes, encodings and misspelt names.
+"""Tests that any number which Python prints can be parsed.
 
 The quick tests are in ``test_parsing.py``.
 """

@@ -13,12 +13,11 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from servers.lab_bench import LabBench, fetch_results, finish_tasks, tasks_of
+from servers.lab_bench import LabBench, fetch_results, finish_tasks, pages_of, tasks_of
 from servers.lab_site import REQUEST
 from servers.served_masters import square
 
 from pyboinc.lab.hosts.account_manager import parse_request
-from pyboinc.lab.lab_batch import LabBatch
 from pyboinc.lab.members.access_keys import KeyOwner
 from pyboinc.lab.members.master_requests import Start
 from pyboinc.lab.members.master_session import MasterSession
@@ -26,7 +25,6 @@ from pyboinc.lab.monitoring.dashboard import dashboard
 from pyboinc.lab.monitoring.load_history import INTERVAL_SECONDS
 from pyboinc.server.batch_database.records import workunit_id
 from pyboinc.server.web.page_jobs import JobState
-from pyboinc.server.web.pages import Pages
 
 SUSPENDED_PROJECT = "<project><url>/{name}/</url><suspended_via_gui>1</suspended_via_gui></project>"
 PREFERENCES = (
@@ -34,15 +32,6 @@ PREFERENCES = (
 )
 NO_ACTIVE_TIME = "<time_stats><total_duration>60</total_duration></time_stats>"
 """Makes a client report that it has run for a minute, but was never allowed to compute."""
-
-
-def pages_of(batch: LabBatch) -> Pages:
-    """Return the object that serves the web pages of *batch*.
-
-    ``batch.hosted`` is the part of a batch that runs its jobs in the lab's own project, rather than
-    at a full BOINC server.  It also has the batch's web routes.
-    """
-    return batch.hosted.routes["api/batch"].handler.__self__
 
 
 def test_batch_whose_program_has_withdrawn_jobs_is_finished_rather_than_cancelled(

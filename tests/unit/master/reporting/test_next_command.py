@@ -10,10 +10,10 @@ import shlex
 from pathlib import Path
 
 import pytest
+from runs.cli_apps import stored_command
 from runs.masters import Workdir
 
 from pyboinc.backends import Attempt, Failure
-from pyboinc.cli.common.stored_master import StoredMaster
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.jobs.jobdir.run_record import RunRecord
 from pyboinc.master.reporting.failure_advice import advice_after_failures, suggested_settings
@@ -95,16 +95,6 @@ def test_notebook_advice_uses_keywords_instead_of_flags(tmp_path: Path) -> None:
     )
     accepting = with_settings(RUN_CELL_AGAIN, {"accept_copy": True})
     assert accepting == f"{RUN_CELL_AGAIN}, with accept_copy=True"
-
-
-def stored_command(job: Workdir) -> str:
-    """Return the command that ``pyboinc`` subcommands suggest for resuming the batch in *job*."""
-    directory = JobDirectory(job.path, read_only=True)
-    directory.load()
-    try:
-        return StoredMaster(directory, directory.journal.edition).command
-    finally:
-        directory.close()
 
 
 def test_arguments_of_an_earlier_release_are_moved_out_of_the_record(tmp_path: Path) -> None:

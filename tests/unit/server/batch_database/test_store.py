@@ -18,6 +18,7 @@ from typing import Any
 
 import pytest
 from released.released_data import COMMITS, FIRST, WITH_LABS, WITH_THREE_POOLS, unpack
+from released.released_stores import released_store, tables_of
 from runs.cli_apps import run_cli
 
 from pyboinc.errors import BackendError, DirectoryDamaged
@@ -71,16 +72,6 @@ STORES = [(commit, name) for commit in COMMITS for name in ("quorum_and_faults",
 STORES += [(commit, "lab") for commit in WITH_LABS]
 
 
-def tables_of(path: Path) -> dict[str, list[dict[str, Any]]]:
-    """Return all rows of a database, by table."""
-    with closing(sqlite3.connect(path)) as database:
-        database.row_factory = sqlite3.Row
-        names = database.execute("select name from sqlite_master where type = 'table'").fetchall()
-        return {
-            name: list(map(dict, database.execute(f"select * from {name}"))) for (name,) in names
-        }
-
-
 def columns_of(store: Store) -> dict[str, list[Any]]:
     """Return the columns of each table, with their types, defaults and keys."""
     names = store.execute("select name from sqlite_master where type = 'table'")
@@ -90,12 +81,6 @@ def columns_of(store: Store) -> dict[str, list[Any]]:
 def run_sql(path: Path, script: str) -> None:
     with closing(sqlite3.connect(path)) as database:
         database.executescript(script)
-
-
-def released_store(commit: str, name: str, workdir: Path) -> Path:
-    """Unpack the data set *name* of the release *commit*, and return its batch's database."""
-    (path,) = unpack(commit, name, workdir).rglob("local/project.sqlite")
-    return path
 
 
 def add_migration(monkeypatch: pytest.MonkeyPatch, *statements: str) -> None:

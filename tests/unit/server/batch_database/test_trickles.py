@@ -13,7 +13,7 @@ from unittest.mock import MagicMock
 
 import pytest
 from job_hosts.clients import Client
-from servers.served_bench import ServedBench
+from servers.served_bench import ServedBench, checked_bench
 
 from pyboinc import slave
 from pyboinc.errors import SlaveError
@@ -25,10 +25,7 @@ from pyboinc.slave.boinc_api import Task
 @pytest.fixture
 def bench(tmp_path: Path) -> Iterator[ServedBench]:
     """A served project with accounts for two clients; its consistency is checked at the end."""
-    bench = ServedBench(tmp_path, clients=2)
-    yield bench
-    bench.check()
-    bench.jobs.store.close()
+    yield from checked_bench(tmp_path, clients=2)
 
 
 def shown_trickles(bench: ServedBench, sequence: int = 0) -> list[tuple[int, float, str]]:

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from job_hosts.fake_client import element_text, names_in_reply
 from servers.served_bench import output
-from servers.timed_cluster import STEP, Cluster, Computer
+from servers.timed_cluster import STEP, Cluster, Computer, checked_cluster
 
 from pyboinc import config
 from pyboinc.backends import Counts
@@ -29,12 +29,7 @@ from pyboinc.server.batch_database.records import InstanceExecution, workunit_id
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path)
-    yield cluster
-    jobs = cluster.bench.jobs
-    cluster.bench.check()
-    assert jobs.store.tally(1) == jobs.tally
-    jobs.store.close()
+    yield from checked_cluster(tmp_path)
 
 
 def start_backup_race(cluster: Cluster) -> tuple[Computer, Computer]:

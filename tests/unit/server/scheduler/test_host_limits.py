@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from job_hosts.fake_client import FakeClient, element_text
-from servers.served_bench import ServedBench, output
+from servers.served_bench import ServedBench, checked_bench, output
 
 from pyboinc.config.limits import Limits
 from pyboinc.config.soft_limits import with_given
@@ -24,10 +24,7 @@ JOB = workunit_id(1, 0)
 
 @pytest.fixture
 def bench(tmp_path: Path) -> Iterator[ServedBench]:
-    bench = ServedBench(tmp_path, clients=2)
-    yield bench
-    bench.check()
-    bench.jobs.store.close()
+    yield from checked_bench(tmp_path, clients=2)
 
 
 def stop(client: FakeClient, status: int = MEMORY, stderr: str = "") -> str:

@@ -24,7 +24,15 @@ import pytest
 from job_hosts.fake_client import FakeClient, Report, element_text, names_in_reply
 from servers import served_bench
 from servers.emulator_bench import Bench
-from servers.served_bench import INPUT, MAX_OUTPUT, ServedBench, answer_upload, output
+from servers.served_bench import (
+    INPUT,
+    MAX_OUTPUT,
+    ServedBench,
+    answer_upload,
+    checked_bench,
+    finish_one_job,
+    output,
+)
 
 from pyboinc.config.limits import Limits
 from pyboinc.config.soft_limits import with_given
@@ -40,10 +48,7 @@ from pyboinc.server.batch_database.records import BatchLimits, workunit_id
 @pytest.fixture
 def bench(tmp_path: Path) -> Iterator[ServedBench]:
     """A served project with three accounts; its consistency is checked at the end."""
-    bench = ServedBench(tmp_path, clients=2)
-    yield bench
-    bench.check()
-    bench.jobs.store.close()
+    yield from checked_bench(tmp_path, clients=2)
 
 
 OVER = "OVER"
@@ -414,16 +419,6 @@ def test_batch_is_shared_among_known_hosts(bench: ServedBench) -> None:
         client.ask()
 
     assert (len(small.tasks), len(large.tasks)) == (2, 7)
-
-
-def finish_one_job(bench: ServedBench, client: FakeClient, elapsed: float) -> None:
-    """Let *client* do a job in *elapsed* seconds, and report it without asking for more."""
-    bench.create()
-    client.ask()
-    (name,) = client.tasks
-    bench.jobs._clock_offset += elapsed
-    client.finish(name, output(1), elapsed)
-    client.ask(seconds=0)
 
 
 def test_long_jobs_are_not_queued_on_clients(bench: ServedBench) -> None:

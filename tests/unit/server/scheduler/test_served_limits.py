@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 from job_hosts.fake_client import FakeClient
-from servers.served_bench import ServedBench, output
+from servers.served_bench import ServedBench, checked_bench, output
 
 from pyboinc.server.scheduler import accounts_and_hosts
 from pyboinc.server.scheduler.files import upload_handler
@@ -27,10 +27,7 @@ from pyboinc.server.web.client_schemas import AccountFields
 
 @pytest.fixture
 def bench(tmp_path: Path) -> Iterator[ServedBench]:
-    bench = ServedBench(tmp_path)
-    yield bench
-    bench.check()
-    bench.jobs.store.close()
+    yield from checked_bench(tmp_path)
 
 
 # ---------------------------------------------------------------- connections

@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
+from disks.signed_archives import ZIPPED, pem, split_archive
 from fakes import quick_keys
 
 from pyboinc.errors import ConfigurationError, RejectedArchive
@@ -25,8 +26,6 @@ from pyboinc.shipping.archive import signing
 from pyboinc.shipping.archive.zip_writer import uncompressed_zip
 from pyboinc.slave import archive as slave_archive
 from pyboinc.slave.archive import open_archive
-
-ZIPPED = uncompressed_zip({"app_slave.py": b"print('ours')\n", "data/x.bin": bytes(range(256))})
 
 
 @pytest.fixture(autouse=True)
@@ -48,12 +47,6 @@ def public_key(key: rsa.RSAPrivateKey) -> str:
 @pytest.fixture(scope="module")
 def archive(key: rsa.RSAPrivateKey) -> bytes:
     return signing.sign_archive(ZIPPED, "app_slave.py", key)
-
-
-def split_archive(archive: bytes) -> tuple[bytes, bytes, bytes, bytes]:
-    """Return the three header lines, each with its newline, and the signed data."""
-    lines = archive.split(b"\n", 3)
-    return lines[0] + b"\n", lines[1] + b"\n", lines[2] + b"\n", lines[3]
 
 
 def with_signature_of(archive: bytes, key: rsa.RSAPrivateKey, block: bytes) -> bytes:
@@ -288,14 +281,6 @@ def test_signature_for_another_purpose_is_rejected(
 
 
 # -- keys
-
-
-def pem(key: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey) -> bytes:
-    return key.private_bytes(
-        serialization.Encoding.PEM,
-        serialization.PrivateFormat.PKCS8,
-        serialization.NoEncryption(),
-    )
 
 
 def test_invalid_key_errors_name_the_cause(tmp_path: Path) -> None:

@@ -7,24 +7,11 @@ comparison.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from pathlib import Path
-
 import pytest
 from pyboinc_simulator.answers.compare import Answer
 from pyboinc_simulator.answers.lines import ChangeKind, Tolerance
 from pyboinc_simulator.answers.sameness import ProgramAnswer, Sameness
 from pyboinc_simulator.checks.running.experiments import TOLERANCE_HINT, ComparedRun
-from runs.cli_apps import run_cli
-from simulations.planted_bugs import make_program, write_program
-from simulations.quick_simulations import quick_simulations
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _share_processes() -> Iterator[None]:
-    """Let the simulations in this module share their helper processes, to save time."""
-    with quick_simulations():
-        yield
 
 
 def compare_texts(sameness: Sameness, *texts: str):
@@ -105,24 +92,3 @@ def test_same_answer_function_decides(
     sameness = Sameness(function=lambda old, new: abs(old.numbers[0] - new.numbers[0]) < 2)
     comparison = compare_texts(sameness, *texts)
     assert (comparison.change, bool(comparison.masked)) == (change, is_masked)
-
-
-@pytest.mark.parametrize(
-    ("line", "message"),
-    [
-        ("tolerance = 5", "below 1"),
-        ('absolute_tolerance = "small"', "is not a tolerance"),
-        ('same_answer = "same"', "FILE.py:FUNCTION"),
-        ('same_answer = "missing.py:same"', "cannot be loaded"),
-        ('same_answer = "answers.py:other"', "has no function other"),
-        ('same_answer = "answers.py:same"\ntolerance = 0.1', "remove one"),
-        ('same_answer = "answers.py:same"', "fault-free answer twice"),
-    ],
-)
-def test_bad_tolerance_or_same_answer_setting_is_refused(
-    tmp_path: Path, line: str, message: str
-) -> None:
-    files = {"pyboinc.toml": f"[simulate]\n{line}", "answers.py": "def same(a, b): pass"}
-    result = run_cli("simulate", write_program(tmp_path, make_program() | files))
-    assert result.exit_code == 2
-    assert message in result.stderr

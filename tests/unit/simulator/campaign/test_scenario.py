@@ -26,6 +26,7 @@ from pyboinc_simulator.checks.running.options import Options
 from pyboinc_simulator.checks.running.read_options import read_options
 from pyboinc_simulator.checks.session import selected_checks
 from pyboinc_simulator.probes.probe import Interruption, Probe, Trait
+from simulations.scenario_strategies import events
 
 from pyboinc.errors import ConfigurationError
 
@@ -33,26 +34,6 @@ few_examples = settings(max_examples=50)
 
 
 # ---------------------------------------------------------------- scenarios
-
-NAMES_IN_EVENTS: dict[Kind, list[str]] = {
-    Kind.FAULT: ["crash", "lost_upload", "restart"],
-    Kind.RESUMED_BEFORE: ["checkpoint", "write"],
-    Kind.RESUMED_AFTER: ["checkpoint", "write"],
-    Kind.HOST: list(Trait),
-}
-PATHS = ["output", "output.fit[2]", "output['a, b']", "output[(1, 2)]"]
-
-
-@st.composite
-def events(draw: st.DrawFn) -> Event:
-    kind = draw(st.sampled_from(Kind))
-    fields = {
-        "job": st.integers(0, 99),
-        "number": st.integers(1, 99),
-        "name": st.sampled_from(NAMES_IN_EVENTS.get(kind, PATHS)),
-    }
-    used: dict[str, Any] = {key: draw(fields[key]) for key in fields if f"{{{key}}}" in kind.value}
-    return Event(kind, **used)
 
 
 @few_examples

@@ -35,6 +35,7 @@ from pyboinc_simulator.plan.plan import (
     read_sweep,
 )
 from pyboinc_simulator.plan.simulation import MAX_RECORDED_HOSTS, MAX_SAMPLES, Progress, simulate
+from simulations.plans import write_hosts_file
 
 from pyboinc.errors import ConfigurationError
 
@@ -116,13 +117,6 @@ def test_run_ends_when_all_hosts_have_left(tmp_path: Path) -> None:
     run = simulate(plan, 1)
     assert 0 < run.metrics["done"] < 500
     assert run.metrics["unfinished"] == 500 - run.metrics["done"] - run.metrics["failed"]
-
-
-def write_hosts_file(directory: Path, text: str) -> str:
-    """Write *text* to a TOML file, and return its path as a value for ``--hosts``."""
-    path = directory / "hosts.toml"
-    path.write_text(text)
-    return str(path)
 
 
 def test_a_late_result_replaces_the_failure_of_its_job() -> None:

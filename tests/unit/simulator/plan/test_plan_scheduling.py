@@ -17,6 +17,7 @@ from dataclasses import replace
 import pytest
 from pyboinc_simulator.plan.plan import Plan
 from pyboinc_simulator.plan.simulation import simulate
+from simulations.plans import hosts_from_file, simulate_two_hosts
 from source import ROOT
 
 from pyboinc.errors import ConfigurationError
@@ -31,12 +32,6 @@ for_pyboinc_schedulers = pytest.mark.parametrize("scheduler", ["served", "projec
 def simulate_metrics(plan, seed=1, **fields):
     """Simulate *plan* with the given *fields* replaced, and return the run's metrics."""
     return simulate(replace(plan, **fields), seed).metrics
-
-
-def write_hosts_file(tmp_path, text):
-    """Write *text* to a TOML file, and return it as the ``hosts`` of a plan."""
-    (tmp_path / "hosts.toml").write_text(text)
-    return (str(tmp_path / "hosts.toml"),)
 
 
 @for_pyboinc_schedulers
@@ -74,7 +69,7 @@ def test_single_host_does_no_extra_work(scheduler):
 
 @for_pyboinc_schedulers
 def test_simulation_ends_when_all_hosts_vanish(scheduler, tmp_path):
-    hosts = write_hosts_file(
+    hosts = hosts_from_file(
         tmp_path, '[[hosts]]\ncount = 5\npreset = "reference"\nlifetime_days = 0.1'
     )
     metrics = simulate_metrics(Plan(hosts, jobs=200, job_gflop=2400), scheduler=scheduler)
@@ -85,7 +80,7 @@ def test_simulation_ends_when_all_hosts_vanish(scheduler, tmp_path):
 
 @for_pyboinc_schedulers
 def test_hosts_that_join_late_get_the_jobs(scheduler, tmp_path):
-    hosts = write_hosts_file(
+    hosts = hosts_from_file(
         tmp_path, '[[hosts]]\ncount = 5\npreset = "reference"\njoining_days = 3'
     )
     metrics = simulate_metrics(Plan(hosts, jobs=20, job_gflop=2400), scheduler=scheduler)
@@ -94,7 +89,7 @@ def test_hosts_that_join_late_get_the_jobs(scheduler, tmp_path):
 
 def test_quorum_that_needs_a_slow_host_is_not_delayed(tmp_path):
     table = '[[hosts]]\ncount = 1\npreset = "reference"\nspeed_gflops = {}\n'
-    plan = Plan(write_hosts_file(tmp_path, table.format(1) + table.format(10)), 10, 1000, quorum=2)
+    plan = Plan(hosts_from_file(tmp_path, table.format(1) + table.format(10)), 10, 1000, quorum=2)
     assert simulate_metrics(plan)["days"] * 86400 < 1.2 * 10 * 1000
 
 
@@ -115,7 +110,7 @@ def test_transfers_of_a_host_share_its_bandwidth(files, scheduler, tmp_path):
     table = (
         '[[hosts]]\ncount = 1\npreset = "reference"\ncores = 8\ndownstream = 1e6\nupstream = 1e6'
     )
-    plan = Plan(write_hosts_file(tmp_path, table), 40, 50, scheduler=scheduler)
+    plan = Plan(hosts_from_file(tmp_path, table), 40, 50, scheduler=scheduler)
     days = simulate_metrics(plan.with_value(files, 600e6))["days"]
     assert 1 <= days * 86400 / (40 * 600) < 1.25
 
@@ -123,7 +118,7 @@ def test_transfers_of_a_host_share_its_bandwidth(files, scheduler, tmp_path):
 @pytest.mark.parametrize("scheduler", ["served", "lab", "project"])
 def test_slow_hosts_do_not_delay_a_fast_one(scheduler, tmp_path):
     table = '[[hosts]]\npreset = "reference"\ncount = {}\ncores = {}\nspeed_gflops = {}\n'
-    hosts = write_hosts_file(tmp_path, table.format(1, 32, 8) + table.format(10, 2, 1))
+    hosts = hosts_from_file(tmp_path, table.format(1, 32, 8) + table.format(10, 2, 1))
     assert simulate_metrics(Plan(hosts, 60, 14_400, scheduler=scheduler))["days"] * 24 < 1.2
 
 
@@ -131,13 +126,13 @@ def test_slow_hosts_do_not_delay_a_fast_one(scheduler, tmp_path):
 def test_slow_hosts_take_waiting_jobs_before_backups(scheduler, tmp_path):
     """Each job needs one instance of ten hours on a slow host, which makes four rounds."""
     table = '[[hosts]]\npreset = "reference"\ncount = {}\ncores = {}\nspeed_gflops = {}\n'
-    hosts = write_hosts_file(tmp_path, table.format(1, 16, 5) + table.format(10, 1, 0.5))
+    hosts = hosts_from_file(tmp_path, table.format(1, 16, 5) + table.format(10, 1, 0.5))
     plan = Plan(hosts, 32, 18_000, quorum=2, scheduler=scheduler)
     assert simulate_metrics(plan)["days"] * 24 < 45
 
 
 def test_client_does_at_most_one_job_a_second(tmp_path):
-    hosts = write_hosts_file(tmp_path, '[[hosts]]\npreset = "reference"\ncount = 1\ncores = 32')
+    hosts = hosts_from_file(tmp_path, '[[hosts]]\npreset = "reference"\ncount = 1\ncores = 32')
     assert 900 < simulate_metrics(Plan(hosts, 900, 5))["days"] * 86400 < 950
 
 
@@ -148,7 +143,7 @@ def test_instance_that_is_cut_short_wastes_only_what_it_has_computed():
 
 def test_throughput_of_an_unfinished_batch_is_over_the_whole_time(tmp_path):
     table = '[[hosts]]\ncount = 1\npreset = "reference"\nlifetime_days = 1'
-    metrics = simulate_metrics(Plan(write_hosts_file(tmp_path, table), 100, 18_000, days=100))
+    metrics = simulate_metrics(Plan(hosts_from_file(tmp_path, table), 100, 18_000, days=100))
     assert metrics["jobs_per_day"] == metrics["done"] / 100 > 0
     assert metrics["results_per_day"] == metrics["results"] / 100
 
@@ -184,11 +179,11 @@ def test_policy_without_effect_is_refused(scheduler, policy):
     ],
 )
 def test_volunteers_get_a_boinc_project_and_own_computers_a_served_one(hosts, scheduler, tmp_path):
-    assert Plan(write_hosts_file(tmp_path, f"[[hosts]]\n{hosts}")).scheduler_name == scheduler
+    assert Plan(hosts_from_file(tmp_path, f"[[hosts]]\n{hosts}")).scheduler_name == scheduler
 
 
 def test_file_that_gives_only_a_speed_describes_unshared_hosts_of_one_core(tmp_path):
-    hosts = write_hosts_file(tmp_path, "[[hosts]]\ncount = 100\nspeed_gflops = 4")
+    hosts = hosts_from_file(tmp_path, "[[hosts]]\ncount = 100\nspeed_gflops = 4")
     population = Plan(hosts).draw_population(1)
     assert {*population.cores} == {*population.resource_share} == {1}
 
@@ -207,7 +202,7 @@ def test_plan_is_near_a_batch_that_was_measured_on_real_clients(
 ):
     """The clients' delays come from these runs of ``benchmarks/real_batches.py``."""
     table = f'[[hosts]]\ncount = {hosts}\npreset = "reference"\ncores = {cores}'
-    plan = Plan(write_hosts_file(tmp_path, table), jobs, 5 * seconds, scheduler=scheduler)
+    plan = Plan(hosts_from_file(tmp_path, table), jobs, 5 * seconds, scheduler=scheduler)
     assert simulate_metrics(plan)["days"] * 86400 == pytest.approx(measured, rel=0.15)
 
 
@@ -236,17 +231,11 @@ def test_earlier_model_gives_the_released_figures(tmp_path):
     """The documented hosts file must still give the figures of the commit named below."""
     page = (ROOT / "docs/upgrading.md").read_text("utf-8")
     (table,) = re.findall(r"```toml\n(\s*\[\[hosts.*?)```", page, re.DOTALL)
-    hosts = write_hosts_file(tmp_path, table.replace("count = 200", "count = 40"))
+    hosts = hosts_from_file(tmp_path, table.replace("count = 200", "count = 40"))
     plan = Plan(hosts, 600, quorum=2, delay_bound_days=1, policies=NO_DELAYS)
     metrics = simulate_metrics(plan, scheduler="stock")
     assert (metrics["results"], metrics["missed"]) == (1583, 308), "as at 0b6a8a18"
     assert metrics["days"] == pytest.approx(2.294994)
-
-
-def simulate_two_hosts(tmp_path, faults, scheduler, more_hosts=""):
-    text = f'[[hosts]]\ncount = 2\npreset = "reference"\n{faults}\n{more_hosts}'
-    plan = Plan(write_hosts_file(tmp_path, text), 30, 300, quorum=2, scheduler=scheduler)
-    return simulate(plan, 1)
 
 
 @pytest.mark.parametrize("faults", ["error_rate = 0.2", "wrong_rate = 0.2"])

@@ -19,7 +19,6 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
-from click.testing import CliRunner, Result
 from hypothesis import given
 from hypothesis import strategies as st
 from pyboinc_simulator.plan import charts
@@ -30,9 +29,9 @@ from pyboinc_simulator.plan.simulation import Progress, simulate
 from pyboinc_simulator.plan.this_computer import measure_gflops
 from pyboinc_simulator.volunteers import presets
 from pyboinc_simulator.world.policies import Policies
+from simulations.plans import run_simulate
 from source import ROOT
 
-from pyboinc import cli
 from pyboinc.cli.common import progress_bar
 from pyboinc.cli.common.simulator_options import BATCH_FLAGS
 from pyboinc.cli.plan import planning
@@ -50,10 +49,6 @@ def summary() -> Summary:
 @pytest.fixture(scope="module")
 def page(summary: Summary) -> str:
     return render_report("60 jobs", "pyboinc simulate --jobs 60", [summary], [PLAN])
-
-
-def run_simulate(*words: object) -> Result:
-    return CliRunner().invoke(cli.main, ["simulate", "--processes", "1", *map(str, words)])
 
 
 # ---------------------------------------------------------------- the page

@@ -7,21 +7,9 @@ import pytest
 from pyboinc_simulator.plan.plan import Plan
 from pyboinc_simulator.plan.simulation import simulate
 from pyboinc_simulator.volunteers.availability import DAY, HOUR, DailyWindow
-from pyboinc_simulator.volunteers.population import HostGroup
+from simulations.plans import SHARED, durations, for_all_schedulers
 
 from pyboinc.config.faults.distributions import constant
-
-SHARED = HostGroup(count=1, speed_gflops=constant(1.0), shared=constant(1.0))
-for_all_schedulers = pytest.mark.parametrize("scheduler", ["served", "lab", "project", "stock"])
-
-
-def durations(group, jobs, seconds, scheduler="served", seeds=40, **fields):
-    """Return how many seconds the batch takes with each seed."""
-    plan = Plan((), jobs, seconds, host_groups=(group,), scheduler=scheduler, **fields)
-    plan = plan.with_value("report_delay", 0)
-    if scheduler == "stock":  # its first request comes before the jobs exist
-        plan = plan.with_value("backoff_min", 1)
-    return [simulate(plan, seed).metrics["days"] * DAY for seed in range(seeds)]
 
 
 def test_long_job_of_another_project_is_preempted_after_its_time_slice():

@@ -1,4 +1,4 @@
-"""Tests the patterns that are derived from the files of a few calls.
+"""Tests on generated names that a derived pattern covers each name that it was derived from.
 
 The quick tests are in ``test_file_patterns.py``.
 """

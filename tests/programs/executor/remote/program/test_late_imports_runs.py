@@ -1,4 +1,4 @@
-"""Tests that a lab gets the user's files that a pool's first calls do not import or read.
+"""Runs pools whose later calls need modules and libraries that the first ones do not.
 
 The quick tests are in ``test_late_imports.py``.
 """
@@ -8,16 +8,10 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+from disks.file_trees import write_tree
 from msgspec import _core as extension
 from pools.served_pools import run, stderr_messages
 from runs.masters import Workdir
-
-
-def write(directory: Path, files: dict[str, str]) -> None:
-    for name, text in files.items():
-        (directory / name).parent.mkdir(parents=True, exist_ok=True)
-        (directory / name).write_text(text)
-
 
 SCRIPT = """
 import labtools
@@ -51,7 +45,7 @@ def score(x):
 
 def run_pool(tmp_path: Path, files: dict[str, str]) -> tuple[str, str]:
     """Run the script with a package of these *files*; return its output and its messages."""
-    write(tmp_path / "src/labtools", files)
+    write_tree(tmp_path / "src/labtools", files)
     workdir = Workdir(tmp_path / "run", {"fit.py": SCRIPT})
 
     ran = run(workdir, "fit.py", PYTHONPATH=str(tmp_path / "src"))

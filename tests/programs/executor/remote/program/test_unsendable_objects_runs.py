@@ -1,4 +1,4 @@
-"""Tests the messages about objects that cannot be sent to hosts, such as locks.
+"""Runs pools whose calls use a lock, a shared variable or a manager's proxy, which hosts lack.
 
 The quick tests are in ``test_unsendable_objects.py``.
 """

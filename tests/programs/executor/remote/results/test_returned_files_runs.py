@@ -1,4 +1,4 @@
-"""Tests pools whose calls read large files, return files and use several cores on hosts.
+"""Runs pools on hosts, and checks the files that their calls get and return, and the warnings.
 
 The quick tests are in ``test_returned_files.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests of the project's RSA key and upload certificates: formats, signatures and storage.
+"""Tests the project's encoding of keys and its signatures on generated data.
 
 The quick tests are in ``test_keys.py``.
 """

@@ -1,4 +1,4 @@
-"""Tests of parsing scheduler requests and writing replies.
+"""Tests the parser of scheduler requests and the writer of replies on generated data.
 
 The quick tests are in ``test_scheduler_request.py``.
 """

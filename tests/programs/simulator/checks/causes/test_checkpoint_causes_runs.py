@@ -1,4 +1,4 @@
-"""The check *checkpoint* names a cause only if undoing it makes the resumed job right.
+"""Simulates jobs with wrong checkpoints, whose causes the check must confirm by a repair.
 
 The quick tests are in ``test_checkpoint_causes.py``.
 """

@@ -9,6 +9,7 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 
 import pytest
+from disks.file_trees import write_tree
 
 from pyboinc.executor.remote.program import late_imports
 from pyboinc.executor.remote.program.late_imports import LateImports
@@ -17,18 +18,12 @@ Find = Callable[..., LateImports]
 FAST = f"fast{EXTENSION_SUFFIXES[0]}"
 
 
-def write(directory: Path, files: dict[str, str]) -> None:
-    for name, text in files.items():
-        (directory / name).parent.mkdir(parents=True, exist_ok=True)
-        (directory / name).write_text(text)
-
-
 @pytest.fixture
 def find(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Find]:
     """Analyses ``labtools.f()``, whose *body* is given, in a package with further *files*."""
 
     def analyse(body: str, files: dict[str, str], directory: str = "run") -> LateImports:
-        write(tmp_path / "src", {"labtools/__init__.py": f"def f():\n {body}\n", **files})
+        write_tree(tmp_path / "src", {"labtools/__init__.py": f"def f():\n {body}\n", **files})
         monkeypatch.syspath_prepend(tmp_path / "src")
         function = importlib.import_module("labtools").f
         return LateImports([function], ["labtools", "__main__"], [tmp_path / directory])

@@ -19,7 +19,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 from job_hosts import pythons
 from job_hosts.fake_client import element_text
-from servers.served_bench import ServedBench, has_signed, output
+from servers.served_bench import ServedBench, checked_bench, has_signed, output
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.server.scheduler.files import offered_versions
@@ -51,10 +51,7 @@ def public_key() -> str:
 @pytest.fixture
 def bench(tmp_path: Path) -> Iterator[ServedBench]:
     """A served project in whose job directory nothing was built yet."""
-    bench = ServedBench(tmp_path)
-    yield bench
-    bench.check()
-    bench.jobs.store.close()
+    yield from checked_bench(tmp_path)
 
 
 def project_public_key(bench: ServedBench) -> str:
