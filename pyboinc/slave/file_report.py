@@ -30,12 +30,7 @@ _MAX_NAMES = 3
 # These list the directories of sys.path, in search of modules rather than data.
 _MODULE_FINDERS = "importlib", "_frozen_importlib", "pkgutil", "pkg_resources"
 
-_OBSERVERS = (
-    __name__,
-    file_events.__name__,
-    process_hooks.__name__,
-    f"{__package__}.calls.observers.",
-)
+_OBSERVERS = __name__, file_events.__name__
 
 
 class FileReport(NamedTuple):
@@ -157,9 +152,9 @@ class FileSearches:
 
 def calling_frame() -> FrameType:
     """Return the innermost frame outside the modules that observe file events."""
-    frame = sys._getframe()
-    while frame.f_back and _module_of(frame).startswith(_OBSERVERS):
-        frame = frame.f_back
+    for frame in process_hooks.walk_stack(sys._getframe()):
+        if _module_of(frame) not in _OBSERVERS:
+            break
     return frame
 
 

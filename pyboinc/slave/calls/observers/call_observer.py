@@ -35,6 +35,8 @@ from pyboinc.slave.stamps import Stamp, path_exists
 if TYPE_CHECKING:
     from pyboinc.slave.calls.script import ImportedProgram
 
+IS_HOOK_MODULE = True  # see `process_hooks.walk_stack`
+
 _LOOKUPS = file_events.OPEN, file_events.DATABASE, file_events.LIST, file_events.STAT
 _OTHER_OPERATIONS = (
     file_events.MATCH,

@@ -14,6 +14,8 @@ from pyboinc import file_events, process_events, process_hooks
 from pyboinc.file_events import FileEvent
 from pyboinc.slave.calls.observers.commands import ParsedCommand
 
+IS_HOOK_MODULE = True  # see `process_hooks.walk_stack`
+
 OWN_ACCESS = process_hooks.ThreadPause()
 """A thread enters this while PyBOINC itself uses a file, so that the call is not blamed for it."""
 

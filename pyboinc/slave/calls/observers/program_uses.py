@@ -50,9 +50,7 @@ class ProgramFindings(NamedTuple):
     queried: frozenset[str] = frozenset()
 
 
-def classify(
-    uses: Mapping[str, ProgramUse], has_failed: bool, can_report: bool
-) -> ProgramFindings:
+def classify(uses: Mapping[str, ProgramUse], has_failed: bool, can_report: bool) -> ProgramFindings:
     """Decide which programs a call has needed.
 
     A call that *has_failed* has not coped without any program that it started.  Unless its job

@@ -30,6 +30,8 @@ from pyboinc.slave.stamps import path_exists
 if TYPE_CHECKING:
     from pyboinc.slave.calls.script import ImportedProgram
 
+IS_HOOK_MODULE = True  # see `process_hooks.walk_stack`
+
 UNSENT_FILES_ATTACHMENT = "unsent files"
 """The attachment of a job with the hashes of files that are newer than its archive."""
 
