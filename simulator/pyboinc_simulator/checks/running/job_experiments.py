@@ -163,13 +163,17 @@ class JobExperiments:
                 f"job {job} takes {span_text(seconds)}, so it is repeated only with --select or "
                 "--time-budget, or in a --sample"
             )
-        if not self._campaign.slaves.has_probed(self.calls[job].job, probe):
-            experiments.budget.spend(seconds * (1 + bool(probe.interruptions)))
-            activity = f"running job {job} again, which takes about {span_text(seconds)}"
-            self._campaign.watchdog.activity = activity
+        slaves = self._campaign.slaves
+        if slaves.has_probed(self.calls[job].job, probe):
+            # Most requests are repeats, and preparing for the user's code scans all modules.
+            self._campaign.files.workspace.show_baseline()
+            return slaves.probe(self.calls[job].job, probe)
+        experiments.budget.spend(seconds * (1 + bool(probe.interruptions)))
+        activity = f"running job {job} again, which takes about {span_text(seconds)}"
+        self._campaign.watchdog.activity = activity
         is_asked = options.scenario is not None and options.scenario.probe_of(job) == probe
         with experiments.debugging(is_asked), self._campaign.after_baseline():
-            return self._campaign.slaves.probe(self.calls[job].job, probe)
+            return slaves.probe(self.calls[job].job, probe)
 
     def observe(self, job: int) -> ProbeResult:
         """Return the observations of *job* in a run that does not disturb it."""
