@@ -59,7 +59,7 @@ class InstanceRunner:
         self._hosts = EmulatedHosts(options.hosts, self._faults, Latency.parse(options.latency))
         self._serves_clients = options.serves_clients
         # With injected faults, each job's reports are held back and applied in a fixed order, in
-        # *rounds* (rounds.py), so that a run is reproducible.  That is impossible with real
+        # *rounds* (reporter.py), so that a run is reproducible.  That is impossible with real
         # clients, which report at any time.
         in_rounds = not (self._faults.is_fault_free or self._serves_clients)
         paths = JobPaths(Path(options.directory))

@@ -98,6 +98,7 @@ CALLS = {
     "shell('solver', env={'PATH': '/bin'})": ("", [], ["solver"]),
     "shell('/opt/none/solver')": ("", [], ["/opt/none/solver"]),
     "script('own/tool', 'echo own') or shell('PATH=$PATH:own tool')": ("own\n", [], []),
+    "subprocess.call(['solver'], executable='true')": (0, [], []),
     "in_removed_directory()": ("here\n", [], []),
 }
 

@@ -18,7 +18,7 @@ from pyboinc.slave.calls.observers.absent_paths import AbsentPaths
 from pyboinc.slave.calls.observers.call_interrupter import CallInterrupter
 from pyboinc.slave.calls.observers.commands import ParsedCommand
 from pyboinc.slave.calls.observers.file_writes import FileWrites
-from pyboinc.slave.calls.observers.job_events import observe_commands, observe_files
+from pyboinc.slave.calls.observers.job_events import OWN_ACCESS, observe_commands, observe_files
 from pyboinc.slave.calls.observers.missed_files import MissedFiles
 from pyboinc.slave.calls.observers.missed_programs import MissedPrograms
 from pyboinc.slave.calls.observers.placeholders import Placeholders
@@ -188,6 +188,7 @@ class CallObserver:
                     yield observers
             finally:
                 self._is_in_call = False
+                OWN_ACCESS.depth = 0  # the signal that stops a call can interrupt its counting
 
     @property
     def has_read_placeholder(self) -> bool:

@@ -40,9 +40,10 @@ class ParsedCommand(NamedTuple):
             directory = os.path.abspath(start.directory or os.curdir)
         except FileNotFoundError:  # the working directory has been removed
             directory = os.sep
+        executable = "" if is_for_shell or not words else start.executable or words[0]
         return cls.parse(words, directory)._replace(
             line=start.line,
-            executable="" if is_for_shell or not words else words[0],
+            executable=executable,
             search_path=os.pathsep.join(os.get_exec_path(start.environment)),
         )
 

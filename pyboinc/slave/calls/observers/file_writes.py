@@ -23,6 +23,8 @@ from pyboinc.slave.files import problem_on_windows, read_bytes
 from pyboinc.slave.portable_paths import relative_name
 from pyboinc.slave.stamps import Stamp, path_exists
 
+IS_HOOK_MODULE = True  # see `process_hooks.walk_stack`
+
 
 class FileWrites:
     """The writes below *root*.  With *observes_size*, a file that is found empty is begun too."""

@@ -159,5 +159,5 @@ class MissedFiles:
         if path in self._returned:
             return True
         name = self._program.name_of(path)
-        is_output = any(covers(pattern, name) for pattern in self._options.known_outputs)
-        return path in self._available and not is_output
+        outputs = self._options.known_outputs
+        return path in self._available and not any(covers(pattern, name) for pattern in outputs)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from types import TracebackType
 from typing import Callable
 
@@ -56,10 +57,13 @@ class PathUses:
     """The :class:`PathUse` of each absolute path, since the current call began."""
 
     def __init__(self) -> None:
-        self._uses: dict[str, PathUse] = {}
+        self._uses: defaultdict[str, PathUse] = defaultdict(PathUse)
 
     def __getitem__(self, path: str) -> PathUse:
-        return self._uses.setdefault(path, PathUse())
+        return self._uses[path]
+
+    def __contains__(self, path: str) -> bool:
+        return path in self._uses
 
     def where(self, condition: Callable[[PathUse], bool]) -> list[str]:
         """Return the paths whose use meets the *condition*, in the order of their first use."""

@@ -109,7 +109,8 @@ class UnsentFiles:
         if event.operation == file_events.OPEN and not event.flags & os.O_WRONLY:
             if path in self._writes.partial and path in self._users_files:
                 self._record_miss(path)
-            self._uses[path].was_read_in_vain |= self._uses[path].was_missed
+            if path in self._uses and self._uses[path].was_missed:
+                self._uses[path].was_read_in_vain = True
         elif event.operation == file_events.DATABASE and self._is_unsent(path):
             self._extended.add(path)  # unlike Python's appends, SQLite's are not returned as such
         elif event.operation in _REMOVALS:

@@ -17,7 +17,7 @@ from collections.abc import Container
 from contextlib import suppress
 from copy import deepcopy
 from io import BytesIO
-from types import SimpleNamespace, TracebackType
+from types import FrameType, SimpleNamespace, TracebackType
 from typing import Any, Dict, Sequence, Tuple
 
 from pyboinc import codec, slave
@@ -310,9 +310,14 @@ def _copy_of(result: Any) -> Any:
 
 def without_runner_frames(trace: TracebackType | None) -> TracebackType | None:
     """Skip the frames of this package, so that *trace* begins in the user's function."""
-    while trace is not None and is_in_this_package(trace.tb_frame):
+    while trace is not None and _is_of_runner(trace.tb_frame):
         trace = trace.tb_next
     return trace
+
+
+def _is_of_runner(frame: FrameType) -> bool:
+    # The observers raise their errors from context managers.
+    return is_in_this_package(frame) or frame.f_globals.get("__name__") == "contextlib"
 
 
 def _format_traceback(error: BaseException, program: ImportedProgram) -> str:
