@@ -1,7 +1,7 @@
-"""Makes a pool's call do on a host what it would do on this computer.
+"""Runs a pool's calls on other computers, with the same outcome as on this one.
 
-The host observes what a call does, and this computer decides afterwards.  For example,
-``pool.map(plot, range(100))`` goes this way:
+Hosts only report what a call does; all decisions are made on this computer.  For example,
+``pool.map(plot, range(100))`` takes these steps (``docs/glossary.md`` defines the terms):
 
 1. ``program`` captures ``plot`` with its modules and variables, and encodes each call.
 2. ``trials`` runs a few calls here, to see what they read and whether a host would compute the
@@ -13,11 +13,11 @@ The host observes what a call does, and this computer decides afterwards.  For e
    have gone wrong for any other reason, ``host_only_failures`` compares it with a run here.
 6. ``results`` puts the returned files in place, and shows what the call has printed.
 
-Steps 2 and 5 produce an ``observation``.  ``needs`` holds the sum of them all, which step 3 reads.
+Steps 2 and 5 each produce an ``Observation``.  ``Needs`` accumulates these, and step 3 reads it.
 A trial also proposes ``Requirements`` of its own, such as the files that its first call has read,
 and keeps those with which the sandbox gives the local result.
 
-For a new kind of need, follow the field ``programs``:
+To add a new kind of need, use the field ``programs`` as a model:
 
 1. Add a field to ``Observation`` and to ``merge``.  Fill it in a trial and in ``call_review``.
 2. Add one to ``Requirements``, and to ``_with_needs`` and ``_meets_needs`` in ``archive_builder``.

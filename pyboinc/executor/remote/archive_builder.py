@@ -1,8 +1,7 @@
 """Packs a function's archives and jobs, and reloads the archive of an earlier run.
 
-An archive's ``Requirements`` list what it contains besides code and variables.  Their ``reads`` map
-each file or environment variable to its *state*, such as a hash of its content.  The package
-``trials`` finds out what they are.
+An archive's ``Requirements``, which the package ``trials`` determines, list the files and
+environment variables that it contains.  Each has a *state*, such as a hash of its content.
 """
 
 from __future__ import annotations
@@ -59,9 +58,8 @@ _MANY_ARCHIVES = 50
 class ArchiveBuilder:
     """Builds the archives and jobs of one *function* in the job *directory*.
 
-    *registrar* keeps the archives, refuses credentials, and knows the classes allowed in outputs.
-    *waiting_calls* are those that later jobs will run.  The function's trials and reviews share
-    the builder's ``context``.
+    *registrar* stores the archives, checks for credentials, and lists the classes allowed in
+    outputs.  *waiting_calls* are the calls that have no job yet.
     """
 
     def __init__(
@@ -102,7 +100,7 @@ class ArchiveBuilder:
         self.updates = ArchiveUpdates(needs, settings, self._included, self.context.reports)
         may_send_more = hosts.take_environment and needs.rules.grants_requests
         self._lists_packages = may_send_more and not settings.minimal_packages
-        self._has_told_of_initializer = False
+        self._has_warned_of_initializer = False
         self._announced_suffixes: set[str] = set()  # of the files that were sent on request
 
     # New archives.
@@ -130,7 +128,7 @@ class ArchiveBuilder:
         )
 
     def repack(self, archive: FunctionArchive, requirements: Requirements) -> FunctionArchive:
-        """Like :meth:`pack`, but keep the warnings about *archive*."""
+        """Pack a replacement for *archive*, which inherits its warnings."""
         new = self.pack(requirements)
         self.context.reports.carry_over(archive.packed.digest, new.packed.digest)
         new.add_notes(note for note in archive.packed.notes if isinstance(note, Alert))
@@ -138,12 +136,12 @@ class ArchiveBuilder:
 
     def repack_if_needs_grew(self, archive: FunctionArchive) -> FunctionArchive:
         """Return *archive*, or its replacement if calls need more than it has."""
-        requirements = archive.requirements
-        is_current = _meets_needs(requirements, self.needs.known)
-        return archive if is_current else self.repack(archive, requirements)
+        if _meets_needs(archive.requirements, self.needs.known):
+            return archive
+        return self.repack(archive, archive.requirements)
 
     def _with_current_states(self, requirements: Requirements) -> Requirements:
-        """Add what the settings send, and compute the state of each file and variable."""
+        """Add the files and variables that the settings name, and recompute all states."""
         included = self._included_files(requirements)
         variables = variables_matching(self.context.settings.send_env)
         reads = [
@@ -166,10 +164,7 @@ class ArchiveBuilder:
         are_managed = self.context.hosts.are_managed
         late = self.function.find_late_files(requirements.paths) if are_managed else {}
         self.needs.add(Observation(file_reasons=late))
-        return [
-            *self._included.search_without_cache(),
-            *map(self.program.recorded_name, late),
-        ]
+        return [*self._included.search_without_cache(), *map(self.program.recorded_name, late)]
 
     def store(self, archive: FunctionArchive) -> None:
         self.context.archives.add_function(archive.packed)
@@ -261,8 +256,7 @@ class ArchiveBuilder:
 
     def check_arguments(self) -> None:
         """Raise ``ConfigurationError`` if any call has a credential that must not be sent."""
-        credentials = self.function.credentials_in_calls
-        self._guard.check([*credentials.found.values()])
+        self._guard.check(list(self.function.credentials_in_calls.found.values()))
 
     def prepare_job(
         self, archive: FunctionArchive, calls: Sequence[RemoteCall], seconds_per_call: float | None
@@ -280,9 +274,9 @@ class ArchiveBuilder:
         function = self.function
         if self._packer.list_count == _MANY_ARCHIVES:
             yield notes.many_archives(function.name, _MANY_ARCHIVES)
-        may_need_note = function.has_initializer and not self._has_told_of_initializer
+        may_need_note = function.has_initializer and not self._has_warned_of_initializer
         if may_need_note and (changed := archive.changed_files()):
-            self._has_told_of_initializer = True
+            self._has_warned_of_initializer = True
             yield notes.initializer_sees_change(function.name, min(changed))
         known = self.needs.known
         extra = {function.program.name_of(path) for call in calls for path in call.extra_paths}
@@ -306,7 +300,7 @@ def _with_needs(requirements: Requirements, known: Observation) -> Requirements:
 
 
 def _meets_needs(requirements: Requirements, known: Observation) -> bool:
-    """Whether an archive has all that ``_with_needs`` would give it.  Jobs carry the outputs."""
+    """Whether *requirements* cover the *known* needs, except outputs, which go with each job."""
     return (
         requirements.programs == known.programs
         and requirements.modules == known.modules

@@ -23,7 +23,7 @@ from pyboinc.slave.large_files import LargeFile
 
 
 class ArchiveSelector:
-    """The archives from *builder*, for which *trials* take samples from the *waiting_calls*."""
+    """Picks or builds one function's archives.  New ones are tried on the *waiting_calls*."""
 
     def __init__(
         self,
@@ -33,7 +33,6 @@ class ArchiveSelector:
         waiting_calls: Collection[RemoteCall],
     ) -> None:
         self._builder = builder
-        self._function = builder.function
         self._updates = builder.updates
         self._trials = trials
         self._searches = earlier.changes.searches
@@ -80,7 +79,7 @@ class ArchiveSelector:
     ) -> FunctionArchive:
         """Return an archive that can run *calls*; build one if necessary.
 
-        A trial takes its sample from the waiting calls, or else from the *others*.
+        A new archive is tried on a sample of the waiting calls, or of *others* if none wait.
         """
         if self._build_error:
             raise self._build_error
@@ -121,7 +120,7 @@ class ArchiveSelector:
         except ConfigurationError as error:
             # The calls may not need those files, in which case the program is correct.
             self._follows_files = False
-            archive.add_notes([notes.outdated_files(self._function.name, error)])
+            archive.add_notes([notes.outdated_files(self._builder.function.name, error)])
             return archive
         self._archives.remove(archive)
         return replacement
@@ -133,11 +132,8 @@ class ArchiveSelector:
         others: Sequence[RemoteCall] = (),
     ) -> FunctionArchive:
         inherited = (replaced.inherited or replaced.requirements) if replaced else None
-        archive = self._reload_archive() or self._trials.new_archive(
-            calls,
-            list(self._waiting_calls or others),
-            inherited,
-        )
+        candidates = list(self._waiting_calls or others)
+        archive = self._reload_archive() or self._trials.new_archive(calls, candidates, inherited)
         archive.inherited = inherited
         archive.returned_count = max(call.returned_before for call in calls)
         self._store(archive)
@@ -148,10 +144,7 @@ class ArchiveSelector:
         self._archives.append(archive)
 
     def _reload_archive(self) -> FunctionArchive | None:
-        """Return the last archive of an earlier run, if it is valid.
-
-        Only the first call of this method looks at earlier archives.
-        """
+        """Return an earlier run's last archive if it is still valid.  This is tried only once."""
         # A host notices that a call misses a file only if the archive lists it.
         stored = [] if self._searches.has_found_new_file else self._earlier_archives
         self._earlier_archives = []

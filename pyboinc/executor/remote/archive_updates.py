@@ -1,9 +1,7 @@
 """Decides whether a function's archive still has the files that its calls need.
 
-After an archive is packed, calls may return files, and the program may add or remove some.
-
-If a new archive cannot be made, the run warns, and that function's hosts get no further additions
-or removals.
+After an archive is packed, calls may return files, and the program may add or remove some.  Small
+additions are attached to each job; any other change requires a new archive.
 """
 
 from __future__ import annotations
@@ -32,12 +30,12 @@ from pyboinc.slave.calls.files.output_patterns import matches_outputs
 from pyboinc.utils.filesystem import disk
 
 _MAX_ADDED_BYTES = 1 << 20
-"""New files go with each job up to this total, since a new archive costs a trial and a download."""
+"""The most new data to attach to each job.  A new archive would cost a trial and a download."""
 
 
 @dataclass
 class ArchiveUpdates:
-    """Tracks changes to the input files of the function that has these *needs*."""
+    """Compares a function's archives with the current state of its input files."""
 
     needs: Needs
     settings: Settings

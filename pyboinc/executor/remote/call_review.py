@@ -1,6 +1,7 @@
-"""Decides what becomes of a call that has come back from a host.
+"""Reviews each call that a host has returned, and decides whether to accept, hold or resend it.
 
-Nothing here runs a call.  The first row that applies gives the :class:`CallVerdict`:
+The first row that applies gives the :class:`CallVerdict`.  To *follow up* is to run the call on
+this computer too, which ``trials/follow_up.py`` does.
 
 =====================================================================  =========
 The call                                                               Verdict
@@ -21,7 +22,7 @@ from __future__ import annotations
 
 import glob
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -51,12 +52,12 @@ from pyboinc.slave.calls.results.call_report import CallReport
 from pyboinc.slave.files_left import may_be_result
 from pyboinc.utils.messages.shell_errors import not_found_by_shell
 
-_MAX_NAMES = 200  # of one call; each costs a search
+_MAX_NAMES = 200  # read from each list in a report, since each name costs a search
 
 
 @dataclass
 class ReturnedCall:
-    """The *call* at *position* in the *output* of a job that was sent with *requirements*."""
+    """A *call* that came back at *position* in the *output* of a job with *requirements*."""
 
     call: RemoteCall
     requirements: Requirements
@@ -72,6 +73,13 @@ class ReturnedCall:
     def error(self) -> BaseException | None:
         return self.output.exceptions.get(self.position)
 
+    @property
+    def own_output(self) -> JobOutput:
+        """The call's result, files and report, as if it had been alone in its job."""
+        result = self.output.results[self.position]
+        files = self.output.returned_files.get(self.position, ())
+        return JobOutput([result], returned_files={0: files}, reports={0: self.report})
+
     @cached_property
     def files(self) -> dict[str, bytes]:
         returned = self.output.returned_files.get(self.position, ())
@@ -82,30 +90,40 @@ class ReturnedCall:
         names = set(self.report.missing_programs[:_MAX_NAMES])
         if self.requirements.starts_program or self.report.started_programs:
             stderr = self.report.stderr.encode(errors="replace")
-            names |= not_found_by_shell([stderr, *self.files.values()]) - {
-                *self.report.absent_programs
-            }
+            from_shell = not_found_by_shell([stderr, *self.files.values()])
+            names |= from_shell.difference(self.report.absent_programs)
         return names
 
     @cached_property
+    def missing_inputs(self) -> Sequence[str]:
+        """The paths that the call stopped for or named in a command, and that its host lacked."""
+        return self.report.missing_inputs[:_MAX_NAMES]
+
+    @cached_property
     def read_placeholders(self) -> list[str]:
-        """Its next job has no placeholders for these, so no call is sent again without end."""
+        """The files whose placeholders the call read.  Its retry has none, so retries end."""
         reported = set(self.report.read_placeholders)
         listed = self.outline.names if self.outline and reported else ()
         return [name for name in listed if name in reported]
 
     @property
     def has_file_error(self) -> bool:
-        """C code does not tell which file it has missed, but its library raises an OSError."""
+        """Whether the call may have missed a file.  Wrappers of C code raise a bare OSError."""
         return type(self.error) in (FileNotFoundError, OSError)
 
     @property
     def has_written_nothing(self) -> bool:
         return not (self.files or self.report.optional_files or self.error)
 
+    @property
+    def has_no_output(self) -> bool:
+        """Whether the call has returned None, and has neither written nor printed anything."""
+        result = self.output.results[self.position]
+        return result is None and self.has_written_nothing and not self.report.stdout
+
 
 class CallReview:
-    """Reviews the calls of *context*'s function.  *warn* shows a message."""
+    """Reviews the returned calls of one function.  *warn* shows a message to the user."""
 
     def __init__(self, context: FunctionContext, warn: Callable[[str], None]) -> None:
         self.context = context
@@ -128,8 +146,8 @@ class CallReview:
             self._announce(missed)
             self._add(missed)
             return CallVerdict.RESEND
-        unclear_files = list(self._begun_without_users_copy(returned))
-        if unclear_files and (awaits_trial or self._shared_appends.start_waiting(returned.call)):
+        ambiguous = list(self._ambiguous_appends(returned))
+        if ambiguous and (awaits_trial or self._shared_appends.start_waiting(returned.call)):
             return CallVerdict.HOLD
         missed = self._observe_inputs(returned)
         if missed == Observation():
@@ -143,7 +161,7 @@ class CallReview:
         if awaits_trial:
             return CallVerdict.HOLD
         if returned.error is None:
-            self._check_for_output(returned)
+            self._require_output(returned)
         needs_follow_up = (
             self.may_lack_file(returned)
             or self.needs_pattern(returned)
@@ -152,7 +170,7 @@ class CallReview:
         return CallVerdict.FOLLOW_UP if needs_follow_up else CallVerdict.ACCEPT
 
     def prepare_to_resend(self, returned: ReturnedCall) -> None:
-        """Add what a call has missed, if an earlier run has decided to send it again."""
+        """Record what a call has missed, when an earlier run had decided to resend it."""
         if returned.read_placeholders:
             self._add(self._observe_placeholders(returned))
             return
@@ -189,24 +207,22 @@ class CallReview:
             self.warn(notes.missed_programs(self.function.name, programs))
 
     def warn_of_doubts(self, returned: ReturnedCall, archive: str) -> None:
-        """Say what is uncertain about an accepted call, whose job has used *archive*."""
+        """Record and show the warnings about an accepted call from a job of *archive*."""
         report = returned.report
+        started = report.started_programs
         doubts = {}
-        if names := self._named_by_host(returned):
+        if names := self._requested_files(returned):
             doubts[Doubt.MISSING_INPUTS] = notes.refused_request(self.function, names)
         elif directories := self._unsent_directories(returned):
             doubts[Doubt.MISSING_INPUTS] = notes.unsent_directories(self.function, directories)
         if report.watched_programs:
             self.context.reports.doubts_about(archive).add({Doubt.UNLISTED_INPUTS: ""})
-        elif report.started_programs and (
-            returned.outline or not returned.requirements.starts_program
-        ):
-            doubts[Doubt.UNOBSERVED_INPUTS] = notes.unobserved_program(report.started_programs[0])
-        if report.started_programs and _has_left_nothing(returned):
-            doubts[Doubt.MISSING_OUTPUTS] = notes.no_result(report.started_programs[0])
-        if report.unset_variables and (
-            variables := set(variable_names()).intersection(report.unset_variables)
-        ):
+        elif started and (returned.outline or not returned.requirements.starts_program):
+            doubts[Doubt.UNOBSERVED_INPUTS] = notes.unobserved_program(started[0])
+        if started and returned.has_no_output:
+            doubts[Doubt.MISSING_OUTPUTS] = notes.no_result(started[0])
+        unset = report.unset_variables
+        if unset and (variables := set(variable_names()).intersection(unset)):
             doubts[Doubt.UNSET_VARIABLES] = notes.unset_variables(sorted(variables))
         if programs := self._absent_programs(returned):
             doubts[Doubt.ABSENT_PROGRAMS] = notes.absent_programs(programs)
@@ -214,19 +230,14 @@ class CallReview:
             self.warn(warning)
 
     def _unsent_directories(self, returned: ReturnedCall) -> list[str]:
-        """Return those in the call's commands that have files here, but had none on its host."""
+        """Return the directories in the call's commands whose files its host did not get."""
         program = self.program
-        sent = filter(os.path.isfile, map(program.path_for, returned.requirements.paths))
-        named = [
-            *filter(
-                os.path.isdir, map(program.path_for, returned.report.missing_inputs[:_MAX_NAMES])
-            )
-        ]
+        named = list(filter(os.path.isdir, map(program.path_for, returned.missing_inputs)))
         if not named:
             return []
-        used = with_directories(
-            [*sent, *map(program.path_for, [*returned.files, *program.sources])]
-        )
+        sent = filter(os.path.isfile, map(program.path_for, returned.requirements.paths))
+        others = map(program.path_for, [*returned.files, *program.sources])
+        used = with_directories([*sent, *others])
 
         def is_input(entry: os.DirEntry[str]) -> bool:
             writers = self.context.writers
@@ -238,7 +249,7 @@ class CallReview:
     # Programs.
 
     def programs_in_doubt(self, returned: ReturnedCall) -> set[str]:
-        """Return the missed programs that the call may have started only to log their answer."""
+        """Return the missed programs that may be optional, as when a call only logs a version."""
         if returned.error or returned.requirements.trial.is_incomplete:
             return set()
         names = returned.programs_not_found.intersection(
@@ -247,13 +258,13 @@ class CallReview:
         return {name for name in names if self.programs.is_undecided(name, self.needs.known)}
 
     def observe_programs(self, returned: ReturnedCall) -> Observation:
-        """Require the programs that the call has lacked, unless its job has checked for them."""
+        """Mark the programs that the call lacked as required, unless they were already."""
         known = self.needs.known
         absent = returned.report.absent_programs[:_MAX_NAMES]
         not_found = returned.programs_not_found
         if returned.error is None:
             not_found = not_found - self.programs.dispensable(returned.report.failed_queries, known)
-        if absent and (self.lacks_expected_files(returned) or _has_left_nothing(returned)):
+        if absent and (self.lacks_expected_files(returned) or returned.has_no_output):
             not_found = not_found.union(absent)  # the call has not coped without them
         if missed := self.programs.needed_among(not_found, absent, known):
             return require(missed.difference(returned.requirements.needed_programs().required))
@@ -273,8 +284,8 @@ class CallReview:
         patterns = returned.report.looked_for[:_MAX_NAMES]
         exact = [pattern for pattern in patterns if not glob.has_magic(pattern)]
         names = [
-            *self._begun_without_users_copy(returned),
-            *self._named_by_host(returned),
+            *self._ambiguous_appends(returned),
+            *self._requested_files(returned),
             *self._unsent_matches(returned, exact),
         ]
         listed = self._unsent_matches(returned, list(filter(glob.has_magic, patterns)))
@@ -286,8 +297,8 @@ class CallReview:
         variables = returned.report.missing_variables[:1]
         return merge(files, grant_variables(variables, returned.requirements, self.needs.rules))
 
-    def _begun_without_users_copy(self, returned: ReturnedCall) -> Iterator[str]:
-        """Yield the user's files that the call may have meant either to continue or to replace."""
+    def _ambiguous_appends(self, returned: ReturnedCall) -> Iterator[str]:
+        """Yield the unsent files that the call created, and may have meant to append to."""
         requirements = returned.requirements
         if not requirements.relies_on_requests:
             return
@@ -305,23 +316,20 @@ class CallReview:
         name = self.program.recorded_name(path)
         return path in returned.call.extra_paths or name in returned.requirements.paths
 
-    def _named_by_host(self, returned: ReturnedCall) -> list[str]:
+    def _requested_files(self, returned: ReturnedCall) -> list[str]:
         """Return the user's files that the call has stopped for, or has named in a command."""
         program = self.program
-        call = returned.call
 
         def is_unsent_input(path: str) -> bool:
             if self._was_sent(returned, path):
                 return False
             if path in RETURNED_PATHS:
-                return RETURNED_PATHS.is_among_first(call.returned_before, path)
-            return bool(returned.error) or not self.requests.is_old_output(
-                path, returned.requirements
-            )
+                return RETURNED_PATHS.is_among_first(returned.call.returned_before, path)
+            if returned.error:
+                return True
+            return not self.requests.is_old_output(path, returned.requirements)
 
-        paths = filter(
-            os.path.isfile, map(program.path_for, returned.report.missing_inputs[:_MAX_NAMES])
-        )
+        paths = filter(os.path.isfile, map(program.path_for, returned.missing_inputs))
         return [program.name_of(path) for path in paths if is_unsent_input(path)]
 
     def _unsent_matches(self, returned: ReturnedCall, patterns: list[str]) -> list[str]:
@@ -335,7 +343,7 @@ class CallReview:
 
     def may_lack_file(self, returned: ReturnedCall) -> bool:
         """Whether the call may have lacked a file that a run on this computer would reveal."""
-        if returned.has_file_error or self._named_by_host(returned):
+        if returned.has_file_error or self._requested_files(returned):
             return True
         needs = self.needs
         missed = self._unsent_matches(returned, [*returned.report.looked_for[:_MAX_NAMES]])
@@ -344,7 +352,7 @@ class CallReview:
     # Outputs.
 
     def needs_pattern(self, returned: ReturnedCall) -> bool:
-        """Whether a run on this computer is needed to account for one of the call's files."""
+        """Whether the call returned a file that only a run on this computer can approve."""
         requirements = returned.requirements
         if not requirements.returns_any_file:
             return False
@@ -352,10 +360,8 @@ class CallReview:
         uncovered = [
             name
             for name in returned.files
-            if not (
-                requirements.derived.covers(name) or derived.covers(name) or name in derived.skipped
-            )
-            and not self._is_declared(name)
+            if not (requirements.derived.covers(name) or derived.covers(name))
+            and not (name in derived.skipped or self._is_declared(name))
         ]
         if not requirements.placement_rules.places_without_pattern:
             return bool(uncovered)
@@ -371,18 +377,19 @@ class CallReview:
         return matches_outputs(program.path_for(name), program.output_roots, self.context.outputs)
 
     def _is_placeable(self, name: str) -> bool:
-        """An installation is not considered: no host's file should prompt a pattern for one."""
+        """Whether the file *name* may be put in place without a pattern."""
+        # Installations are not checked for: a host's file must not prompt a pattern for one.
         path = self.program.path_for(name)
         return not reason_to_need_pattern(name_below(self.requests.directories.for_outputs(), path))
 
     def lacks_expected_files(self, returned: ReturnedCall) -> bool:
         """Whether the call has written nothing, unlike the calls that ran to their end here."""
-        return not returned.requirements.trial.is_incomplete and bool(
-            self._expected_files(returned)
-        )
+        is_complete = not returned.requirements.trial.is_incomplete
+        return is_complete and bool(self._expected_files(returned))
 
     def _expected_files(self, returned: ReturnedCall) -> list[str]:
-        """A subprocess that lacks its program or its input often just writes nothing."""
+        """Return the patterns of the usual outputs, if the call has written no file at all."""
+        # A subprocess that lacks its program or its input often just writes nothing.
         requirements = returned.requirements
         derived = self.needs.outputs
         expects_files = (
@@ -390,12 +397,7 @@ class CallReview:
         )
         return [*derived.patterns] if expects_files and returned.has_written_nothing else []
 
-    def _check_for_output(self, returned: ReturnedCall) -> None:
+    def _require_output(self, returned: ReturnedCall) -> None:
         expected = list(filter(may_be_result, self._expected_files(returned)))
-        if expected and returned.report.started_programs and _has_left_nothing(returned):
+        if expected and returned.report.started_programs and returned.has_no_output:
             raise SlaveError(notes.nothing_written(self.function, expected[0]))
-
-
-def _has_left_nothing(returned: ReturnedCall) -> bool:
-    result = returned.output.results[returned.position]
-    return result is None and returned.has_written_nothing and not returned.report.stdout

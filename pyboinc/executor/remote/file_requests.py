@@ -1,4 +1,4 @@
-"""Decides which of the files that a call has missed on its host it gets for its next attempt.
+"""Decides whether a call that has missed a file on its host gets that file when it is resent.
 
 A host's request is untrusted.  So a file must pass ``shipping/analysis/send_policy.py`` like any
 other, and must also be one of these:
@@ -6,8 +6,8 @@ other, and must also be one of these:
 * a match of a pattern that was derived from the function's inputs;
 * for a private host, a visible file in a work directory, or one that hosts have supplied whole.
 
-A file that would stop a job, as one with a password does, is refused here, where that concerns only
-the call that has asked for it.
+A file that would fail a whole job, such as one with a password, is refused here already, so that
+only the requesting call is affected.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ from pyboinc.slave.stamps import stamp_as_numbers
 
 @dataclass
 class FileRequests:
-    """Judges the requests of calls with these *needs*.  Names are relative to the job directory.
+    """Grants or refuses the file requests of one function's calls.
 
-    *writers* says which function wrote a file, and *returned_versions* with which content.
+    *writers* records which function wrote each file, and *returned_versions* with which content.
     """
 
     needs: Needs
@@ -58,7 +58,7 @@ class FileRequests:
         self.program = self.needs.program
 
     def list_available(self, requirements: Requirements) -> Iterator[str]:
-        """Yield the files for which a call stops at once, because a request would succeed."""
+        """Yield the files that a host could request.  A call that misses one stops at once."""
         if not self.needs.rules.grants_requests:
             return
         entries = self.directories.walk(self.directories.for_inputs())
@@ -120,8 +120,8 @@ class FileRequests:
     def grant(self, call: RemoteCall, names: Iterable[str], are_inputs: bool) -> Observation:
         """Grant *call* the allowed files among *names*.
 
-        Later jobs get a file too once a second call has asked for it.  If the files *are_inputs*
-        for certain, they get all files like them.
+        A file that a second call requests goes with all later jobs.  If the files are known to be
+        inputs (*are_inputs*), so do all files with similar names.
         """
         return self._grant(call, names, are_inputs or bool(self._requested_by(call)))
 
@@ -132,9 +132,9 @@ class FileRequests:
     def grant_read_files(
         self, call: RemoteCall, names: Collection[str], outline: Iterable[str], are_inputs: bool
     ) -> Observation:
-        """Grant *call* the files whose placeholders it has read, and their like in the *outline*.
+        """Grant *call* the files whose placeholders it read, and related ones in the *outline*.
 
-        A file that cannot be sent has no placeholder from now on: the call may do without it.
+        A file that cannot be sent loses its placeholder, since the call may do without it.
         """
         granted = self._grant(call, names, are_inputs)
         refused = set(names) - granted.requested_files

@@ -1,4 +1,4 @@
-"""Bundles what the archives, trials and reviews of one function have in common."""
+"""The state that the archive builder, the trials and the review of one function share."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from pyboinc.master.slave_archives import SlaveArchives
 
 @dataclass(frozen=True)
 class FunctionContext:
-    """A *function* that runs on *hosts*, and the records of what its calls need there."""
+    """A *function* that runs on *hosts*, with the objects that track what its calls need."""
 
     function: RemoteFunction
     settings: Settings
     hosts: Hosts
     outputs: list[str]
-    """The patterns that the user has declared."""
+    """The output patterns that the user has declared."""
     needs: Needs
     programs: FunctionPrograms
     requests: FileRequests

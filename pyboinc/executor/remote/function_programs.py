@@ -1,7 +1,7 @@
 """Tracks which installed programs the calls of a function need on hosts.
 
 A program in a tried call's command is at first only *possible*.  It becomes *required* when a call
-goes wrong without it, in the sandbox or on a host.  From then on, jobs check for it at their start.
+fails without it, in the sandbox or on a host.  Jobs then check for it before they start.
 
 A call may succeed without a program that the user has declared *optional*.  It may also do without
 one *query*, such as ``nvidia-smi -L``, once a local run has confirmed such a call's result.  Any
@@ -32,23 +32,20 @@ _BASIC_COMMANDS = {
     *("bash", "sh"),
     *("cat", "cut", "grep", "head", "sed", "sort", "tail", "tee", "tr", "uniq", "wc"),
 }
-"""Any Unix has these, so they are neither listed nor tried until a host misses one."""
+"""Commands that any Unix has.  They are neither listed nor tried until a host misses one."""
 
 _INTERPRETERS = sys.executable, os.path.realpath(sys.executable)
 
 
 class ProgramNeed(IntEnum):
-    """What is known about a program; a higher value overrules.  Archives store the values."""
+    """How certain it is that calls need a program.  Higher values win; archives store them."""
 
     POSSIBLE = 0
     REQUIRED = 1
 
 
 class FunctionPrograms:
-    """Judges a function's programs, given the settings ``programs`` and ``optional_programs``.
-
-    *known* is what has been observed about them so far.
-    """
+    """Classifies a function's programs, given ``programs`` and ``optional_programs``."""
 
     def __init__(self, entries: Iterable[str], optional: Iterable[str] = ()) -> None:
         self.declared = DeclaredPrograms(entries)
@@ -65,7 +62,8 @@ class FunctionPrograms:
     def is_installed_here(self, name: str) -> bool:
         """Whether *name* is a program or a library of this computer; jobs bring Python itself."""
         if is_library(name):
-            return _has_library(name)
+            in_environment = os.path.join(sys.prefix, "lib", name)  # conda keeps libraries there
+            return name in _system_libraries() or os.path.exists(in_environment)
         is_relative = os.sep in name and not os.path.isabs(name)
         is_python = os.path.basename(name) in COMMANDS or name in _INTERPRETERS
         return name.isprintable() and not (is_relative or is_python) and bool(shutil.which(name))
@@ -82,27 +80,19 @@ class FunctionPrograms:
         return self.optional | (programs_of(queries) - programs_of(others))
 
     def untried(self, known: Observation) -> set[str]:
-        """Return the programs of which it is unknown whether calls need them."""
+        """Return the programs for which it is still unknown whether calls need them."""
         possible = {name for name, need in known.programs.items() if need == ProgramNeed.POSSIBLE}
         return possible - {*self.declared.programs, *self.declared.packages}
 
     def needed_among(
         self, not_found: Iterable[str], absent: Iterable[str], known: Observation
     ) -> set[str]:
-        """Return the programs without which a call on a host must be taken to have gone wrong.
-
-        The names are from its report.  A program that is missing here too is none of them.
-        """
+        """Return the programs in a call's report that it needed, and that this computer has."""
         needed = {name for name in absent if known.programs.get(name) == ProgramNeed.REQUIRED}
         for name in not_found:
             if self.is_installed_here(name) or name in self.declared.packages:
                 needed.add(name)
         return needed
-
-
-def _has_library(name: str) -> bool:
-    in_environment = os.path.join(sys.prefix, "lib", name)  # where conda has its own
-    return name in _system_libraries() or os.path.exists(in_environment)
 
 
 @cache

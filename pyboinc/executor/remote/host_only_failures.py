@@ -1,9 +1,9 @@
-"""Keeps a call that goes wrong only on hosts from passing quietly, whatever the cause.
+"""Detects calls that fail only on hosts, so that no such failure goes unnoticed.
 
-A host reports each call's symptoms (``slave/calls/observers/symptoms.py``).  For each kind, one
-or two calls run on this computer too (``trials/symptom_trials.py``).  If the symptom proves to be a
-*host-only* failure, the run says so and does not end with 0, and the next run computes such calls
-again.
+A host reports each call's *symptoms*, such as an exception or a failed subprocess (see
+``slave/calls/observers/symptoms.py``).  For each kind, one or two calls are repeated on this
+computer (``trials/symptom_trials.py``).  If they succeed here, the run reports a *host-only*
+failure and exits with an error, and the next run computes such calls again.
 
 An exception is delivered at once, and is compared only if the script overlooks it.  A result is
 held until its symptoms are judged, so that its files are not in the way of the local run.
@@ -49,7 +49,7 @@ from pyboinc.utils.messages.formatting import Alert
 from pyboinc.worker.host_view import is_users_own_path
 
 FAR_SOONER = 4
-"""A call that ends so many times sooner on a host than in a trial may have given up."""
+"""A call that is this many times faster on a host than in a trial may have given up."""
 
 _FAILURES = Recurrence.HOST_ONLY, Recurrence.PREMATURE
 
@@ -67,14 +67,14 @@ class KnownSymptoms:
     shown: set[str] = field(default_factory=set)
     verdicts: dict[str, SymptomVerdict] = field(default_factory=dict)
     first_alike: dict[str, RemoteCall] = field(default_factory=dict)
-    """A second call must confirm that one.  The first of ``range(n)`` often gives 0 in any case."""
+    """The first call that ended alike here.  A second must confirm it, as it may be trivial."""
     tried: set[str] = field(default_factory=set)
     has_sound_result: bool = False
-    """Whether a call has returned a result to which nothing was objected."""
+    """Whether any call has returned a result that is not suspected of a failure."""
 
 
 class _Case(NamedTuple):
-    """The first call that has had a *symptom*, in the *job* that has used *archive*."""
+    """The first call that has shown a *symptom*, in a *job* of *archive*."""
 
     returned: ReturnedCall
     symptom: Symptom
@@ -85,7 +85,7 @@ class _Case(NamedTuple):
 
 @dataclass
 class HostOnlyFailures:
-    """Judges the symptoms of the calls of *comparer*'s function.  *show* shows a message."""
+    """Checks whether the symptoms of one function's calls recur here.  *show* prints a note."""
 
     comparer: CallComparer
     known: KnownSymptoms
@@ -99,7 +99,7 @@ class HostOnlyFailures:
         self.function = self.comparer.function
 
     def decide(self, returned: ReturnedCall, job: Job | None, archive: str) -> CallVerdict:
-        """Return ``ACCEPT``, or else ``HOLD``; in that case, ask again once there is news."""
+        """Return ``ACCEPT`` or ``HOLD``.  Ask again for a held call after :meth:`advance`."""
         verdict = CallVerdict.ACCEPT
         for symptom in self._symptoms_of(returned, job):
             case = _Case(returned, symptom, job, archive)
@@ -125,9 +125,8 @@ class HostOnlyFailures:
     def _symptoms_of(self, returned: ReturnedCall, job: Job | None = None) -> list[Symptom]:
         if self.comparer.context.hosts.are_simulated or returned.call.is_spot_check:
             return []
-        reported = list(
-            filter(None, map(Symptom.decode, returned.report.symptoms[: MAX_IN_CALL + 1]))
-        )
+        encoded = returned.report.symptoms[: MAX_IN_CALL + 1]
+        reported = list(filter(None, map(Symptom.decode, encoded)))
         seconds = longest_time(job.attempts) if job else None
         if returned.error is None:
             suspicious = (each for each in reported if self._is_suspicious(returned, each))
@@ -162,7 +161,7 @@ class HostOnlyFailures:
 
     @property
     def is_busy(self) -> bool:
-        """Whether a local run is going on or is still to come."""
+        """Whether a local run is in progress or pending."""
         return any(map(self._needs_verdict, self._cases.values()))
 
     def _needs_verdict(self, case: _Case) -> bool:
@@ -206,6 +205,7 @@ class HostOnlyFailures:
         self._act_on(case)
 
     def _act_on(self, case: _Case) -> None:
+        """Fail the run, or record a doubt, as the verdict on the symptom of *case* requires."""
         recurrence, reason = self.known.verdicts[case.symptom.identity]
         kind = case.symptom.kind
         has_raised = kind == RAISED
@@ -234,9 +234,8 @@ class HostOnlyFailures:
     def _error_for(self, case: _Case) -> SlaveError:
         index = case.job.index if case.job else None
         description = self._describe(case)
-        return SlaveError(
-            notes.host_only_failure(self.function, case.symptom.kind, description, index)
-        )
+        text = notes.host_only_failure(self.function, case.symptom.kind, description, index)
+        return SlaveError(text)
 
     def _stop(self) -> None:
         if self._running:

@@ -1,4 +1,4 @@
-"""Orders events, to tell whether a call was submitted before or after a search for files."""
+"""A logical clock, which tells whether a call was submitted before or after a file search."""
 
 from itertools import count
 

@@ -1,4 +1,4 @@
-"""Holds all that is known about what a function's calls need, and applies the send policy to it.
+"""Accumulates what a function's calls need on hosts, and selects the files that may be sent.
 
 Trials and hosts' reports only produce observations, and :meth:`Needs.add` is the one place where
 they take effect.  Every data file in an archive or a job goes through :meth:`Needs.select`.
@@ -39,7 +39,7 @@ class Selection(NamedTuple):
 
 
 class Needs:
-    """The needs of the calls of *function*, on hosts for which these *rules* hold.
+    """What the calls of *function* need, and the *rules* for sending files to their hosts.
 
     The methods take absolute paths, or names that are relative to the job directory.
     """
@@ -49,14 +49,14 @@ class Needs:
         self.program = function.program
         self.rules = rules
         self.shared_paths: Mapping[str, str] = {}
-        """The state of each prefix of files that calls read where they are.  No copy is sent."""
+        """The digest of each path prefix that hosts read from a shared disk, without a copy."""
         self._in_arguments = function.encoder.use_counts
         stored = DerivedOutputs.load(function.state_directory, function.version)
         self._known = Observation(outputs=stored)
 
     @property
     def known(self) -> Observation:
-        """All observations so far.  What single calls need is in their ``extra_paths``."""
+        """All observations so far, except each call's own paths, which are in ``extra_paths``."""
         return self._known
 
     @property
@@ -64,7 +64,7 @@ class Needs:
         return self._known.outputs
 
     def add(self, observation: Observation) -> None:
-        # These stay with the calls, so that they are freed with them.
+        # Per-call paths are stored on the calls, so that they are freed with them.
         for call, paths in observation.paths_by_call.items():
             call.extra_paths = call.extra_paths.union(paths)
         self._known = merge(self._known, replace(observation, paths_by_call={}))
@@ -120,10 +120,9 @@ class Needs:
 
     def inputs_for_every_host(self) -> list[str]:
         """Return the names of the predicted inputs, unless they are sent on request."""
-        known = self._known
-        return (
-            [] if known.has_too_many_inputs else [*self.select_matches(known.input_patterns).sent]
-        )
+        if self._known.has_too_many_inputs:
+            return []
+        return list(self.select_matches(self._known.input_patterns).sent)
 
     def may_be_input(self, name: str) -> bool:
         """Whether a derived pattern lets any host have the file *name* on request."""

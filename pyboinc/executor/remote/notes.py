@@ -1,6 +1,6 @@
 """The messages about a function's jobs, and about the calls that come back from hosts.
 
-A text that starts with a verb follows the function's name; see ``HostReports.store``.
+A plain text that starts with a verb gets the function's name in front, in ``HostReports.store``.
 """
 
 from __future__ import annotations
@@ -41,6 +41,12 @@ from pyboinc.utils.messages.formatting import (
 
 _MAX_PATTERNS_SHOWN = 5
 _MAX_MESSAGE_LENGTH = 10_000
+_LACKED_PATH_ADVICE = f"to send such paths, {PATH_ADVICE}"
+
+OTHERS_MAY_HAVE_GIVEN_UP = (
+    "may have ended early on hosts in other calls too; once hosts have what it needs, "
+    "run once with PYBOINC_FRESH=1"
+)
 
 
 def trial_started(function: str) -> Detail:
@@ -246,7 +252,7 @@ def nothing_written(function: RemoteFunction, name: str) -> str:
 
 
 def symptom(found: Symptom, host: str, error: BaseException | None) -> str:
-    """Describe what has happened on the *host*.  A log record's text is for its handlers alone."""
+    """Describe a symptom on *host*.  A log record's text is left to its handlers."""
     place = f", at {found.place}" if found.place else ""
     if isinstance(error, JobsFailed):
         cause = excerpt_line(redact(error.failures[0].cause))
@@ -295,12 +301,3 @@ def uncompared(kind: str, description: str, reason: str) -> str:
         f"{description}, and is not known to do the same here, since {reason}; to check that, run "
         "the script without other computers"
     )
-
-
-_LACKED_PATH_ADVICE = f"to send such paths, {PATH_ADVICE}"
-
-
-OTHERS_MAY_HAVE_GIVEN_UP = (
-    "may have ended early on hosts in other calls too; once hosts have what it needs, "
-    "run once with PYBOINC_FRESH=1"
-)

@@ -1,4 +1,4 @@
-"""Defines what a trial or a host's report shows about a function's calls, and how that adds up.
+"""Defines an *observation*: what one trial or one host's report shows that calls need.
 
 For example, one run reads ``in/1.csv``, and a host later misses the program ``xtb``::
 
@@ -35,17 +35,17 @@ class Observation:
     inputs_by_call: tuple[Set[str], ...] = ()
     """The names of the files that each of the latest calls has used."""
     input_shapes: Set[str] = frozenset()
-    """The names of all those files, with zeros for their numbers."""
+    """The names of all inputs seen so far, with each number replaced by 0."""
     input_patterns: Set[str] = frozenset()
     """The patterns that predict the inputs of the other calls."""
     has_too_many_inputs: bool = False
-    """Whether their matches are sent on request, rather than to every host."""
+    """Whether the patterns' matches are sent on request, rather than to every host."""
     requested_files: Set[str] = frozenset()
     """The names of the files that calls have got on request."""
     refused_files: Set[str] = frozenset()
     """The paths whose placeholders calls have read, but that cannot be sent."""
     written_by_trials: Set[str] = frozenset()
-    """The paths that trials have left among the real files.  Calls must not find them on a host."""
+    """The real paths that trials have created or changed.  These must not be sent to hosts."""
     outputs: DerivedOutputs = field(default_factory=DerivedOutputs)
     variables: Set[str] = frozenset()
     """The environment variables that hosts have got on request, and perhaps ``sys.argv``."""
@@ -58,7 +58,7 @@ class Observation:
 
     @classmethod
     def of_inputs(cls, names: Set[str]) -> Observation:
-        """One call has used the files *names*."""
+        """Return the observation that one call has used the files *names*."""
         return cls(inputs_by_call=(names,) if names else (), input_shapes={*map(with_zeros, names)})
 
     @classmethod
@@ -76,7 +76,7 @@ class Observation:
 
 
 def merge(old: Observation, new: Observation) -> Observation:
-    """Return what both observations show.  A need is never taken back."""
+    """Return the union of two observations.  A need is never removed."""
     other_calls = (names for names in new.inputs_by_call if names not in old.inputs_by_call)
     return Observation(
         file_reasons=_combine(old.file_reasons, new.file_reasons, or_),
@@ -96,10 +96,8 @@ def merge(old: Observation, new: Observation) -> Observation:
     )
 
 
-# Most observations add nothing to most fields, which are then not copied.
-
-
 def _union(old: Set[str], new: Set[str]) -> Set[str]:
+    # Most observations add nothing to most fields, so avoid the copy.
     return old if new <= old else frozenset(old | new)
 
 

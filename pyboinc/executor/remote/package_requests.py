@@ -19,7 +19,7 @@ from pyboinc.slave.files import REQUESTED_MODULES_MEMBER
 
 
 def package_members(requirements: Requirements, imported: Collection[str]) -> dict[str, bytes]:
-    """Return the members about packages for an archive whose code has *imported* these."""
+    """Return the archive members that list the installed and the *imported* packages."""
     if not requirements.lists_packages:
         return {}
     distributions = [
@@ -33,7 +33,7 @@ def package_members(requirements: Requirements, imported: Collection[str]) -> di
 
 
 def grant_modules(names: Iterable[str], sent_with: Requirements, known: Observation) -> Observation:
-    """Grant the installed ones among the *names*, which a job *sent_with* others has missed."""
+    """Grant those missed module *names* that are installed here, and were not *sent_with*."""
     new = set(names).difference(sent_with.modules)
     if not (new and sent_with.lists_packages):
         return Observation()

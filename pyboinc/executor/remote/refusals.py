@@ -1,4 +1,4 @@
-"""Makes sure that a script does not end successfully if its calls could not be run.
+"""Makes a script exit with an error if it ignores that its calls could not be run.
 
 Such errors reach the script through each call's future, but many scripts ignore them::
 
@@ -54,7 +54,8 @@ def note_seen(outcome: object) -> None:
 
 
 def _token_of(outcome: object) -> PyboincError | None:
-    """A built-in exception has no weak references, so its traceback from the host stands for it."""
+    """Return a weakly referenceable object that identifies a failed call's *outcome*."""
+    # A built-in exception has no weak references, so use its traceback from the host.
     if isinstance(outcome, JobsFailed):
         return outcome
     cause = outcome.__cause__ if isinstance(outcome, BaseException) else None
@@ -70,7 +71,7 @@ def note_passed_on(error: BaseException) -> None:
 def note_unnoticed(
     future: Future[Any], error: PyboincError, is_overlooked: Callable[[], bool] = lambda: True
 ) -> None:
-    """Record an *error* of a call that its *future* does not raise, so no script can know it."""
+    """Record an *error* of a call that its *future* does not raise, so the script misses it."""
     if isinstance(future, _WatchedFuture):
         future.refusals.add_unnoticed(error, is_overlooked)
 
@@ -110,7 +111,7 @@ def _was_checked(future: Future[Any], error: BaseException | None) -> bool:
 
 
 class CallExceptions:
-    """Tracks what the script does about the exceptions of one function's calls."""
+    """Tracks whether the script looks at the exceptions of one function's calls."""
 
     def __init__(self) -> None:
         self.has_any_result = False
@@ -131,12 +132,12 @@ class CallExceptions:
         self._pruned_at_length = len(unchecked)
 
     def are_overlooked(self) -> bool:
-        """Whether the script has asked for none of them."""
+        """Whether the script has checked none of the exceptions."""
         self._prune()
         return not self._checked_count
 
     def are_suspicious(self) -> bool:
-        """Whether they are overlooked, or the script goes on although no call succeeds."""
+        """Whether the exceptions are overlooked, or the script goes on with no call succeeding."""
         return self.are_overlooked() or (self._checked_count > 1 and not self.has_any_result)
 
 
@@ -199,9 +200,8 @@ class Refusals:
         """Return the error of a refused or failed call, if the program has overlooked these."""
         if self.first:
             return self._overlooked_refusal() or self.unnoticed
-        if self._failed and not any(
-            _was_checked(future, peek_exception(future)) for future in self._failed
-        ):
+        checked = (_was_checked(future, peek_exception(future)) for future in self._failed)
+        if self._failed and not any(checked):
             return self.unnoticed or peek_exception(self._failed[0])
         return self.unnoticed
 

@@ -33,10 +33,10 @@ class SharedAppends:
         return path in self._shared
 
     def record(self, call: RemoteCall, path: str) -> None:
-        """Note that *call* has begun the file *path*.  A second call ends the first one's wait.
+        """Record that *call* has created the file *path*.  A second call ends the first's wait.
 
-        The file is shared if another call has written it without *call* having waited for that:
-        no file came back between their submissions, or this one came back after that of *call*.
+        The file is shared if a concurrent call has written it too: one that was submitted together
+        with *call*, or whose file came back after *call* was submitted.
         """
         other = self._last_writers.get(path, call)
         self._last_writers[path] = call

@@ -1,6 +1,6 @@
 """Notices changes to the files that calls read by an absolute path, on hosts that share the disk.
 
-Those files are not sent, so no digest in a job covers them, and no host says which it has read.
+Such files are not sent, so no digest in a job covers them, and hosts do not report reading them.
 """
 
 from __future__ import annotations

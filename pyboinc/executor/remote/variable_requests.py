@@ -22,7 +22,7 @@ from pyboinc.utils.messages.formatting import shell_quote
 
 
 def grant_variables(names: Iterable[str], sent_with: Requirements, rules: SendRules) -> Observation:
-    """Grant the allowed ones among the *names*, which a job *sent_with* others has missed."""
+    """Grant those missed variable *names* that are harmless, and were not *sent_with*."""
     if not rules.grants_requests:
         return Observation()
     return Observation(variables=set(filter(_is_harmless, set(names) - _names_sent(sent_with))))

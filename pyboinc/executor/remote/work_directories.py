@@ -1,9 +1,8 @@
-"""Finds a function's *work directories*, in which private hosts need no pattern for files.
+"""Finds a function's *work directories*, whose files private hosts may freely read and return.
 
-They are the script's directory, the working directory, and those that the function's arguments or
-variables name.  A path that the function spells out, such as ``"~/data"`` or ``"../results"``,
-is one too.  A link directly inside one of these is a work directory too, as ``out`` may
-lead to another disk.
+These are the script's directory, the working directory, and any directory that the function names
+in an argument, a variable or a literal such as ``"~/data"`` or ``"../results"``.  A link directly
+inside one of them counts too, since ``out`` may lead to another disk.
 """
 
 from __future__ import annotations
@@ -26,20 +25,20 @@ from pyboinc.slave.portable_paths import relative_name
 from pyboinc.utils.introspection.user_code import is_shared_folder, is_users_file
 
 _MAX_NAMED = 100
-"""More named directories, as with one for each call, are replaced by their parents."""
+"""Beyond this many named directories, as with one for each call, their parents are used."""
 
 _SPELLED_OUT_PATTERN = re.compile(r"(~/|(\.\./)+)[^./][^/]*(/.*(?=/))?")
 """The directory part of a path from ``~`` or ``..``, but at least its first name."""
 
 _CONTENT_STORES = ("/.git/annex/objects/", "/.dvc/cache/")
-"""git-annex and DVC keep each data file there, and put a link in its place."""
+"""The directories in which git-annex and DVC keep the data files that they replace by links."""
 
 
-class _Found(NamedTuple):
+class _Directories(NamedTuple):
     for_outputs: list[str]
     for_inputs: list[str]
     real_inputs: list[str]
-    """The real paths of those directories for inputs that are not there because of a link."""
+    """The real paths of the directories for inputs, without those that are reached by a link."""
 
 
 class WorkDirectories:
@@ -51,7 +50,7 @@ class WorkDirectories:
         self._job_directory = program.job_directory
         self._named_paths = function.named_directories.paths  # grows with the calls
         self._roots = {program.include_root, program.working_directory}
-        self._found = _Found([], [], [])
+        self._found = _Directories([], [], [])
         self._named_count: int | None = None
 
     def for_outputs(self) -> list[str]:
@@ -59,11 +58,11 @@ class WorkDirectories:
         return self._current().for_outputs
 
     def for_inputs(self) -> list[str]:
-        """Return those whose files a private host may request; never the home directory."""
+        """Return the directories whose files a private host may request; never the home."""
         return self._current().for_inputs
 
     def has_visible_input(self, path: str) -> bool:
-        """Whether the file *path* is in a directory for inputs, and no link there misleads.
+        """Whether *path* is a visible file in a directory for inputs, also after resolving links.
 
         The user's link ``genome.fa`` may lead to another disk, for example.  But it must not lead
         to a file that is hidden, or that lies in the home directory itself.
@@ -80,14 +79,14 @@ class WorkDirectories:
             return False
         return any(not is_hidden(os.path.relpath(target, each)) for each in found.real_inputs)
 
-    def _current(self) -> _Found:
+    def _current(self) -> _Directories:
         if self._named_count != len(self._named_paths):
             paths = self._named_paths.copy()
             self._named_count = len(paths)
             self._found = self._find(paths)
         return self._found
 
-    def _find(self, named_paths: Iterable[str]) -> _Found:
+    def _find(self, named_paths: Iterable[str]) -> _Directories:
         roots = {root for root in self._roots if not _is_above_home(root)}
         named = set(map(_directory_named_by, named_paths)) - {""}
         if len(named) > _MAX_NAMED:
@@ -95,7 +94,9 @@ class WorkDirectories:
         spelled_out = set(filter(_is_data, self._spelled_out_paths()))
         outputs = roots | named | spelled_out
         inputs = set(filter(_is_data_directory, outputs)) | spelled_out
-        return _Found(_with_links(outputs), _with_links(inputs), [*map(os.path.realpath, inputs)])
+        return _Directories(
+            _with_links(outputs), _with_links(inputs), [*map(os.path.realpath, inputs)]
+        )
 
     def _spelled_out_paths(self) -> Iterator[str]:
         """Yield ``../results`` for ``"../results/fit_"``, but only the file for ``"../a.csv"``."""
@@ -135,7 +136,7 @@ def file_behind(path: str) -> str:
 def name_below(directories: Iterable[str], path: str) -> str | None:
     """Return *path* relative to the innermost of the *directories* that contains it, if any does.
 
-    One of them may also be that very file.
+    An entry of *directories* may also be *path* itself, which then gives its base name.
 
     >>> name_below(["/study", "/study/out"], "/study/out/a/1.csv")
     'a/1.csv'
@@ -166,7 +167,7 @@ def _parent_if_allowed(path: str) -> str:
 
 
 def _is_data(path: str) -> bool:
-    """Whether *path*, which need not exist, is neither shared nor installed nor for settings."""
+    """Whether *path* may be the user's data: not shared, installed, or hidden in the home."""
     real_home = os.path.realpath(home_directory())
     if not is_users_file(path) or os.path.realpath(path).startswith(os.path.join(real_home, ".")):
         return False
