@@ -1,15 +1,8 @@
 """Packs the zip archive that lets hosts call a function of the user's program.
 
 The archive contains the script, the user's imported modules, the variables that the function uses,
-the files that its first call read, and the part of PyBOINC that executes calls.  Nothing else
-leaves the user's computer.
-
-These terms are used below:
-
-* A ``PackedArchive`` is the bytes of an archive together with a description of its contents.
-* The *summary* is a text that shows the user what is sent.
-* The *manifest* is a file in the archive that tells the host how to set up the program.
-* *Definitions* are the functions and classes that calls refer to.
+the files that its first call read, and the part of PyBOINC that executes calls.  Its *manifest*
+tells a host how to set up the program, and its *summary* shows the user what is sent.
 
 Large values are not packed here.  ``value_packer.py`` adds those that each job needs.
 """
@@ -168,7 +161,7 @@ def load_archive(
 
 
 def names_in_archive(function: RemoteFunction, requirements: Requirements, path: Path) -> list[str]:
-    """Return those of the needed files that the stored archive at *path* has, or lists as large."""
+    """Return the needed files that the stored archive at *path* contains, or lists as large."""
     with ZipFile(path) as archive:
         members = {*archive.namelist(), *(file.name for file in ListedFiles.of(path).large)}
     in_archive = function.program.archive_path
@@ -180,10 +173,7 @@ def names_in_archive(function: RemoteFunction, requirements: Requirements, path:
 
 
 def _describe_archive(
-    function: RemoteFunction,
-    requirements: Requirements,
-    data: bytes,
-    *notes: str,
+    function: RemoteFunction, requirements: Requirements, data: bytes, *notes: str
 ) -> PackedArchive:
     return replace(
         function.local_archive,

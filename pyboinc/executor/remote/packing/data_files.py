@@ -74,7 +74,7 @@ def split_files(paths: Mapping[str, Path], other_bytes: int, limit: int) -> File
 
 
 def read_data_files(function: RemoteFunction, selection: Selection) -> FilesToSend:
-    """Read those of the selected files that fit into the archive."""
+    """Read the selected files that fit into the archive; list the others as large."""
     pickles = [pickled.member for pickled in function.pickles().values()]
     other_bytes = sum(map(len, (*function.program.sources.values(), *pickles)))
     return split_files(selection.sent, other_bytes, MAX_ARCHIVE_BYTES)

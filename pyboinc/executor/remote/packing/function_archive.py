@@ -64,11 +64,11 @@ class PreparedJob(NamedTuple):
 
 
 class FunctionArchive:
-    """A *packed* archive for the function that has these *needs*.
+    """A function's *packed* archive, from which its jobs are prepared.
 
-    *revision* is that of the function's definitions when the archive was packed.  It grows
-    whenever a call refers to a new function or class, which makes this archive out of date.
-    *variables* are the large values to which its own pickles refer, and which every job needs.
+    *revision* counts the function's definitions at the time of packing; a call that refers to a
+    new function or class makes the archive outdated.  *variables* are the large values that the
+    archive's pickles refer to, and that every job therefore needs.
     """
 
     def __init__(
@@ -92,23 +92,19 @@ class FunctionArchive:
         self.checked_at = checked_at
         """The logical time at which the archive's files were last compared with the user's."""
         self.returned_count = 0
-        """The number of files that calls had returned when it was last checked for them."""
+        """How many files calls had returned when the archive was last checked against them."""
         self.added_files: set[str] = set()
         """The included files that are newer than the archive, and therefore go with each job."""
         self.inherited: Requirements | None = None
-        """The requirements of the first archive that this one replaces.
-
-        Those of later archives are not accumulated, because they would grow without bound.
-        """
+        """The requirements of the first archive in this one's line.  Later ones would pile up."""
         self._requirements = requirements
-        self._sends_guesses = requirements.send_rules.sends_guesses
         self._size = len(packed.data)
         self._large_count = len(ListedFiles.of(BytesIO(packed.data)).large)
         self._last_variant: tuple[ArchiveValues, PackedArchive] | None = None
 
     @property
     def requirements(self) -> Requirements:
-        """What it was packed for, with the latest knowledge of the calls' outputs."""
+        """The requirements that the archive was packed for, with the latest derived outputs."""
         if self._requirements.derived is not self.needs.outputs:
             self._requirements = replace(self._requirements, derived=self.needs.outputs)
         return self._requirements
@@ -205,10 +201,8 @@ class FunctionArchive:
         if not paths:
             return packed
         sources = describe_large_files(self.function, paths, is_of_call=True)
-        variant = replace(packed, data=archive_bytes(self.function, packed)).with_call_files(
-            sources
-        )
-        return replace(variant, large={**packed.large, **sources})
+        with_data = replace(packed, data=archive_bytes(self.function, packed))
+        return replace(with_data.with_call_files(sources), large={**packed.large, **sources})
 
     def named_files(self, calls: Iterable[RemoteCall]) -> set[str]:
         """Return the names of the files that go with *calls*, because their arguments name them."""
@@ -224,7 +218,7 @@ class FunctionArchive:
         """
         program = self.program
         names = set(self._unread_arguments(calls))
-        if self._sends_guesses:
+        if self.requirements.send_rules.sends_guesses:
             paths = [path for call in calls for path in call.extra_paths]
             if self.requirements.trial.is_incomplete:
                 paths += map(program.path_for, [*self.named_files(calls), *self.added_files])
@@ -242,7 +236,7 @@ class FunctionArchive:
         for path in paths:
             file_name = os.path.basename(path)
             is_sensitive = is_hidden(program.name_of(path)) or may_name_a_secret(file_name)
-            is_withheld = is_sensitive and not self._sends_guesses
+            is_withheld = is_sensitive and not self.requirements.send_rules.sends_guesses
             if as_if_read.sends_named_file(path, program.output_roots) and not is_withheld:
                 yield program.name_of(path)
 

@@ -54,16 +54,14 @@ class IncludeMatches:
         is_unchanged = self._paths and all(map(is_, paths, self._paths))
         if not is_unchanged:
             self._paths = paths
-            self._included_names = {
-                program.recorded_name(str(path)): None for path in chain(*paths)
-            }
+            self._included_names = dict.fromkeys(
+                map(program.recorded_name, map(str, chain(*paths)))
+            )
             # The searches already exclude files that a wildcard is not allowed to send.
             named = map(program.path_for, self._included_names)
             self._needs.add(Observation.of_reason(named, RequestedBy.NAME))
-        derived = map(
-            program.recorded_name, map(program.path_for, self._needs.inputs_for_every_host())
-        )
-        self._all_names = self._included_names | dict.fromkeys(derived)
+        derived = map(program.path_for, self._needs.inputs_for_every_host())
+        self._all_names = self._included_names | dict.fromkeys(map(program.recorded_name, derived))
         self._searched_at = moment
         return list(self._all_names)
 

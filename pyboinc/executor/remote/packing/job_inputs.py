@@ -1,4 +1,4 @@
-"""Puts together the input of a job or a sandboxed trial: its calls, options and directories."""
+"""Builds the input of a job or a sandboxed trial: its calls, options and directories."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ _MIN_SECONDS_NEARBY = 10.0
 
 @dataclass
 class JobInputs:
-    """Prepares the jobs in *directory* of the function that has these *needs*."""
+    """Prepares the jobs of one function, for hosts or for a trial's sandbox."""
 
     needs: Needs
     settings: Settings
@@ -74,13 +74,13 @@ class JobInputs:
 
     @property
     def returns_messages(self) -> bool:
-        """Messages often tell the time, which would keep two outputs from agreeing."""
+        """Whether calls return what they print and log.  Timestamps would break a quorum."""
         return not self.has_quorum and not self.hosts.are_simulated
 
     def have_outline(self, requirements: Requirements) -> bool:
-        """Whether the jobs get an outline, since their calls may read what no trial has seen.
+        """Whether jobs get an outline (``outlines.py``), as calls may read what no trial saw.
 
-        Only some hosts can use it, so those of a quorum or a simulation would not agree.
+        Not every host can use one, so the hosts of a quorum or a simulation would disagree.
         """
         has_unseen_reads = (
             requirements.trial.is_incomplete
@@ -132,14 +132,14 @@ class JobInputs:
         self, archive: FunctionArchive, calls: Sequence[RemoteCall]
     ) -> JobOptions:
         requirements = archive.requirements
+        is_incomplete = requirements.trial.is_incomplete
         options = self._options(archive)._replace(
             headers=self._headers_for(calls),
             shared_directories=tuple(self.needs.outputs.shared_directories),
             required_paths=tuple(self.needs.outputs.required_paths),
             shared_paths=self.needs.shared_paths,
-            starts_program=requirements.starts_program
-            or (requirements.trial.is_incomplete and self.has_quorum),
-            is_trial_incomplete=requirements.trial.is_incomplete,
+            starts_program=requirements.starts_program or (is_incomplete and self.has_quorum),
+            is_trial_incomplete=is_incomplete,
             optional_programs=sorted(set(self.settings.optional_programs)) or (),
             has_quorum=self.has_quorum,
             only=self._stable_patterns(archive),
@@ -150,7 +150,7 @@ class JobInputs:
                 work_directories=[*map(self.program.name_of, directories)],
                 stops_at_miss=not self.hosts.are_simulated,  # that depends on real time
             )
-            if not requirements.trial.is_incomplete:
+            if not is_incomplete:
                 options = options._replace(known_outputs=tuple(self.needs.outputs.patterns))
         if self.returns_messages:
             timed = tuple(index for index, call in enumerate(calls) if call.seconds_here)
@@ -158,7 +158,7 @@ class JobInputs:
         return options
 
     def _stable_patterns(self, archive: FunctionArchive) -> list[str] | None:
-        """Return the undeclared files to which a quorum limits a job; None if there is no limit."""
+        """Return the only patterns that a job with a quorum may return; None for no limit."""
         requirements = archive.requirements
         derived = self.needs.outputs
         if not (self.has_quorum and requirements.returns_any_file):
@@ -176,10 +176,7 @@ class JobInputs:
     ) -> PreparedJob:
         """Return a job that reports all that its calls do, and also begins with these *files*."""
         options = self._options(archive)._replace(
-            skipped=(),
-            reports=True,
-            loggers=self.function.loggers,
-            is_trial=True,
+            skipped=(), reports=True, loggers=self.function.loggers, is_trial=True
         )
         attachments = {FILE_PREFIX + name: content for name, content in files.items()}
         return self._prepare(archive, calls, options, attachments)
@@ -193,7 +190,7 @@ class JobInputs:
         )
 
     def _headers_for(self, calls: Sequence[RemoteCall]) -> dict[str, str]:
-        """Add the returned files that are like one with a header, or *calls* would miss them."""
+        """Return the header of each shared file, and of each returned file that resembles one."""
         derived = self.needs.outputs
         common = {name: derived.headers[name] for name in derived.common}
         if not any(derived.headers.values()):
@@ -212,10 +209,8 @@ class JobInputs:
     ) -> PreparedJob:
         known = self.needs.known
         submitted_at = max(call.submitted_at for call in calls)
-        directories = {path for call in calls for path in call.extra_paths}
-        directories.update(
-            self._output_directories.for_call(submitted_at, known.outputs.directories)
-        )
+        for_outputs = self._output_directories.for_call(submitted_at, known.outputs.directories)
+        directories = {path for call in calls for path in call.extra_paths}.union(for_outputs)
         if archive.requirements.send_rules.reveals_directories:
             # A host searches them all after each call, which would slow quick calls down.
             count = _MAX_EXISTING if archive.requirements.trial.is_incomplete else MAX_DIRECTORIES
@@ -225,10 +220,9 @@ class JobInputs:
         all_attachments = {
             **directory_attachments(names),
             **limit_attachments(self.directory.run_record.max_output),
+            **attachments,
         }
-        return archive.prepare_job(
-            calls, self.guard, self.packer, options, {**all_attachments, **attachments}
-        )
+        return archive.prepare_job(calls, self.guard, self.packer, options, all_attachments)
 
     def _existing_directories(self, submitted_at: int) -> list[str]:
         """Return the directories in the work directories, except those that the calls create."""
@@ -241,7 +235,7 @@ class JobInputs:
         return self._existing
 
     def _is_made_by_calls(self, path: str) -> bool:
-        """A call that makes its own directory, as with ``copytree``, fails if that exists."""
+        """Whether calls create the directory *path*; ``copytree`` would fail if it existed."""
         if maker := self.directory.writers.get(f"{path}/"):
             return maker == self.function.name
         # Earlier releases did not record the function.
@@ -257,11 +251,8 @@ def _unsent_variables(archive: FunctionArchive) -> dict[str, bytes]:
     """Return the attachment that lets a host notice a variable that it lacks."""
     requirements = archive.requirements
     names = [name for name in all_variable_names() if not name.startswith("PYBOINC_")]
-    if (
-        requirements.trial.is_incomplete
-        and not requirements.sends_arguments
-        and program_arguments()
-    ):
+    may_need_arguments = requirements.trial.is_incomplete and not requirements.sends_arguments
+    if may_need_arguments and program_arguments():
         names.append(COMMAND_LINE)
     return {UNSENT_VARIABLES_ATTACHMENT: b"".join(sorted(map(hash_of_name, names)))}
 

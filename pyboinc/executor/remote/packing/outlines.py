@@ -1,6 +1,7 @@
-"""Lists the unsent files of the work directories, so that a host can watch placeholders for them.
+"""Builds a job's *outline*: the list of the unsent files in the work directories.
 
-The names are readable on the host.  So an outline has only files that a request would get.
+A host creates a placeholder for each, and reports those that a call reads.  The names are readable
+there, so an outline lists only files that the host could request anyway.
 """
 
 from __future__ import annotations
@@ -24,17 +25,17 @@ from pyboinc.slave.calls.files.outline import Outline
 from pyboinc.slave.files_left import is_log_file
 
 MAX_FILES = 2_000
-"""Each job creates and watches its own placeholders, and a user's watches are limited."""
+"""The size limit of an outline.  Each placeholder needs one of the user's inotify watches."""
 
 _MAX_FILES_FOR_QUICK_CALLS = 200
-"""A host searches its files after each call."""
+"""The limit for quick calls, which is lower since a host scans its files after each call."""
 
 _MAX_ENTRIES = 20_000  # including directories, sent files and old outputs
 
 
 @dataclass
 class Outlines:
-    """Makes the outlines for the jobs of the function whose *requests* they lead to."""
+    """Builds the outlines for one function's jobs."""
 
     requests: FileRequests
     prefetcher: Prefetcher
@@ -69,7 +70,7 @@ class Outlines:
             self._notes.append(kind(self.requests.function, names))
 
     def take_notes(self) -> list[str]:
-        """Return what the user has not been told about the outlines so far."""
+        """Return and clear the pending notes for the user."""
         new = self._notes
         self._notes = []
         return new
@@ -84,14 +85,12 @@ class Outlines:
         excluded = known.written_by_trials | known.refused_files
         excluded |= {path for call in calls for path in call.extra_paths}
         returned_before = min(call.returned_before for call in calls)
-
-        def existed_at_submission(path: str) -> bool:
-            return path not in RETURNED_PATHS or RETURNED_PATHS.is_among_first(
-                returned_before, path
-            )
-
-        paths = filter(existed_at_submission, self._files)
-        names = [self._files[path] for path in paths if path not in excluded]
+        names = [
+            name
+            for path, name in self._files.items()
+            if path not in excluded
+            and (path not in RETURNED_PATHS or RETURNED_PATHS.is_among_first(returned_before, path))
+        ]
         are_slow = archive.requirements.trial.is_incomplete
         limit = MAX_FILES if are_slow else _MAX_FILES_FOR_QUICK_CALLS
         # Resending a call updates its submission time, although it needs no newer files.

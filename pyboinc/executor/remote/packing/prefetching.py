@@ -1,7 +1,7 @@
-"""Chooses the small files that go with an outline, so that no call is sent again for them.
+"""Chooses small files to send in advance, which saves resending a call that reads one.
 
-No call has asked for these files.  One that is held back only gets a placeholder, and is sent when
-a call reads it.  So the faintest sign of a secret is enough, unlike in the scan for credentials.
+No call has asked for these files, and one that is withheld is still sent on request.  So this
+module withholds a file at the faintest sign of a secret, unlike the scan for credentials.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _MAX_FILES_IN_JOB = 100
 _MAX_BYTES_IN_JOB = 256_000
 
 _MAX_BYTES_IN_RUN = 25_000_000
-"""Each job's input has its own copies, which would fill the disk in a run with many jobs."""
+"""The total for all jobs.  Each job's input has its own copies, which could fill the disk."""
 
 _MAX_ENTRIES = 2_000
 
@@ -67,7 +67,7 @@ def may_be_private(name: str, content: bytes) -> bool:
 
 
 def is_hidden_from_others(path: str, top: str) -> bool:
-    """Whether the mode of a file, or of a directory that does not contain *top*, hides it."""
+    """Whether other users cannot read *path*, ignoring the modes of *top* and its parents."""
     real = PurePath(os.path.realpath(path))
     directories = set(real.parents) - {PurePath(top), *PurePath(top).parents}
     try:
@@ -85,7 +85,7 @@ class SmallFile(NamedTuple):
 
 @dataclass
 class Prefetcher:
-    """Spends the budget of the function whose *requests* it anticipates, unless it *is_off*."""
+    """Reads and hands out the prefetched files of one function, unless it *is_off*."""
 
     requests: FileRequests
     is_off: bool
@@ -140,9 +140,8 @@ class Prefetcher:
         except ConfigurationError:
             return SmallFile(stamp, None)
         names = f"{name}/{os.path.basename(os.path.realpath(path))}"  # a link counts by both
-        is_private = may_be_private(names, content) or any(
-            CredentialSearch().in_file(name, content)
-        )
+        credentials = CredentialSearch().in_file(name, content)
+        is_private = may_be_private(names, content) or any(credentials)
         return SmallFile(stamp, None if is_private else content)
 
     def _is_current(self, name: str) -> bool:
@@ -152,7 +151,7 @@ class Prefetcher:
         return is_whole and self._files[name].stamp == Stamp.of(path, follow_symlinks=True)
 
     def for_job(self, names: Container[str]) -> tuple[dict[str, bytes], dict[str, int]]:
-        """Return the contents of those among *names* that are current, and their times."""
+        """Return the contents and modification times of the unchanged files among *names*."""
         if self._sent_bytes >= _MAX_BYTES_IN_RUN:
             return {}, {}
         contents = {

@@ -1,6 +1,6 @@
 """Describes what a function's calls need on a host, besides the program's code and variables.
 
-Each archive stores its requirements, by which later runs judge the results of its jobs.
+Each archive stores its requirements, so that later runs can tell whether its results are valid.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class TrialState(Enum):
     """The archive is provisional: its jobs are sent while the trial continues."""
     SKIPPED = (False, True, False)
     UNRECORDED = (False, False, False)
-    """The archive is that of an earlier release."""
+    """The archive was made by an earlier release, which stored no state."""
 
     @property
     def is_tested(self) -> bool:
@@ -56,7 +56,7 @@ _TRIAL_KEYS = ("is_tested", "is_trial_incomplete", "awaits_trial")
 
 @dataclass(frozen=True)
 class Requirements:
-    """What calls of a function need besides the program's code and variables."""
+    """The files, variables and programs that an archive provides for its calls."""
 
     reads: Reads = field(default_factory=dict)
     """The files and environment variables that the first call read, with digests."""
@@ -104,7 +104,7 @@ class Requirements:
     lists_packages: bool = False
     """Whether the archive lists the installed packages, so that a host notices a missing one."""
     reads_in_c_code: bool = False
-    """Whether a tried call has read a file unobserved by Python, so that others may miss one."""
+    """Whether C code has read a file in a trial, so that other calls may miss one unnoticed."""
     derived: DerivedOutputs = field(default_factory=DerivedOutputs, repr=False)
     """The outputs observed in trials.  Stored separately, because they change after packing."""
 

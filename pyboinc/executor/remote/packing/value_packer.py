@@ -5,8 +5,8 @@ A value that only one call has is attached to the job's input, if it fits.  All 
 *pack*.  The variant also lists the digests of the code in the input, so that its signature covers
 that code.
 
-Each variant has to be signed and downloaded.  So a new pack or list also provides for the calls
-that still wait, and their jobs get the same variant.
+Each variant has to be signed and downloaded.  So a new pack or list also covers the calls that are
+still waiting, and their jobs reuse the variant.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _MAX_LATER_BYTES = MAX_ARCHIVE_BYTES // 4
 
 
 class RemainingCapacity(NamedTuple):
-    """What a job has left for its values."""
+    """The space that a job has left for its separate values."""
 
     input_bytes: int
     archive_bytes: int
@@ -45,7 +45,7 @@ class RemainingCapacity(NamedTuple):
 
 
 class ValueFile(NamedTuple):
-    """A value or a pack, as the file *name* of an archive."""
+    """A value or a pack, stored as the file *name* of an archive."""
 
     name: str
     content: StoredValue
@@ -53,9 +53,8 @@ class ValueFile(NamedTuple):
 
     def as_large_file(self) -> LargeFile:
         _, digest, size = self.content
-        return LargeFile(
-            self.name, digest, size, is_executable=False, is_of_call=not self.is_shared
-        )
+        is_of_call = not self.is_shared
+        return LargeFile(self.name, digest, size, is_executable=False, is_of_call=is_of_call)
 
 
 class ArchiveValues(NamedTuple):
@@ -82,16 +81,13 @@ def is_for_values(name: str) -> bool:
 
 @dataclass
 class ValuePacker:
-    """Places the values of *function*'s jobs.
-
-    Unless it *prefers_large_files*, it uses those only for what does not fit otherwise.
-    """
+    """Places jobs' values; in large files only if it must, or *prefers_large_files*."""
 
     function: RemoteFunction
     prefers_large_files: bool
     waiting_calls: Iterable[RemoteCall] = ()
     list_count: int = field(default=0, init=False)
-    """How many lists of digests it has made."""
+    """How many lists of digests have been made, each of which needs a new variant."""
     _packs: dict[str, ValueFile] = field(default_factory=dict, init=False)  # by a value's name
     _digests: frozenset[bytes] = field(default=frozenset(), init=False)
 
@@ -114,7 +110,7 @@ class ValuePacker:
         others = [values[name] for name in values if name not in attached]
         files = self._files_with(others, shared, capacity.large_files)
         large = self._choose_large(files, capacity)
-        digests = self._list_with(_digests_of_pickles(attached.values()) | code_files)
+        digests = self._signed_digests_with(_digests_of_pickles(attached.values()) | code_files)
         attachments = {name: value.read() for name, value in attached.items()}
         return attachments, ArchiveValues(files - large, large, digests)
 
@@ -181,7 +177,7 @@ class ValuePacker:
         large = choose_large_files(sizes, 0, limit=0 if is_preferred else capacity.archive_bytes)
         return frozenset(file for file in files if file.name in large)
 
-    def _list_with(self, digests: Set[bytes]) -> frozenset[bytes]:
+    def _signed_digests_with(self, digests: Set[bytes]) -> frozenset[bytes]:
         if not digests <= self._digests:
             self.list_count += 1
             self._digests = frozenset(digests | _digests_of_pickles(self._later()))
