@@ -52,7 +52,7 @@ class DerivedOutputs:
     """Whether the hosts of a quorum have disagreed, perhaps on the calls' files."""
 
     def merged(self, other: DerivedOutputs) -> DerivedOutputs:
-        """Return what both objects show, with each list sorted."""
+        """Return the union of both objects, with each list sorted."""
         if other == _NOTHING:
             return self
         lists: dict[str, Any] = {
@@ -61,9 +61,8 @@ class DerivedOutputs:
             if name not in ("headers", "is_disputed")
         }
         headers = {**self.headers, **other.headers}
-        return DerivedOutputs(
-            **lists, headers=headers, is_disputed=self.is_disputed or other.is_disputed
-        )
+        is_disputed = self.is_disputed or other.is_disputed
+        return DerivedOutputs(**lists, headers=headers, is_disputed=is_disputed)
 
     def covers(self, name: str) -> bool:
         return any(covers(pattern, name) for pattern in self.patterns)

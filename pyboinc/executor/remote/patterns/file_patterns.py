@@ -31,7 +31,7 @@ _WORD_PATTERN = re.compile(r"[^\W_]+|.", re.DOTALL)
 _ANY_NUMBER = "[0-9]*"
 
 _MAX_NAMES_COMPARED = 100
-"""If a call needs more patterns than this, it gets one per directory and suffix instead."""
+"""Beyond this many patterns for one call, it gets one per directory and suffix instead."""
 
 
 def derive_patterns(names_by_call: Iterable[Set[str]]) -> list[str]:
@@ -136,9 +136,7 @@ def _merge_paths(name: str, other: str) -> str:
     *directories, file = name.split("/")
     *other_directories, other_file = other.split("/")
     pairs = zip(directories, other_directories, strict=True)
-    merged = [
-        escape(left) if left == right else _merge_components(left, right) for left, right in pairs
-    ]
+    merged = [escape(one) if one == two else _merge_components(one, two) for one, two in pairs]
     suffix = _suffix(file)
     if file == other_file:
         return "/".join([*merged, _file_with_any_numbers(file)])

@@ -1,7 +1,7 @@
 """Lists the user's directories into which a pool's calls may write their output files.
 
-A main program often creates them before it submits the calls.  So each job gets their names, and
-creates them on its host.  Otherwise a subprocess could fail to write there without anyone noticing.
+A main program often creates these before it submits the calls, so each job creates them on its host
+too.  Otherwise a subprocess could fail to write there without anyone noticing.
 """
 
 from __future__ import annotations
@@ -67,16 +67,13 @@ class OutputDirectories:
     def _derived_from_trials(self) -> list[str]:
         job_directory = self._roots[JOB_DIRECTORY_ROOT]
         names = find_matches(job_directory, self._searched_for)
-        paths = (
-            absolute_path(name, job_directory) for name in names if name not in OUTCOME_DIRECTORIES
-        )
+        allowed = (name for name in names if name not in OUTCOME_DIRECTORIES)
+        paths = (absolute_path(name, job_directory) for name in allowed)
         return sorted(filter(os.path.isdir, paths))
 
     def _made_by_program(self) -> list[str]:
         created = sorted(PROGRAM_READS.new_directories.copy())
-        if not created:
-            return []
-        parents = self._directories()
+        parents = self._directories() if created else ()
         return [path for path in created if any(is_below(path, parent) for parent in parents)]
 
 
