@@ -24,7 +24,7 @@ _PICKLE_METHODS = "__getstate__", "__reduce__", "__reduce_ex__"
 
 
 def find_parts(arguments: Arguments, enters_instances: bool = True) -> Iterator[Any]:
-    """Yield each argument, or in place of a small container, what it contains.
+    """Yield each argument, replacing a small container with its contents.
 
     Programs often wrap a shared object again for each call, as in ``(model, row)``.  With
     *enters_instances*, this also looks into ``Task(model, row)``.
@@ -57,7 +57,7 @@ def _contents_of(item: Any, enters_instances: bool) -> Collection[Any]:
 
 
 def _is_record(item: Any) -> bool:
-    """Whether *item* is of a class of the user's, and its pickle has exactly its attributes."""
+    """Whether *item* is of a user's class whose pickle consists of just its attributes."""
     cls = type(item)
     if not is_users_module(cls.__module__) or why_not_rebuildable(cls) or cls in dispatch_table:
         return False
@@ -83,7 +83,7 @@ def needs_pickle(item: Any) -> bool:
 
 
 def has_identity(item: Any) -> bool:
-    """Whether a call could tell two copies of *item* from one, as it can with a list."""
+    """Whether a call could tell two copies of *item* from one shared object, as with a list."""
     cls = type(item)
     if issubclass(cls, (*FUNCTION_TYPES, Enum)):
         return False

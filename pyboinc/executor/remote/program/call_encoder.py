@@ -50,14 +50,14 @@ from pyboinc.executor.variable_pickler import encode_users_path, reduce_portably
 from pyboinc.slave.call_format import CALLS_BUDGET
 from pyboinc.slave.calls.call_decoder import ArgumentForm, EncodedNamespace, replace_items
 
-# A call with more is split into parts.
+# A call that exceeds either limit is split into parts.
 _MAX_CALL_BYTES = 1 << 16
 _MAX_CALL_ITEMS = 20_000
 
-_FEW_ITEMS = 200  # too few for a separate value
+_FEW_ITEMS = 200  # a container with fewer is never a separate value
 
 _MAX_PART_ITEMS = 2_000_000
-"""A part with more is pickled, because the codec would take many seconds to check it."""
+"""A part with more items is pickled, because the codec would take many seconds to check it."""
 
 
 class EncodedCall(NamedTuple):
@@ -80,9 +80,9 @@ class _NotForCodec(Exception):
 
 
 class _EncodingAttempt(PickleReferences):
-    """The state of encoding one value, without its *parts*, which are keyed by ``id``.
+    """The state of encoding one value, whose *parts* (keyed by ``id``) are encoded already.
 
-    The codec may take up to *max_items*.  If that is None, the attempt is made with pickle.
+    The codec gives up after *max_items* objects.  If that is None, pickle is used instead.
     """
 
     def __init__(self, max_items: int | None, parts: Mapping[int, _Part] = {}) -> None:
@@ -159,7 +159,7 @@ class CallEncoder(DefinitionRegistry):
     def _encode_small(
         self, arguments: Arguments, call_with: Callable[[int, Arguments], Any]
     ) -> EncodedCall | None:
-        """Encode a call that needs no splitting; return None for any other."""
+        """Encode a call that needs no splitting; return None if it does need that."""
         known = self._parts_by_id.keys()
         if known and not known.isdisjoint(map(id, find_parts(arguments))):
             return None
@@ -190,7 +190,7 @@ class CallEncoder(DefinitionRegistry):
         raise pickle.PicklingError("the object to call is not supported")
 
     def _encode_parts(self, items: Iterable[Any]) -> dict[int, _Part]:
-        """Return those *items* that are large or need pickle, encoded, by their ``id``."""
+        """Encode those *items* that are large or need pickle; return the parts by ``id``."""
         parts = {}
         for item in items:
             if id(item) not in self._parts_by_id:

@@ -1,7 +1,7 @@
 """Collects the functions, classes and packages that the arguments of a function's calls refer to.
 
-A *registry* of the codec is a table of the classes and functions that may be encoded.  The one
-here allows whatever it meets, and notes it for the function's archive.
+The codec encodes only the classes and functions that its *registry* allows.  The registry here
+allows everything that it meets, and records it for the function's archive.
 """
 
 from __future__ import annotations
@@ -18,10 +18,7 @@ from pyboinc.codec.class_checks import imported_attribute, is_local_function
 from pyboinc.codec.rebuilders import FunctionRebuilder, Rebuilder
 from pyboinc.codec.registry import Registry, new_rebuilder
 from pyboinc.executor import pickles
-from pyboinc.executor.program_calls import (
-    FUNCTION_TYPES,
-    WRAPPER_ATTRIBUTES,
-)
+from pyboinc.executor.program_calls import FUNCTION_TYPES, WRAPPER_ATTRIBUTES
 from pyboinc.executor.remote.program.argument_parts import may_run_setstate
 from pyboinc.reuse.keys.object_keys import is_users_module
 from pyboinc.slave.call_format import CALLS_BUDGET
@@ -31,11 +28,7 @@ from pyboinc.utils.introspection.sentinels import is_sentinel, variables_holding
 
 
 class LoadedClassRegistry(Registry):
-    """A codec registry that accepts every class the program has loaded, for the program's own data.
-
-    A *rebuilder* is the codec's object for loading the instances of one class.  A registry keeps
-    those that it has used in ``by_class``.
-    """
+    """A codec registry that accepts any loaded class.  Use it only for trusted data."""
 
     def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
         cls = imported_attribute(module, name)
@@ -43,7 +36,7 @@ class LoadedClassRegistry(Registry):
 
 
 class DefinitionRegistry(Registry):
-    """The registry with which a function's calls are encoded."""
+    """A codec registry that records the definitions and packages that calls refer to."""
 
     def __init__(self) -> None:
         super().__init__({})
@@ -182,10 +175,7 @@ class DefinitionRegistry(Registry):
 
 
 class _OnDemandFunctions(dict[tuple[str, str], Any]):
-    """A registry's table of allowed functions, which allows every function that is looked up.
-
-    Each of these functions is added to the *encoder*'s definitions, so that the archive has it.
-    """
+    """A table that allows any function that is looked up, and adds it to the definitions."""
 
     def __init__(self, encoder: DefinitionRegistry) -> None:
         self._encoder = encoder
@@ -217,14 +207,14 @@ def _package_of(named: Any) -> str:
 
 
 def _is_module_or_users_function(item: Any) -> bool:
-    """A pickle would only name these, but a definition also brings the variables that it uses."""
+    """Whether *item* must be a definition, since a pickle would name it without its variables."""
     cls = type(item)
     is_function = issubclass(cls, FUNCTION_TYPES) and not issubclass(cls, type)
     return issubclass(cls, ModuleType) or (is_function and is_users_module(str(item.__module__)))
 
 
 def _is_users_class(named: Any) -> bool:
-    """A library's classes are not listed, or unsigned inputs and results could build them too."""
+    """Whether *named* is the user's class.  Listing a library's would let hosts instantiate it."""
     return isinstance(named, type) and is_users_module(str(named.__module__))
 
 

@@ -33,17 +33,17 @@ from pyboinc.slave.program import names_in
 
 
 class Definitions:
-    """The definitions that *encoder* has found so far in the calls of the function *live*."""
+    """The definitions that *encoder* has found so far in the calls of one function."""
 
     pickled: PickledVariables
     """The definitions, together with the ``sent_variables`` that they use."""
     revision: int
     """How many definitions are pickled."""
     functions: Collection[FunctionType]
-    """The functions that they refer to, directly or not."""
+    """The functions that the definitions refer to, directly or not."""
     sent_variables: dict[VariableName, Any]
     unsent_variables: dict[VariableName, Any]
-    """The user's variables that they use, but that cannot be pickled."""
+    """The user's variables that the definitions use, but that cannot be pickled."""
 
     def __init__(self, live: LiveFunction, encoder: CallEncoder) -> None:
         self._dependencies = live.dependencies
@@ -54,15 +54,14 @@ class Definitions:
         self.packages: set[str] = set()
         """The packages that the function, the definitions and the arguments' methods use."""
         self.unbound_names: set[str] = set()
-        """The built-ins that they use, and the modules that they import only when called."""
+        """The built-ins that this code uses, and the modules that it imports only when called."""
         self._lock = Lock()  # the program's thread and the master's both add definitions
         self.package_settings: dict[VariableName, Any] = {}
         """Variables of installed packages that the program has changed."""
         self.imported_values = describe_functions(live.dependencies.named_functions)
         """Descriptions of the functions and numbers that hosts import, rather than receive."""
         self.imports: dict[str, list[str]] = {}
-        """The origin of each imported name that the calls use: a module, followed by attribute
-        names, as in ``["scipy.special", "comb"]``."""
+        """The origin of each imported name that calls use, as ``["scipy.special", "comb"]``."""
         self._pickle()
 
     def update(self) -> None:
@@ -93,20 +92,16 @@ class Definitions:
             self._pickle()
 
     def installed_result_classes(self) -> list[str]:
-        """Return the names of the classes that hosts may return only because a trial has."""
-        names = (
-            (cls.__module__, cls.__qualname__)
+        """Return the names of the libraries' classes that a trial's result has contained."""
+        return sorted(
+            f"{cls.__module__}.{cls.__qualname__}"
             for cls in self._result_classes
             if cls is not CompletedProcess
-        )
-        return sorted(
-            f"{module}.{name}"
-            for module, name in names
-            if not (is_users_module(module) or result_package(module))
+            and not (is_users_module(cls.__module__) or result_package(cls.__module__))
         )
 
     def adopt_findings(self, tried: Definitions) -> None:
-        """Take over what the trial of an earlier pool with the same function has added."""
+        """Copy the result classes and package settings that an earlier pool's trial found."""
         self._result_classes = tried._result_classes
         self.add_package_settings(tried.package_settings)
 

@@ -33,10 +33,7 @@ _MAX_MIRRORED_CHARACTERS = 80
 
 
 class ImportedFiles:
-    """The user's script and the user's modules that it has imported so far.
-
-    Files are named by their paths relative to *job_directory*.
-    """
+    """The user's script and the modules of the user's that it has imported so far."""
 
     def __init__(self, job_directory: str) -> None:
         main = sys.modules["__main__"]
@@ -44,28 +41,28 @@ class ImportedFiles:
         self.working_directory = os.getcwd()
         self.script = users_file(main) if is_importable("__main__") else ""
         script_directory = os.path.dirname(self.script) or job_directory
-        #: the directories to which the patterns of the setting ``outputs`` refer
         self.output_roots = [self.working_directory, script_directory, job_directory]
+        """The directories to which the patterns of the setting ``outputs`` refer."""
         self._mirror = _mirrored_path(job_directory)
         self.package = getattr(main, "__package__", None) or ""
-        #: the path of each module's file
         self.modules: dict[str, str] = {}
-        #: the same for compiled modules, which are left out until `add_compiled_modules` is called
+        """The path of each module's file."""
         self.compiled_modules: dict[str, str] = {}
+        """The path of each compiled module, which only :meth:`add_compiled_modules` sends."""
         self.sends_compiled = False
-        #: the directories that hosts search for modules, besides those on ``sys.path``
         self.extra_import_path: list[str] = []
+        """The directories that hosts search for modules, besides those on ``sys.path``."""
         for name, module in list(sys.modules.items()):
             path = users_file(module)
             if name not in ("__main__", "__mp_main__") and path.endswith(".py"):
                 self.modules[name] = path
             elif path.endswith(tuple(EXTENSION_SUFFIXES)):
                 self.compiled_modules[name] = path
-        #: the content of the script and of each module, by file name
         self.sources = {
             self.name_of(path): Path(path).read_bytes()
             for path in {self.script, *self.modules.values()} - {""}
         }
+        """The content of the script and of each module, by file name."""
 
     def add_compiled_modules(self) -> bool:
         """Also send the compiled modules; return whether any of them is new."""
@@ -170,7 +167,7 @@ def visible_entries(directory: str) -> list[os.DirEntry[str]]:
 
 
 def is_directory(entry: os.DirEntry[str]) -> bool:
-    """Like ``os.path.isdir``, but it needs a system call only for a link."""
+    """Like ``os.path.isdir``, but without a system call unless *entry* is a link."""
     return os.path.isdir(entry) if entry.is_symlink() else entry.is_dir()
 
 

@@ -49,7 +49,7 @@ _COMPILED = (
 
 
 class LateFiles:
-    """The files that are sent in case the calls of the function *name* import or read them."""
+    """The user's files that are sent in case calls of the function *name* import them late."""
 
     def __init__(self, name: str, program: ImportedFiles) -> None:
         self._name = name
@@ -108,8 +108,8 @@ class LateFiles:
 class LateImports:
     """Follows the imports of *functions*, and lists the user's packages that contain *modules*.
 
-    *directories* are those of the program itself.  A package in or around them is not sent whole,
-    because it may hold the program's inputs and results.
+    A package in or around the program's own *directories* is not sent whole, because it may hold
+    the program's inputs and results.
     """
 
     def __init__(

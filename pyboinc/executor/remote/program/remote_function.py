@@ -1,9 +1,8 @@
 """Prepares a function of the user's program, and its calls, for hosts.
 
-A pool uses a :class:`RemoteFunction` whenever jobs cannot run in forks of the program.  A
-host imports the user's script, and then loads two pickles from the function's
-archive: the *variables* that the function uses, and the *definitions* (functions and classes) that
-its calls refer to.
+A pool uses a :class:`RemoteFunction` whenever jobs cannot run in forks of the program.  A host
+imports the user's script, and then loads two pickles from the archive: the *variables* that the
+function uses, and the *definitions* (functions and classes) that its calls refer to.
 
 Each call is encoded twice, for hosts and for a local fork, so that a trial can compare the results.
 """
@@ -80,25 +79,25 @@ class RemoteCall(PoolCall):
     values: Collection[SeparateValue] = ()
     """The separately encoded values that the call refers to."""
     files: Collection[str] = ()
-    """The files whose paths appear in its arguments."""
+    """The files whose paths appear in the call's arguments."""
     returned_before: int = field(default_factory=lambda: len(RETURNED_PATHS))
-    """How many files other calls had returned when it was submitted."""
+    """How many files other calls had returned when this one was submitted."""
     submitted_at: int = field(default_factory=next_moment)
     extra_paths: frozenset[str] = frozenset()
-    """Further files and directories that go with it, which ``Needs.add`` collects."""
+    """Further files and directories that are sent with the call; see ``Needs.add``."""
     seconds_here: float = 0.0
-    """For how long it has run in a trial of its own, if it was slow there."""
+    """The call's duration in a trial of its own, or 0 unless it was slow there."""
 
     def with_paths(self, paths: Iterable[str]) -> RemoteCall:
-        """Return a copy for a trial, whose further *paths* do not go to hosts."""
+        """Return a copy with further *paths*.  Trials use it, so that hosts do not get them."""
         return replace(self, extra_paths=self.extra_paths.union(paths))
 
 
 class RemoteFunction(FunctionSnapshot):
     """A function together with everything that hosts need to call it.
 
-    The base class encodes calls for local processes, and explains the arguments.  *live* holds the
-    user's function itself, with the variables in memory that it depends on.
+    The base class encodes calls for local processes, and documents the arguments.  *live* holds
+    the user's function itself, with the variables in memory that it depends on.
     """
 
     runs_on_hosts = True
@@ -120,13 +119,12 @@ class RemoteFunction(FunctionSnapshot):
         """Whether calls are searched for credentials, as they must be if they are sent."""
         self.credentials_in_calls = _ArgumentCredentials(self.name, self._plain_function)
         self._pickled = self._pickle_function()
-        self._unpicklable = self._pickled.unpicklable
         self.definitions = Definitions(live, self.encoder)
 
     @property
     def unsent_variables(self) -> set[VariableName]:
         """The variables of the user's own modules that cannot be pickled."""
-        return {(module, name) for module, name in self._unpicklable if is_users_module(module)}
+        return {name for name in self._pickled.unpicklable if is_users_module(name[0])}
 
     def pickles(self) -> dict[str, PickledVariables]:
         """Return the two pickles as they are now, by their names in an archive."""
@@ -214,7 +212,8 @@ class RemoteFunction(FunctionSnapshot):
     def sent_variables(self) -> dict[VariableName, Any]:
         """Return the variables that the archive contains, by module and name."""
         variables = self._dependencies.variables
-        sent = {name: variables[name] for name in variables if name not in self._unpicklable}
+        unpicklable = self._pickled.unpicklable
+        sent = {name: variables[name] for name in variables if name not in unpicklable}
         return sent | self.definitions.sent_variables | self.definitions.package_settings
 
     def bound_values(self) -> dict[str, Any]:
@@ -274,7 +273,10 @@ class RemoteFunction(FunctionSnapshot):
         for local_call, (positional, keywords) in zip(local_calls, arguments, strict=True):
             # The partial would raise this error, but hosts call the plain function.
             if len(positional) < needed_count and not local_call.future.done():
-                error = _placeholder_error(self.name, needed_count, len(positional))
+                error = TypeError(
+                    f"the partial of {self.name}() has {needed_count} placeholders, but the call "
+                    f"fills {len(positional)}; pass a positional argument for each"
+                )
                 local_call.future.set_exception(error)
             all_positional = join_arguments(bound_arguments, positional)
             added_keywords = local_call.added_keywords or {}
@@ -288,7 +290,7 @@ class RemoteFunction(FunctionSnapshot):
         call = RemoteCall(local.content, local.key, local.future, local_call=local)
         call.array_bytes = local.array_bytes
         if local.future.done():  # it could not even be pickled
-            return self._with_better_error(call, variant, arguments)
+            return self._with_clearer_error(call, variant, arguments)
         positional, keywords = arguments
         are_numbers = not keywords and _NUMBER_TYPES.issuperset(map(type, positional))
         if are_numbers and positional == local.content:
@@ -299,7 +301,7 @@ class RemoteFunction(FunctionSnapshot):
             encoded = self.encoder.encode(arguments, self.name, variant, states)
         except EncodeError as error:
             call.future.set_exception(error)
-            return self._with_better_error(call, variant, arguments)
+            return self._with_clearer_error(call, variant, arguments)
         call.content = encoded.data
         call.values = encoded.values
         call.files = encoded.files
@@ -307,7 +309,7 @@ class RemoteFunction(FunctionSnapshot):
             self.credentials_in_calls.add_call(arguments, encoded.values)
         return call
 
-    def _with_better_error(
+    def _with_clearer_error(
         self, call: RemoteCall, variant: Any, arguments: Arguments
     ) -> RemoteCall:
         """Return the failed *call*, with a clearer error if an argument is a lock or a queue."""
@@ -319,7 +321,7 @@ class RemoteFunction(FunctionSnapshot):
 
 
 class _ArgumentCredentials:
-    """The credentials in the arguments of the calls of *function*, which is shown as *name*.
+    """Collects the credentials in the arguments of the calls of *function*, called *name*.
 
     A call is searched when it is encoded, because the program may mutate its arguments later.
     """
@@ -345,7 +347,7 @@ class _ArgumentCredentials:
                 self._add_bytes_of(value)
 
     def _add_bytes_of(self, value: SeparateValue) -> None:
-        """A library's object may keep its state out of sight, but its pickle shows it."""
+        """Search the pickle of *value*, which shows the state that a library's object may hide."""
         self._searched.add(value.name)
         place = f"an argument of {self._name}()"
         findings = self.search.in_pickle(self._name, place, _text_in(value))
@@ -358,19 +360,12 @@ def _text_in(value: SeparateValue) -> bytes:
     return b"" if value.name.startswith("ndarray-") else value.read(MAX_BYTES_SEARCHED)
 
 
-def _placeholder_error(function_name: str, needed: int, given: int) -> TypeError:
-    return TypeError(
-        f"the partial of {function_name}() has {needed} placeholders, but the call "
-        f"fills {given}; pass a positional argument for each"
-    )
-
-
 def _overlaps_any(secret: str, others: Iterable[str]) -> bool:
     return any(other in secret or secret in other for other in others)
 
 
 def _was_imported(name: str) -> bool:
-    """Cython also puts modules into ``sys.modules`` that nobody could install."""
+    """Whether the module *name* was really imported; Cython adds others to ``sys.modules``."""
     attributes = getattr(sys.modules.get(name), "__dict__", {})
     return any(attributes.get(each) is not None for each in ("__spec__", "__file__", "__path__"))
 

@@ -40,7 +40,7 @@ _NUMBER_PREFIX = "= "
 _LAZY = "a lazy import"
 
 _MAX_WRAPPERS = 100
-"""Ends the search for wrapped functions if ``__wrapped__`` forms a cycle."""
+"""A limit that ends the search for wrapped functions if ``__wrapped__`` forms a cycle."""
 
 DottedName = tuple[str, str]
 """The name of a module, and a name in it, such as ``fit`` or ``Model.scale``."""
@@ -50,7 +50,7 @@ ImportListing = dict[str, dict[str, str]]
 
 
 def write_import_listing(directory: str) -> ImportListing:
-    """Describe what the user's modules define, in a file in *directory*; return that too."""
+    """Write a listing of what the user's modules define to *directory*, and return it."""
     listing: ImportListing = {}
     for module_name, module in list(sys.modules.items()):
         if is_users_module(module_name):
@@ -128,7 +128,7 @@ def _describe_attributes(owner: Any) -> dict[str, str]:
 
 
 def _describe_attribute(value: Any) -> str:
-    if _is_function(value) or _is_number(value):
+    if type(value) is FunctionType or _is_number(value):
         return _describe(value)
     return _LAZY if is_lazy_import(value) else "other"
 
@@ -145,10 +145,6 @@ def _describe_number(value: complex) -> str:
     return float.hex(value) if isinstance(value, float) else complex.__repr__(value)
 
 
-def _is_function(value: Any) -> bool:
-    return type(value) is FunctionType
-
-
 def _describe(value: Any) -> str:
     """Describe a number, or a function and those that it wraps, as a text that is only compared."""
     if _is_number(value):
@@ -156,7 +152,8 @@ def _describe(value: Any) -> str:
     function = value
     layers: list[str] = []
     while function is not None and len(layers) < _MAX_WRAPPERS:
-        layers.append(_describe_layer(function) if _is_function(function) else "an object")
+        is_function = type(function) is FunctionType
+        layers.append(_describe_layer(function) if is_function else "an object")
         function = getattr(function, "__dict__", {}).get("__wrapped__")
     return "; ".join(layers)
 

@@ -51,10 +51,10 @@ class SeparateValue:
     size: int
     content: bytes | StoredValue
     is_pickle: bool = False
-    #: the separate values to which it refers in turn
     parts: Collection[SeparateValue] = ()
-    #: the existing files whose paths occur in it
+    """The separate values to which this one refers in turn."""
     files: Collection[str] = ()
+    """The existing files whose paths occur in the value."""
 
     def open(self) -> IO[bytes]:
         if isinstance(self.content, bytes):
@@ -67,7 +67,7 @@ class SeparateValue:
 
 
 def with_parts(values: Iterable[SeparateValue]) -> dict[str, SeparateValue]:
-    """Return *values* and all that they refer to, by name."""
+    """Return *values* and all the values that they refer to, by name."""
     found = {}
     for value in values:
         if value.name not in found:
@@ -101,7 +101,7 @@ class PickleReferences:
 
 
 class ValueEncoder:
-    """Makes the separate values of one function, and keeps the large ones in *store*."""
+    """Encodes the separate values of one function, and keeps the large ones in *store*."""
 
     def __init__(self, job_directory: str, store: ValueStore) -> None:
         self.job_directory = job_directory
@@ -124,7 +124,7 @@ class ValueEncoder:
         return encode_users_path(item, self.job_directory)
 
     def decode_path(self, name: str) -> Any:
-        """Return a path as a host might have it, so that the codec's check is a real one.
+        """Return a path as a host might see it, so that the codec's round-trip check is realistic.
 
         For example, the joined strings of a table's column do not survive a change of length.
         """
@@ -205,11 +205,11 @@ class PickledVariables:
     """A pickle of a function or of definitions, with their variables."""
 
     data: bytes
-    #: what the archive has for it: *data* itself, or else the name of a value that has it
     member: bytes
+    """The content of the archive's member: *data*, or the name of a value that holds it."""
     values: Mapping[str, SeparateValue]
-    #: the variables that were left out
     unpicklable: set[VariableName]
+    """The variables that were left out."""
 
 
 def values_in(pickles: Iterable[PickledVariables]) -> dict[str, SeparateValue]:
@@ -240,10 +240,7 @@ def pickle_variables(
 
 
 def plain_size(item: Any) -> int:
-    """Estimate the bytes of an array, a table, a string or a long container of plain values.
-
-    Return 0 for anything else.
-    """
+    """Estimate the bytes of an array, table, string or long plain container; else return 0."""
     cls = type(item)
     if cls in (str, bytes, bytearray):
         return len(item)
@@ -277,7 +274,7 @@ class _PathRegistry(codec.Registry):
 
 
 class _Overflow(Exception):
-    pass
+    """The data does not fit into a :class:`_SmallBuffer`."""
 
 
 class _SmallBuffer(BytesIO):

@@ -4,8 +4,8 @@ A *shared object* is one through which ``multiprocessing`` connects the processe
 lock, a queue, shared memory or a manager's proxy.  Programs for Python's pools often pass them to
 their workers, and Python's own errors about them name neither the variable nor the real cause.
 
-The explanations are for after pickling or a trial has failed.  They take values keyed by *place*:
-a label for the user, such as "initializer argument 1".
+These explanations are used after pickling or a trial has failed.  They take values that are keyed
+by *place*: a label for the user, such as "initializer argument 1".
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ _RAW_MEMORY = _SharedKind("RawValue or RawArray", _DATA_ADVICE)
 
 
 def refuse_shared_object(value: object) -> None:
-    """Raise if *value* is shared.  Some can be pickled, but a copy would be silently wrong."""
+    """Raise if *value* is a shared object.  Some can be pickled, but a copy would be wrong."""
     if kind := _kind_of(value):
         raise _SharedObjectFound(value, kind)
 
