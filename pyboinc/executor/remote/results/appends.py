@@ -57,7 +57,7 @@ class Appends:
         self._used_offsets[path].add(0)
 
     def claim_start(self, key: str, path: Path, content: bytes) -> bool:
-        """Whether an earlier run created the file from this append, and it still starts with it."""
+        """Whether an earlier run created *path* from this append, and *content* is still there."""
         if self._positions.get(key) != _START or 0 in self._used_offsets[path]:
             return False
         if not path.is_file() or _read_start(path, len(content)) != content:
@@ -93,10 +93,10 @@ class Appends:
 
 
 def split_header(path: Path, content: bytes) -> tuple[bytes, bytes]:
-    """Split a file that a call has begun into its header and its rows, if no trial has shown them.
+    """Split a file that a call has created into header and rows, if no trial has shown them.
 
-    The header is what the user's file *path* begins with too.  Two calls may well write equal rows,
-    so any line after the first must also look like a header: a comment, or a line without numbers.
+    The header is the part with which the user's file *path* begins too.  Two calls may write equal
+    rows, so any line after the first must also look like a header: a comment, or without numbers.
     """
     header = b""
     for line in content.splitlines(keepends=True)[:-1][:_MAX_HEADER_LINES]:

@@ -1,4 +1,4 @@
-"""Examines the path at which a returned file belongs, and applies ``placement_policy.py`` to it.
+"""Checks whether a returned file may be written to its path, following ``placement_policy.py``.
 
 The log ``.pyboinc/returned`` records which files calls have put in place, as a JSON line
 ``[path, SHA-256]`` for each.  After an append, it has the file's size and time instead.  If the job
@@ -47,7 +47,7 @@ _STANDARD_ENTRIES = frozenset(
 
 
 class Destinations:
-    """Knows which of the user's files are inputs, and which came from the jobs in *directory*."""
+    """Tells the user's inputs from the files that the jobs in *directory* have returned."""
 
     def __init__(self, directory: JobDirectory) -> None:
         self._writers = directory.writers
@@ -86,7 +86,7 @@ class Destinations:
         )
 
     def _conflict(self, file: ReceivedFile) -> str | None:
-        """Return why what is at the path of *file* must not be replaced or extended, or None."""
+        """Return why the entry at the path of *file* must not be replaced or extended, or None."""
         obstacle = obstacle_to(file.path, file.match.name)
         if obstacle and not file.path.is_symlink():  # a link is refused below, as a special file
             if not file.is_append and self._has_only_returned_files(obstacle):
@@ -139,7 +139,8 @@ class Destinations:
     def is_protected(self, file: ReceivedFile) -> bool:
         """Whether the user's own program or input is at the path of *file*.
 
-        It must never count as returned, or a host could replace it after returning it unchanged.
+        Such a file must never count as returned, or a host could return it unchanged, and then
+        replace it.
         """
         is_from_calls = bool(self._writers.get(str(file.path)))
         return not is_from_calls and self._existing(file) in (Existing.PROGRAM, Existing.INPUT)
@@ -190,7 +191,7 @@ def _literal_depth(pattern: str) -> int:
 
 
 def _problem_with_links(path: Path, levels: int) -> str | None:
-    """The host has chosen the innermost *levels* of directories, so those must not be links."""
+    """Return why a link among the innermost *levels*, which the host chose, is refused, or None."""
     for directory in reversed(path.parents[: max(levels, 0)]):
         if directory.is_symlink():
             return f"is behind the link {directory.name}, which the setting outputs does not name"

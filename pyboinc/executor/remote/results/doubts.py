@@ -1,6 +1,6 @@
-"""Records what is known to have differed between an archive's jobs and the same calls here.
+"""Records *doubts*: ways in which an archive's jobs have differed from the same calls here.
 
-A later run decides by these facts whether a new setting outdates the results, and repeats their
+A later run uses them to decide whether a new setting outdates the results, and repeats their
 warnings if it reuses them.  For example, a job has left ``plot.png`` on its host.  That is recorded
 as ``LEFT_FILES``, so the run that adds ``outputs=["*.png"]`` computes its calls again.
 """
@@ -17,7 +17,7 @@ from pyboinc.utils.filesystem import disk
 
 
 class Doubt(Enum):
-    """Each is stored as a file, which is named after the value and holds the warning."""
+    """A kind of doubt.  Its warning is stored in a file that is named after the value."""
 
     DISPUTED_FILES = "disputed"
     LEFT_FILES = "left"

@@ -24,15 +24,15 @@ _MAX_PATTERNS = 20
 
 
 class FileNotes:
-    """Passes one message on each topic and function to *warn*."""
+    """Passes messages to *warn*, at most one for each topic and function."""
 
     def __init__(self, warn: Callable[[str], None]) -> None:
         self._warn = warn
-        self._told: set[tuple[str, str]] = set()
+        self._shown: set[tuple[str, str]] = set()
 
-    def _tell_once(self, file: ReceivedFile, topic: str, message: str) -> None:
-        if (topic, file.function.name) not in self._told:
-            self._told.add((topic, file.function.name))
+    def _warn_once(self, file: ReceivedFile, topic: str, message: str) -> None:
+        if (topic, file.function.name) not in self._shown:
+            self._shown.add((topic, file.function.name))
             self._warn(message)
 
     def collision(self, file: ReceivedFile, copy: Path) -> None:
@@ -44,7 +44,7 @@ class FileNotes:
             "set PYBOINC_FRESH=1"
         )
         sys.audit("pyboinc.collision", str(warning), name)  # the simulator explains this warning
-        self._tell_once(file, "collision", warning)
+        self._warn_once(file, "collision", warning)
 
     def equal_files(self, file: ReceivedFile) -> None:
         warning = Alert(
@@ -52,7 +52,7 @@ class FileNotes:
             f"{file.function.name}() appends to it, it has only one call's part; give each call "
             "its own file name"
         )
-        self._tell_once(file, "equal files", warning)
+        self._warn_once(file, "equal files", warning)
 
     def users_file(self, file: ReceivedFile, verb: str, copy: Path) -> None:
         ending = "" if file.job.digest_of(file.path) else "; the call has run without it"
@@ -60,29 +60,29 @@ class FileNotes:
             f"{file.function.name}() has {verb} your file {file.match.name}, which is kept as "
             f"{copy}, as are any others like it{ending}"
         )
-        self._tell_once(file, "user's file", note)
+        self._warn_once(file, "user's file", note)
 
     def previous_version(self, file: ReceivedFile, copy: Path) -> None:
-        """Nothing shows whether C code or a subprocess meant to append to the file."""
+        """Report a replaced output, to which C code or a subprocess may have meant to append."""
         note = Remark(
             f"{file.function.name}() has replaced {file.match.name} of an earlier run, without "
             "having got it; if it should add to such files, restore them from copies such as "
             f"{copy}, and name them with include=[...]"
         )
-        self._tell_once(file, "previous version", note)
+        self._warn_once(file, "previous version", note)
 
     def left_out(self, file: ReceivedFile, problem: str) -> None:
         text = (
             f"{file.function.name}() has written {excerpt_line(file.display_name)} on a host, "
             f"which is left out: it {problem}"
         )
-        self._tell_once(file, "left out", Alert(printable_line(text)))
+        self._warn_once(file, "left out", Alert(printable_line(text)))
 
 
 def advise_outputs(files: Iterable[ReceivedFile]) -> str:
-    """Name the setting that puts a call's *files* in place.
+    """Suggest a value for ``outputs`` that puts a call's *files* in place.
 
-    It covers them all, because new jobs return nothing else once it is given.
+    The value covers them all, because new jobs return nothing else once it is set.
     """
     patterns = sorted(set(map(_pattern_for, files)))[:_MAX_PATTERNS]
     return (

@@ -1,6 +1,6 @@
 """Loads the pickles that hosts return under the setting ``trust_results``.
 
-Loading one runs whatever code its host has chosen.  No other module does it, and this one is used
+Loading one runs whatever code its host has chosen, so no other module does that, and this one runs
 only in the user's own program.  A pickle is loaded only if all of these hold:
 
 * this run has the setting, and its hosts are private;
@@ -30,7 +30,7 @@ _EXPOSED_JOBS_FILE = "exposed_jobs"
 
 
 class HostPickles:
-    """The pickles in the outputs of the job *directory*, for a run with these *settings*."""
+    """Decides which of the pickles in the job *directory* this run may load."""
 
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
         self._directory = directory
@@ -62,11 +62,9 @@ class HostPickles:
         if not self._settings.trust_results or sequence < exposed_count:
             return False
         sent = self._sent_jobs.get(sequence)
-        return bool(
-            sent
-            and sent.requirements.placement_rules.loads_pickles
-            and sent.requirements.trusts_results
-        )
+        if sent is None:
+            return False
+        return sent.requirements.placement_rules.loads_pickles and sent.requirements.trusts_results
 
 
 def load_pickles(output: JobOutput, job_directory: str) -> JobOutput:

@@ -33,45 +33,41 @@ from pyboinc.utils.messages.formatting import Alert, excerpt_line, shorten_list
 
 _MAX_WARNING_CHARACTERS = 400
 
-
 _DIFFERENT_CONTENT = (
-    "writes other bytes to {files} on a host than here. "
-    "If it lacks a file there, such as an earlier version of that one, name it with "
-    "include=[...]. Make a library's settings in the function, not in the `if __name__` "
-    "block. Paths and dates in a file also differ"
+    "writes other bytes to {files} on a host than here. If it lacks a file there, such as an "
+    "earlier version of that one, name it with include=[...]. Make a library's settings in the "
+    "function, not in the `if __name__` block. Paths and dates in a file also differ"
 )
 _UNOBSERVED_READ = (
-    "reads {file} in C code or a subprocess, which not all hosts can observe; "
-    "if other calls need {similar}, their results may be "
-    "wrong; name the files of all calls with include=[...], as a directory or a pattern"
+    "reads {file} in C code or a subprocess, which not all hosts can observe; if other calls need "
+    "{similar}, their results may be wrong; name the files of all calls with include=[...], as a "
+    "directory or a pattern"
 )
 _APPENDED_TO_EMPTY = (
-    "adds to {files}, but began with an empty file "
-    "on its host; if it should continue such files, copy them back from "
-    ".pyboinc/replaced, name them with include=[...], and run with PYBOINC_FRESH=1"
+    "adds to {files}, but began with an empty file on its host; if it should continue such files, "
+    "copy them back from .pyboinc/replaced, name them with include=[...], and run with "
+    "PYBOINC_FRESH=1"
 )
 _DISPUTED_FILES = (
-    "has written {files}, which is left out because the hosts of its "
-    "quorum differ in it; if you need such files, run without a quorum"
+    "has written {files}, which is left out because the hosts of its quorum differ in it; if you "
+    "need such files, run without a quorum"
 )
 _HOST_PATH_IN_FILE = (
-    "has written a path of its host into {files}, "
-    "which leads nowhere on this computer; if you need it, write a relative path"
+    "has written a path of its host into {files}, which leads nowhere on this computer; if you "
+    "need it, write a relative path"
 )
 _REMOVED_FILES = (
-    "removes or renames {files}, but a call on a "
-    "host cannot remove your files, so old ones stay; remove them in the main program"
+    "removes or renames {files}, but a call on a host cannot remove your files, so old ones stay; "
+    "remove them in the main program"
 )
 _MISSING_INPUTS = (
-    "has searched for files on a host that lacked "
-    "{files}, so its results may be wrong; pass "
-    "each call the paths of its files, or give the pool "
-    "include=[{include}]"
+    "has searched for files on a host that lacked {files}, so its results may be wrong; pass each "
+    "call the paths of its files, or give the pool include=[{include}]"
 )
 
 
 class HostReports:
-    """The warnings about the jobs of *function*.  Each kind of warning is given once."""
+    """Derives and stores the warnings about the jobs of *function*.  Each kind is shown once."""
 
     def __init__(self, function: RemoteFunction, writers: TextLog) -> None:
         self._function = function
@@ -140,10 +136,8 @@ class HostReports:
             warnings[Doubt.DISPUTED_FILES] = _DISPUTED_FILES.format(files=shorten_list(disputed))
         if names := [*report.with_host_paths]:
             warnings[Doubt.HOST_PATHS] = _HOST_PATH_IN_FILE.format(files=shorten_list(names))
-        is_known = (
-            Doubt.MISSING_INPUTS in self._reported
-            and Doubt.MISSING_INPUTS in self.doubts_about(archive)
-        )
+        is_shown = Doubt.MISSING_INPUTS in self._reported
+        is_known = is_shown and Doubt.MISSING_INPUTS in self.doubts_about(archive)
         if calls and not is_known:
             roots = self._program.output_roots
             files = chain.from_iterable(output.returned_files.values())

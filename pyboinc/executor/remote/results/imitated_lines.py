@@ -21,7 +21,7 @@ from pyboinc.slave.calls.results.log_records import loggers_by_name
 _MARK = "| "
 # A field of a log format, in any style: %(name)s, {name}, ${name} or $name.
 _FIELD_PATTERN = re.compile(r"%\(\w+\)[^a-zA-Z]*[a-zA-Z]|\$?\{\w[^}]*\}|\$\w+")
-_COLOR_CODE_PATTERN = re.compile(r"\x1b\[[0-9;]*m")
+COLOR_CODE_PATTERN = re.compile(r"\x1b\[[0-9;]*m")
 _TRACEBACK_ATTRIBUTES = ("exc_text", "stack_info")  # a formatter starts a new line for each
 
 
@@ -54,7 +54,7 @@ def _prefix_pattern(formatter: logging.Formatter, record: logging.LogRecord) -> 
     """
     layout = getattr(formatter, "_fmt", None) or ""
     has_time_or_level = re.search("asctime|levelname", layout.partition("message")[0])
-    literals = [_COLOR_CODE_PATTERN.sub("", text) for text in _FIELD_PATTERN.split(layout)]
+    literals = [COLOR_CODE_PATTERN.sub("", text) for text in _FIELD_PATTERN.split(layout)]
     parts = list(map(re.escape, literals[0].split()))
     for field, following in zip(_FIELD_PATTERN.findall(layout), literals[1:], strict=True):
         name = re.findall(r"\w+", field)[0]

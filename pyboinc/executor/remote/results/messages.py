@@ -7,13 +7,12 @@ often viewed in a terminal.
 from __future__ import annotations
 
 import logging
-import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
-from pyboinc.executor.remote.results.imitated_lines import mark_imitated_lines
+from pyboinc.executor.remote.results.imitated_lines import COLOR_CODE_PATTERN, mark_imitated_lines
 from pyboinc.slave.calls.results.call_report import CallReport
 from pyboinc.slave.calls.results.log_records import (
     APPLIED_FILTERS,
@@ -27,7 +26,6 @@ from pyboinc.slave.host_paths import restore
 from pyboinc.utils.messages.formatting import excerpt_line, printable, printable_line
 from pyboinc.utils.messages.log import say
 
-_COLOUR_PATTERN = re.compile(r"\x1b\[[0-9;]*m")
 _MULTILINE_ATTRIBUTES = "msg", "exc_text", "stack_info"
 _FIXED_ATTRIBUTES = frozenset({*dir(logging.LogRecord), "args", "exc_info", "message", "asctime"})
 _MAX_NUMBER = 1e11  # as a time, the year 5138
@@ -142,7 +140,7 @@ def readable_text(text: str) -> str:
     100%
     \x1b]0;title\x07
     """
-    lines = _COLOUR_PATTERN.sub("", text).split("\n")
+    lines = COLOR_CODE_PATTERN.sub("", text).split("\n")
     return "\n".join(printable(line.rstrip("\r").rpartition("\r")[2]) for line in lines)
 
 

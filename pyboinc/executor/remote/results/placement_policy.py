@@ -1,7 +1,7 @@
 """Decides whether a file that a host has returned may be put in place on this computer.
 
-This is the counterpart of ``shipping/analysis/send_policy.py``, and touches no file.  A file needs
-a "yes" from both tables.  The first is about its name:
+This is the counterpart of ``shipping/analysis/send_policy.py``, and does no I/O.  A file needs a
+"yes" from both tables.  The first is about its name:
 
 =====================================================  ==========  ============  ===========
 the file                                               a pattern   no pattern,   no pattern,
@@ -63,7 +63,7 @@ _RENAME_ADVICE = "write it under another name, or remove it if an earlier run ha
 
 
 class PlacementRules(NamedTuple):
-    """What is taken from hosts without a run on this computer that vouches for it."""
+    """What is accepted from hosts without confirmation by a run on this computer."""
 
     places_without_pattern: bool
     """Whether a file that no pattern covers may be put into a work directory."""
@@ -72,7 +72,7 @@ class PlacementRules(NamedTuple):
 
     @classmethod
     def of(cls, are_hosts_private: bool | None) -> PlacementRules:
-        """Archives of earlier releases have None, and were made as for public hosts."""
+        """Return the rules for these hosts.  None, from an earlier release, counts as public."""
         return FROM_PRIVATE_HOSTS if are_hosts_private else FROM_PUBLIC_HOSTS
 
 
@@ -120,7 +120,7 @@ def reason_to_need_pattern(
 def reason_not_to_change(
     existing: Existing, *, has_same_content: bool = False, is_expected_append: bool = False
 ) -> str | None:
-    """Return why the *existing* entry must stay as it is, or None if it need not."""
+    """Return why the *existing* entry must not be changed, or None if it may be."""
     if existing is Existing.SPECIAL:
         return "would replace a link or a special file"
     if existing is Existing.PROGRAM and not has_same_content:

@@ -8,7 +8,7 @@ from pyboinc.utils.messages.formatting import pluralize, printable_line, shorten
 
 
 class PlacementSummary:
-    """Collects the files that were put in place although nothing had named them."""
+    """Collects the names of the returned files that no pattern has covered."""
 
     def __init__(self) -> None:
         self._names: set[str] = set()
@@ -17,7 +17,7 @@ class PlacementSummary:
         self._names.add(name)
 
     def take_line(self) -> str | None:
-        """Describe the files since the last call; return None if there are none."""
+        """Describe the files added since the last call; return None if there are none."""
         if not self._names:
             return None
         places = shorten_list(sorted(set(map(_place_of, self._names))))
@@ -27,7 +27,7 @@ class PlacementSummary:
 
 
 def _place_of(name: str) -> str:
-    """Return the outermost directory that tells the user something.
+    """Return the first directory of *name* that is not ``..``.
 
     >>> [_place_of(name) for name in ("a.csv", "runs/1/a.csv", "../results/1/a.csv")]
     ['./', 'runs/', '../results/']

@@ -1,4 +1,4 @@
-"""Describes a file that a call has returned: where it belongs, and what vouches for it."""
+"""Describes a file that a call has returned: where it belongs, and which patterns cover it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class FileWriter(Protocol):
 
     @property
     def derived_outputs(self) -> DerivedOutputs:
-        """What this run's trials have shown about the files that its calls write."""
+        """The outputs that this run's trials have observed."""
 
     def is_named_by_calls(self, path: str) -> bool:
         """Whether the arguments of one of its calls name the file *path*."""
@@ -45,7 +45,7 @@ class PatternMatch(NamedTuple):
 class ReceivedFile:
     """A *file* from a call of *function* in *job*, with that call's *report*.
 
-    *outputs* is this run's setting of that name, which may have been added since the job was sent.
+    *outputs* is this run's setting, which the user may have added since the job was sent.
     """
 
     file: ReturnedFile
@@ -68,7 +68,7 @@ class ReceivedFile:
 
     @cached_property
     def name(self) -> str:
-        """Its path relative to the job directory."""
+        """The file's path relative to the job directory."""
         return relative_name(str(self.path), self.job.job_directory)
 
     @property
@@ -77,7 +77,7 @@ class ReceivedFile:
 
     @property
     def derived(self) -> tuple[DerivedOutputs, DerivedOutputs]:
-        """What trials have shown: those of the run that sent the job, and those of this run."""
+        """The outputs observed by the trials of the run that sent the job, and of this run."""
         return self.job.requirements.derived, self.function.derived_outputs
 
     @property
@@ -96,9 +96,8 @@ class ReceivedFile:
             return PatternMatch([pattern for pattern, other in declared if other == name], name)
         derived = {pattern for each in self.derived for pattern in each.patterns}
         covering = [split_parents(each)[1] for each in derived if covers(each, self.name)]
-        return PatternMatch(
-            covering if requirements.returns_any_file else [], split_parents(self.name)[1]
-        )
+        patterns = covering if requirements.returns_any_file else []
+        return PatternMatch(patterns, split_parents(self.name)[1])
 
     @cached_property
     def name_in_work_directory(self) -> str | None:
@@ -108,7 +107,7 @@ class ReceivedFile:
 
     @cached_property
     def is_append(self) -> bool:
-        """Whether it continues the user's file, rather than replaces it.
+        """Whether the content is to be appended to the user's file, rather than replace it.
 
         A call that has appended on its host might have removed the file first, had it found one.
         """
@@ -120,18 +119,18 @@ class ReceivedFile:
             return self.kind == APPENDED or not self.is_scratch
         if any(each.is_rewritten(self.name) for each in self.derived):
             return False
-        # The review sends such a call again with the file, if that is allowed and in doubt.
+        # In doubtful cases, the review has resent the call with the user's file, if it may.
         return self.kind == APPENDED or self.job.requirements.relies_on_requests
 
     @property
     def is_scratch(self) -> bool:
-        """Whether calls overwrite it without looking at it, so that they lose nothing of others."""
+        """Whether calls overwrite the file without reading it, so that no content is lost."""
         is_known = any(self.name in each.overwritten for each in self.derived)
         return is_known or (self.kind != BEGUN and self.name in self.report.overwritten)
 
     @property
     def is_input_of_calls(self) -> bool:
-        """Whether the file at its path goes with this call or with others, to be read."""
+        """Whether the existing file at this path is sent as an input of this or other calls."""
         requirements = self.job.requirements
         is_prefetched = self.job.outline is not None and self.job.outline.is_prefetched(self.name)
         if is_prefetched or self.name in self.job.options.possible_outputs:
@@ -139,6 +138,5 @@ class ReceivedFile:
         if requirements.returns_any_file and self.job.digest_of(self.path) is not None:
             return True
         path = str(self.path)
-        return self.function.is_named_by_calls(path) and requirements.sends_named_file(
-            path, self.roots
-        )
+        is_named = self.function.is_named_by_calls(path)
+        return is_named and requirements.sends_named_file(path, self.roots)

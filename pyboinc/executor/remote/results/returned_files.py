@@ -1,11 +1,10 @@
 """Puts the files that calls return where the same calls would have written them on this computer.
 
-Their names and contents are untrusted, and ``destinations.py`` checks each one.  If the setting
-``outputs`` is given, one unacceptable file gets its job's whole output refused.  Otherwise that
-file just stays in the stored result, because it may be a scratch file of a correct call.
+Their names and contents are untrusted, so ``destinations.py`` checks each one.  If the setting
+``outputs`` is given, one unacceptable file rejects its job's whole output.  Otherwise that file
+just stays in the stored result, because it may be a scratch file of a correct call.
 
-A file that is replaced is kept in ``.pyboinc/replaced``.  If an earlier run has put it in place
-itself, only the previous version is.
+A replaced file is kept in ``.pyboinc/replaced``; for earlier runs' outputs, only the last version.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ from pyboinc.utils.filesystem import disk
 
 
 class ReturnedFiles:
-    """The returned files of the jobs in *directory*.  *warn* shows a warning once."""
+    """Writes the returned files of the jobs in *directory*.  *warn* shows a warning once."""
 
     def __init__(self, directory: JobDirectory, warn: Callable[[str], None]) -> None:
         self._directory = directory
@@ -55,7 +54,7 @@ class ReturnedFiles:
         self._jobs_that_extend: set[int] = set()
 
     def check(self, job: SentJob, function: FileWriter, output: JobOutput) -> None:
-        """Raise ``RejectedResult`` if *output* has too much, or a declared file that is refused."""
+        """Raise ``RejectedResult`` if the files are too large, or a declared one is refused."""
         if job.requirements.outputs or job.requirements.returns_any_file:
             self._destinations.protect_inputs_of(job)
         files = [file for of_call in output.returned_files.values() for file in of_call]
@@ -77,9 +76,9 @@ class ReturnedFiles:
     def put_in_place(
         self, files: Sequence[ReceivedFile], position: int, is_new: bool
     ) -> dict[str, str]:
-        """Write the *files* of the call at *position* in its job, which *is_new* unless cached.
+        """Write the *files* of the call at *position* in its job; *is_new* is False if cached.
 
-        Return why any of them are left out, by their display names.
+        Return the reason for each file that is left out, by display name.
         """
         left_out = {}
         for file in files:
@@ -205,7 +204,7 @@ class ReturnedFiles:
 
 
 def _header_and_rows(file: ReceivedFile) -> tuple[bytes, bytes]:
-    """Split an append into what only an empty file gets, and the rest."""
+    """Split an append into its header, which only an empty file gets, and its rows."""
     known = (each.header_for(file.name) for each in file.derived)
     text = next((header for header in known if header is not None), "")
     header = restore_in_bytes(text.encode("latin-1"), file.job.job_directory)

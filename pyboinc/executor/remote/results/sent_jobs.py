@@ -1,7 +1,7 @@
-"""Reads back what a job was sent with.
+"""Reads back the archive and the input with which a job was sent.
 
-A result is judged by that, not by the current run.  For example, a local run may reuse the result
-of a lab's job, and must then put its files where the lab's run would have.
+A result is judged by these, not by the current run's settings.  For example, a local run may reuse
+the result of a lab's job, and must then put its files where the lab's run would have.
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ class SentJob:
 
     @property
     def is_provisional(self) -> bool:
-        """Whether it was sent while its function's trial was still running."""
+        """Whether the job was sent while its function's trial was still running."""
         return self.requirements.trial is TrialState.RUNNING
 
     @cached_property
     def attachments(self) -> Mapping[str, bytes]:
-        """The parts of its input besides the calls.  Most results never need them."""
+        """The parts of the job's input besides the calls.  Most results never need them."""
         return self.read_attachments()
 
     @cached_property
@@ -58,22 +58,22 @@ class SentJob:
 
     @cached_property
     def digests(self) -> dict[str, str]:
-        """The digests of the files in its archive and its input, by recorded name."""
+        """The digests of the files in the job's archive and input, by recorded name."""
         return self.requirements.paths | digests_of_files(self.attachments, self.job_directory)
 
     @cached_property
     def full_requirements(self) -> Requirements:
-        """Its archive's needs, with the files and directories in its input."""
+        """The archive's requirements, plus the files and directories in the job's input."""
         directories = attached_directories(self.attachments)
         return self.requirements.with_files(self.digests | dict.fromkeys(directories, ""))
 
     @cached_property
     def prefetched(self) -> dict[str, str]:
-        """The digests of its prefetched files, by recorded name.  Not every host writes them."""
+        """The digests of the prefetched files, by recorded name.  Not every host writes them."""
         return digests_of_prefetched(self.attachments, self.job_directory)
 
     def requirements_given(self, reports: Iterable[CallReport]) -> Requirements:
-        """Return its full requirements, with the prefetched files that the *reports* have used."""
+        """Return the full requirements, plus the prefetched files that *reports* show in use."""
         used = {name for report in reports for name in report.used_prefetched}
         if not used:
             return self.full_requirements
@@ -90,13 +90,13 @@ class SentJob:
         }
 
     def digest_of(self, path: os.PathLike[str]) -> str | None:
-        """Return the digest of the file that it got for *path*, if it got one."""
+        """Return the digest of the file that the job got for *path*, if it got one."""
         name = os.fspath(path).removeprefix(os.path.join(self.job_directory, ""))
         return self.digests.get(name) or self.prefetched.get(name)
 
 
 class SentJobs:
-    """The jobs that the pools of the job *directory* have sent to hosts."""
+    """Looks up the jobs that the pools of the job *directory* have sent to hosts."""
 
     def __init__(self, directory: JobDirectory) -> None:
         self._directory = directory
@@ -118,13 +118,12 @@ class SentJobs:
         version = archive.version
         if version not in self._derived:
             self._derived[version] = DerivedOutputs.load(str(directory.state), version)
+        requirements = Requirements.from_stored(archive.manifest["needs"], self._derived[version])
         return SentJob(
             sequence,
             job_directory=str(directory.path),
             archive=job.bundle,
-            requirements=Requirements.from_stored(
-                archive.manifest["needs"], self._derived[version]
-            ),
+            requirements=requirements,
             script_directory=os.path.dirname(archive.manifest["script"]),
             read_attachments=partial(read_attachments, directory, job),
         )
