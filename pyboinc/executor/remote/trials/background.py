@@ -84,10 +84,7 @@ class BackgroundTask(Generic[_T]):
 
 
 def suspend() -> bool:
-    """Return control to the master if it wants it; return whether it did.
-
-    Outside a task, this does nothing.
-    """
+    """Yield to the master if the current task should; return whether that has happened."""
     task = _current_task.get()
     if task is None or not task._should_suspend():
         return False

@@ -34,9 +34,8 @@ def candidate_requirements(
     if call.files and not requirements.sends_named_files:  # a C library may have read them
         requirements = replace(requirements, sends_named_files=True)
         yield requirements
-    if not all(
-        requirements.sends_named_file(path, function.program.output_roots) for path in call.files
-    ):
+    roots = function.program.output_roots
+    if not all(requirements.sends_named_file(path, roots) for path in call.files):
         requirements = replace(requirements, reads_outputs=True)
         yield requirements
     # A host imports the script, which may define other functions or classes if it does not get the
@@ -65,12 +64,11 @@ def _observed_requirements(
             if function.encoder.use_counts[path] == 1:  # it goes with this call, not in the archive
                 del reads[dependency]
     directories = trial_files.directories_written_to(function, local)
+    roots = program.output_roots
     return replace(
         requirements,
         reads=reads,
-        reads_outputs=any(
-            requirements.is_output(path, program.output_roots) for path in arguments_read
-        ),
+        reads_outputs=any(requirements.is_output(path, roots) for path in arguments_read),
         output_folders=sorted(map(program.name_of, directories)),
         # A program that consumes a file, as gzip does, is not seen to read it.
         sends_named_files=bool(requirements.outputs or arguments_read),
@@ -87,7 +85,7 @@ def _open_files(function: RemoteFunction) -> list[str]:
 def with_inherited(
     function: RemoteFunction, requirements: Requirements, inherited: Requirements
 ) -> Requirements:
-    """Add to *requirements* the *inherited* ones that still exist."""
+    """Return *requirements* plus the *inherited* ones whose files still exist."""
     path_for = function.program.path_for
     reads = {
         read: state

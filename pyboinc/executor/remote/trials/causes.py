@@ -58,7 +58,8 @@ def explain_problem(
         return "\n".join([*confirmed, without_advice(str(problem))])
     if refusal := trials.describe_refusal():
         return refusal
-    missing = _withheld_files(archive)
+    withheld = archive.needs.select_data(archive.requirements.paths).withheld
+    missing = [describe_withheld(function, withheld)] if withheld else []
     unsendable = explain_unsendable(function.unsent_values(), _VARIABLE_ADVICE)
     causes = filter(None, [*_causes_in_files(archive, tried, reports), unsendable, *others])
     lines = [*missing, str(problem), *(f"A possible cause: {cause}" for cause in causes)]
@@ -70,9 +71,8 @@ def _subprocess_hints(archive: FunctionArchive, trials: TrialPair) -> list[str]:
     lines = []
     if archive.requirements.starts_program:
         if printed := trials.remote.output.report(0).stderr.strip():
-            lines.append(
-                f"There, its stderr ends with: {excerpt_line(redact(printed.splitlines()[-1]))}"
-            )
+            last_line = excerpt_line(redact(printed.splitlines()[-1]))
+            lines.append(f"There, its stderr ends with: {last_line}")
         lines.append(_SUBPROCESS_ADVICE)
     if not system.CAN_WATCH_FILES and trials.remote.output.exceptions:
         lines.append(_UNOBSERVED_FILES_ADVICE)
@@ -119,11 +119,6 @@ def _missing_variables(function: RemoteFunction, trials: TrialPair) -> Iterator[
             yield _OPEN_FILE.format(place=place, function=function.name, mode=mode)
         elif is_missing and (explanation := explain_unsendable({place: value}, _VARIABLE_ADVICE)):
             yield explanation
-
-
-def _withheld_files(archive: FunctionArchive) -> Iterator[str]:
-    if withheld := archive.needs.select_data(archive.requirements.paths).withheld:
-        yield describe_withheld(archive.function, withheld)
 
 
 def _causes_in_files(

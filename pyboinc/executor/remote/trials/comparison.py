@@ -18,7 +18,6 @@ from pyboinc.config import Settings
 from pyboinc.config.table import count_cores, physical_memory
 from pyboinc.errors import ConfigurationError, EncodeError
 from pyboinc.executor.job_sizes import CallTime
-from pyboinc.executor.local.trial_options import HIDDEN_PROGRAM, IMPORT_ONLY
 from pyboinc.executor.remote.function_context import FunctionContext
 from pyboinc.executor.remote.needs import MAX_BYTES_FOR_EACH_HOST
 from pyboinc.executor.remote.observation import Observation
@@ -63,16 +62,16 @@ _DIFFERS_INSIDE = (
     "confirm that hosts compute the same"
 )
 _PICKLES_VARY = (
-    "returns objects whose pickles differ each time, so no two hosts would agree; "
-    "give the pool quorum=1"
+    "returns objects whose pickles differ each time, so no two hosts would agree; give the pool "
+    "quorum=1"
 )
 _MISSING_OUTPUTS = (
-    "writes {files} here, but not there; pass it "
-    "the path as an argument, and name any files that it needs with include=[...]"
+    "writes {files} here, but not there; pass it the path as an argument, and name any files that "
+    "it needs with include=[...]"
 )
 _HIDDEN_OUTPUTS = (
-    "writes {files}, but hidden files below ~ stay on hosts; if you "
-    "need them, put their directory into a global variable"
+    "writes {files}, but hidden files below ~ stay on hosts; if you need them, put their "
+    "directory into a global variable"
 )
 
 
@@ -84,7 +83,7 @@ class CallComparison(NamedTuple):
     supplied: MissingFiles
     """The files that the sandbox was given because the calls lacked them."""
     paths: Sequence[Set[str]] = ()
-    """For each call, all that it has had there besides the archive and its arguments."""
+    """For each call, the extra paths that it had in the sandbox."""
 
     def observation_of(self, calls: Sequence[RemoteCall]) -> Observation:
         return Observation(paths_by_call=dict(zip(calls, self.paths, strict=False)))
@@ -96,7 +95,7 @@ class TriedCalls(NamedTuple):
 
 
 class CallComparer:
-    """Tries the calls of *context*'s function, and records in *call_time* how long they take."""
+    """Runs and compares one function's trials, and records their duration in *call_time*."""
 
     def __init__(
         self, context: FunctionContext, launcher: TrialLauncher, call_time: CallTime
@@ -108,7 +107,7 @@ class CallComparer:
         self.function = context.function
         self.program = context.function.program
         self.unsent_directories: set[str] = set()
-        """Those that the calls use by their absolute paths, where hosts may be writing too."""
+        """The directories that calls use by absolute path, and that hosts may also write to."""
 
     def early_sandbox(
         self, calls: Sequence[RemoteCall], guess: Callable[[], FunctionArchive]
@@ -145,18 +144,18 @@ class CallComparer:
         return trial
 
     def run_for_symptom(self, call: RemoteCall, identity: str) -> Trial:
-        """Run *call* here, until it has that symptom.  Files from hosts stay in their place."""
+        """Run *call* locally until it shows the symptom *identity*; leave returned files alone."""
         private = [*self.function.named_directories.outermost(), *self.unsent_directories]
         trial = self.launcher.run_in_fork([call.local_call], private, awaited_symptom=identity)
         return self._observe(trial)
 
     def _observe(self, trial: Trial) -> Trial:
-        trial, seen = trial_files.observe_local_run(
-            self.needs, trial, self.context.requests.is_allowed
-        )
+        is_allowed = self.context.requests.is_allowed
+        trial, seen = trial_files.observe_local_run(self.needs, trial, is_allowed)
         self.needs.add(seen)
-        for path in seen.written_by_trials if self.context.settings.outputs else ():
-            self.context.writers.set(path, self.function.name)
+        if self.context.settings.outputs:
+            for path in seen.written_by_trials:
+                self.context.writers.set(path, self.function.name)
         return trial
 
     def _record_duration(self, trial: Trial) -> None:
@@ -174,9 +173,8 @@ class CallComparer:
         leftovers = find_leftovers(self.function, self.context.writers)
         if not move_aside(self.function, conflict, leftovers):
             return False
-        self.needs.add(
-            Observation(written_by_trials=leftovers)
-        )  # keeps other old outputs off hosts
+        # This keeps the other old outputs off hosts.
+        self.needs.add(Observation(written_by_trials=leftovers))
         return True
 
     def run_in_sandbox(
@@ -187,18 +185,12 @@ class CallComparer:
     ) -> Trial:
         return self._run_job(archive, self.context.jobs.for_trial(archive, calls, files))
 
-    def import_in_sandbox(self, archive: FunctionArchive, call: RemoteCall) -> Trial:
-        """Only import the program, as the job of *call* would."""
-        job = self.context.jobs.for_trial(archive, [call])
-        return self.launcher.run_in_sandbox(self._archive_of(job), job.input, {IMPORT_ONLY: "1"})
-
-    def run_without_program(
-        self, archive: FunctionArchive, calls: Sequence[RemoteCall], name: str
+    def run_with_option(
+        self, archive: FunctionArchive, calls: Sequence[RemoteCall], option: str, value: str = "1"
     ) -> Trial:
+        """Run *calls* in a sandbox with an *option* from ``trial_options.py``."""
         job = self.context.jobs.for_trial(archive, calls)
-        return self.launcher.run_in_sandbox(
-            self._archive_of(job), job.input, {HIDDEN_PROGRAM: name}
-        )
+        return self.launcher.run_in_sandbox(self._archive_of(job), job.input, {option: value})
 
     def _run_job(self, archive: FunctionArchive, job: PreparedJob) -> Trial:
         launcher = self.launcher
@@ -217,20 +209,21 @@ class CallComparer:
         calls: Sequence[RemoteCall],
         early: EarlySandbox | None = None,
     ) -> CallComparison:
-        """Run copies of *calls* in the sandbox, which get the files that they need.
+        """Run copies of *calls* in the sandbox, adding missed files, and compare with *local*.
 
-        The *early* sandbox may have made one of the runs already, and so may an earlier master of
-        the same simulation.
+        A run is skipped if the *early* sandbox, or an earlier master of a simulation, has made it.
         """
         directories = trial_files.directories_written_to(self.function, local)
-        calls = _copies(calls, [directories])
+        calls = _copy_calls(calls, [directories])
         job = self.context.jobs.for_trial(archive, calls)
         supplied = MissingFiles.none()
         trials, missing = self._run_sandbox(archive, local, calls, job, early)
         for _ in range(_MAX_REPEATS):
             if not (missing.names and self._should_supply(archive, trials, calls, missing)):
                 break
-            larger = _copies(calls, (map(self.program.path_for, each) for each in missing.by_call))
+            larger = _copy_calls(
+                calls, (map(self.program.path_for, each) for each in missing.by_call)
+            )
             if (larger_job := self._job_with(archive, larger, missing)) is None:
                 break
             calls = larger
@@ -243,7 +236,7 @@ class CallComparer:
             early.was_taken = False
             again = self.compare(archive, local, calls)
             return again._replace(supplied=supplied.joined(again.supplied))
-        return CallComparison(trials, problem, supplied, _paths_of(calls))
+        return CallComparison(trials, problem, supplied, [call.extra_paths for call in calls])
 
     def _run_sandbox(
         self,
@@ -298,6 +291,7 @@ class CallComparer:
     def _find_problem(
         self, archive: FunctionArchive, trials: TrialPair, calls: Sequence[RemoteCall]
     ) -> str | None:
+        """Describe a difference between the *trials* that chance does not explain, if any."""
         if self._has_given_up_early(archive, trials, calls):
             return f"{self.function.name}() {_ENDS_EARLY}"
         if refusal := trials.describe_refusal():
@@ -324,7 +318,7 @@ class CallComparer:
     def _problem_with_quorum(
         self, archive: FunctionArchive, trials: TrialPair, calls: Sequence[RemoteCall]
     ) -> str | None:
-        """A server must not load pickles, so they agree only if their bytes do."""
+        """Describe pickled results that vary.  A server compares their bytes, never values."""
         pickles = trials.remote.output.pickles
         if not (pickles and self.context.jobs.has_quorum):
             return None
@@ -430,23 +424,18 @@ class CallComparer:
         # A local trial sees a file under its real path, and a host under that of a link to it.
         returned |= {os.path.realpath(path): returned[path] for path in list(returned)}
         missing, different = FileDifferences.between(expected, returned, program.working_directory)
-        if requirements.outputs:
-            return FileDifferences(missing, different)
-        return FileDifferences(
-            [*filter(may_be_result, missing)], [*filter(may_be_result, different)]
-        )
+        if not requirements.outputs:
+            missing = list(filter(may_be_result, missing))
+            different = list(filter(may_be_result, different))
+        return FileDifferences(missing, different)
 
 
-def _copies(
+def _copy_calls(
     calls: Sequence[RemoteCall], paths_by_call: Iterable[Iterable[str]]
 ) -> list[RemoteCall]:
-    """A host's request may change the calls themselves while a sandbox runs."""
+    """Copy *calls* with further paths.  A host's request may change the originals meanwhile."""
     padded = chain(paths_by_call, [()] * len(calls))
     return [call.with_paths(paths) for call, paths in zip(calls, padded, strict=False)]
-
-
-def _paths_of(calls: Sequence[RemoteCall]) -> list[frozenset[str]]:
-    return [call.extra_paths for call in calls]
 
 
 def _may_overlap(settings: Settings, hosts: Hosts) -> bool:

@@ -1,4 +1,4 @@
-"""Gets a function a new archive, with as much of a trial as it needs and as hosts can wait for.
+"""Decides how much of a trial a function's new archive gets, and runs that trial.
 
 If the trial takes long, hosts start with a *provisional* archive, and the trial continues in the
 background.  ``dispatch/pending_jobs.py`` holds back their results until it has ended.
@@ -109,7 +109,7 @@ class TrialCoordinator:
             launcher.on_slow_run = None
 
     def _run_with_kept_runs(self, trial: FunctionTrial) -> FunctionArchive:
-        """Confirm a refusal with new runs, since the calls may depend on the time."""
+        """Run *trial*; if reused runs lead to a refusal, repeat them, as they may be outdated."""
         try:
             return trial.run()
         except ConfigurationError:
@@ -137,6 +137,7 @@ class TrialCoordinator:
         return archive
 
     def _start(self, trial: FunctionTrial) -> FunctionArchive:
+        """Return the tested archive, or a provisional one if *trial* takes too long."""
         self.show_note(notes.trial_started(trial.function.name))
         trial.context.jobs.read_ahead(trial.context.minimal_requirements())
         task = BackgroundTask(lambda: self._run_and_remember(trial))

@@ -28,7 +28,7 @@ from pyboinc.shipping.analysis.send_policy import RequestedBy, is_program
 
 
 class Repeat(Enum):
-    """How much of the trial a later archive needs, because its calls may use other files."""
+    """How much of the trial a later archive must repeat, since its calls may use other files."""
 
     NOTHING = auto()
     PROBE = auto()
@@ -57,7 +57,7 @@ class TrialFindings:
         return are_same and self.repeat is not Repeat.TRIAL
 
     def pass_on(self, needs: Needs, call_time: CallTime) -> None:
-        """Give another pool's *needs* of the same function all that is known about it."""
+        """Copy the findings to the *needs* and *call_time* of another pool of the function."""
         function = needs.function
         tried = self.archive.needs
         if needs is tried:
@@ -106,12 +106,14 @@ def _repeat_after(trial: FunctionTrial) -> Repeat:
     if not trial.launcher.has_slow_calls:
         uses_files = any(trial_files.uses_files(function, run) for run in runs.values())
         return Repeat.TRIAL if uses_files else Repeat.NOTHING
-    needs_probe = any(_has_hidden_inputs(trial.needs, call, run) for call, run in runs.items())
+    needs_probe = any(
+        _has_unrequestable_inputs(trial.needs, call, run) for call, run in runs.items()
+    )
     return Repeat.PROBE if needs_probe else Repeat.NOTHING
 
 
-def _has_hidden_inputs(needs: Needs, call: RemoteCall, run: Trial) -> bool:
-    """Whether *call* has found inputs in a way that a host cannot stop for."""
+def _has_unrequestable_inputs(needs: Needs, call: RemoteCall, run: Trial) -> bool:
+    """Whether *call* has found inputs in a way for which a host could not request them."""
 
     def is_hidden_from_hosts(read: Dependency) -> bool:
         path = needs.program.path_for(read.name)

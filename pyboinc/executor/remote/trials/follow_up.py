@@ -1,10 +1,10 @@
-"""Runs a call on this computer after its host has reported something that cannot be taken on trust.
+"""Repeats a call on this computer when its host's report cannot be taken on trust.
 
 For example, a public host returns ``odd.json``, which no pattern covers.  If the same call writes
 that file here, a pattern is added for it, and the host's copy is accepted.
 
 Such a *follow-up trial* runs in the background, one at a time.  For private hosts it has the usual
-time limit.  For public hosts it has none, since nothing else can vouch for their files.
+time limit.  For public hosts it has none, since nothing else can confirm their files.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _MAX_FRUITLESS_TRIALS = 3
 
 @dataclass
 class FollowUpTrials:
-    """The follow-up trials of one function.  *archive_for* returns an archive for calls."""
+    """Runs the follow-up trials of one function.  *archive_for* returns an archive for calls."""
 
     review: CallReview
     comparer: CallComparer
@@ -117,7 +117,7 @@ class FollowUpTrials:
             self._fruitless_trials += 1
 
     def _decide_on_programs(self, names: set[str], returned: ReturnedCall) -> None:
-        """Require the programs unless the call, which has lacked them, does the same here."""
+        """Mark the missed programs as required, unless the call has the same outcome here."""
         try:
             local = self.comparer.run_locally([returned.call])
         except (ConfigurationError, EncodeError, OutOfMemory):
@@ -128,7 +128,7 @@ class FollowUpTrials:
             self.needs.add(require(names))
 
     def _try_call(self, archive: FunctionArchive, returned: ReturnedCall) -> bool:
-        """Learn from a trial of the call; return whether it has got further inputs."""
+        """Try the call, and record its needs; return whether further inputs were found."""
         comparer = self.comparer
         call = returned.call
         if not (returned.requirements.starts_program or self.review.may_lack_file(returned)):
@@ -146,9 +146,8 @@ class FollowUpTrials:
             return False
 
         has_new_paths = not paths <= call.extra_paths
-        seen = Observation.of_inputs(
-            supplied.names | trial_files.data_files_read(self.needs, local, 0)
-        )
+        read = trial_files.data_files_read(self.needs, local, 0)
+        seen = Observation.of_inputs(supplied.names | read)
         patterns = merge(self.needs.known, seen).patterns_for(supplied.names)
         self.needs.add(replace(seen, paths_by_call={call: paths}, input_patterns=set(patterns)))
         self.outputs.learn_directories(local)

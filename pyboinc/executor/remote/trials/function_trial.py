@@ -20,6 +20,7 @@ from pathlib import Path
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.call_reads import Dependency
+from pyboinc.executor.local.trial_options import IMPORT_ONLY
 from pyboinc.executor.named_directories import own_directories_of
 from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.remote import notes
@@ -72,8 +73,8 @@ _HOME = Dependency(ReadKind.ENVIRONMENT, "HOME")
 class FunctionTrial:
     """A trial of *first_call* and a sample of *other_calls*, for an archive from *builder*.
 
-    If the archive replaces another, later calls may still have the needs of that one, which are
-    *inherited*.
+    If the archive replaces another, that one's requirements are *inherited*, since later calls may
+    still need them.
     """
 
     builder: ArchiveBuilder
@@ -104,7 +105,7 @@ class FunctionTrial:
         return self.launcher.has_slow_calls and time.monotonic() >= self._deadline
 
     def run(self) -> FunctionArchive:
-        """Return a tested archive; raise ``ConfigurationError`` if calls differ with every one."""
+        """Return a tested archive; raise ``ConfigurationError`` if none gives local results."""
         try:
             return self._with_adjusted_contents(self._run)
         except OutOfMemory:
@@ -113,7 +114,7 @@ class FunctionTrial:
             return archive
 
     def probe(self) -> None:
-        """Only watch how the first and the last call begin, for :meth:`draft`."""
+        """Run only the beginning of the first and the last call, for :meth:`draft`."""
         with suppress(OutOfMemory):  # a draft is made from whatever has been seen
             self._probe_last_call(self._probe(self.first_call))
 
@@ -153,14 +154,14 @@ class FunctionTrial:
             self.outputs.learn_from_local_runs(archive, tried)
             archive = self._with_derived_inputs(archive, tried)
         if self.context.settings.gpus:
-            imported = self.comparer.import_in_sandbox(archive, self.first_call)
+            imported = self.comparer.run_with_option(archive, [self.first_call], IMPORT_ONLY)
             archive = self._with_imported_variables(archive, imported)
         return archive
 
     def _untested(
         self, archive: FunctionArchive, calls: Sequence[RemoteCall], local: Trial
     ) -> TriedCalls:
-        """Stand in for a comparison, assuming that *calls* need all that they have read."""
+        """Return a stand-in for a comparison, assuming that *calls* need all that they read."""
         read = (trial_files.data_files_read(self.needs, local, n) for n in range(len(calls)))
         unneeded = archive.names_sent(calls) | trial_files.written_unread(self.function, local)
         supplied = MissingFiles([names - unneeded for names in read], frozenset())
@@ -199,16 +200,15 @@ class FunctionTrial:
         if not all(self.launcher.is_complete(run) for run in self.local_runs.values()):
             # No result shows whether the settings of packages matter, so they are sent in any case.
             self.definitions.add_package_settings(first.trials.portable_package_settings())
-            archive = self.builder.repack(
-                archive, replace(archive.requirements, trial=TrialState.CUT_SHORT)
-            )
+            cut_short = replace(archive.requirements, trial=TrialState.CUT_SHORT)
+            archive = self.builder.repack(archive, cut_short)
         self.builder.save_replaced_names(archive, replaced)
         archive.add_notes(trial_notes.about(self.comparer, archive, tried, len(self.other_calls)))
         archive.add_notes([*hints, *self._paths.notes])
         return archive
 
     def _try_first_call(self) -> tuple[FunctionArchive, CallComparison]:
-        """Add to an archive until the first call does the same with it as here, if possible."""
+        """Grow an archive until the first call has the same outcome with it as locally."""
         calls = [self.first_call]
         definitions = self.definitions
         guess = partial(self.builder.pack, self.inherited or self.context.minimal_requirements())
@@ -264,7 +264,7 @@ class FunctionTrial:
             return self._run_locally([call], early)
 
     def _probe_last_call(self, first_run: Trial) -> None:
-        """A second call shows which files are common to all calls, and which are their own."""
+        """Probe a second call, which shows which files are common to all calls."""
         if trial_files.uses_files(self.function, first_run):
             for call in self._sample(1):
                 self._probe(call)
@@ -280,17 +280,17 @@ class FunctionTrial:
         count = int(SAMPLE_SECONDS / max(first_run.seconds, 0.01))
         is_only_for_files = not count or self.hosts.are_simulated
         if is_only_for_files:
-            uses_files = archive.requirements.outputs or trial_files.uses_files(
-                self.function, first_run
-            )
-            count = 1 if uses_files else 0
+            has_outputs = bool(archive.requirements.outputs)
+            count = 1 if has_outputs or trial_files.uses_files(self.function, first_run) else 0
         if not (calls := self._sample(count)):
             return None
         # What the first call was given goes into the archive in the end, so these have it too.
         with_common = [calls[0].with_paths(self.first_call.extra_paths), *calls[1:]]
         with self.comparer.early_sandbox(with_common, lambda: archive) as early:
             local = self._run_locally(calls, None if first_run.was_cut_short else early)
-            if is_only_for_files and (local.was_cut_short or not self._has_news(archive, calls)):
+            if is_only_for_files and (
+                local.was_cut_short or not self._uses_other_files(archive, calls)
+            ):
                 return self._untested(archive, calls, local)
 
             def attempt() -> tuple[FunctionArchive, CallComparison]:
@@ -301,7 +301,7 @@ class FunctionTrial:
         self.needs.add(comparison.observation_of(calls))
         return TriedCalls(calls, comparison)
 
-    def _has_news(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> bool:
+    def _uses_other_files(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> bool:
         """Whether the local run of *calls* has written files, or read any that they would lack."""
         local = self.local_runs[calls[0]]
         unsent = trial_files.data_files_read(self.needs, local, 0) - archive.names_sent(calls)
@@ -318,10 +318,7 @@ class FunctionTrial:
         if local:
             candidates = candidate_requirements(self.context, self.first_call, local)
         if inherited := self.inherited:
-            return (
-                with_inherited(self.function, requirements, inherited)
-                for requirements in candidates
-            )
+            return (with_inherited(self.function, each, inherited) for each in candidates)
         return candidates
 
     def _with_derived_inputs(
@@ -361,17 +358,15 @@ class FunctionTrial:
         # A simulation's hosts are like this computer, and its later runs skip the sandbox.
         if not imported or self.hosts.are_simulated:
             return archive
-        return self.builder.repack(
-            archive, replace(archive.requirements, imported_variables=imported)
-        )
+        requirements = replace(archive.requirements, imported_variables=imported)
+        return self.builder.repack(archive, requirements)
 
 
 def _passes_with_shared_home(comparison: CallComparison) -> bool:
-    """A command must name the directory, so that a host can fail the call if it lacks that."""
+    """Whether the calls pass, and a command names a home path that hosts can check for."""
     directories = map(Path, own_directories_of(comparison.trials.remote.command_paths))
-    return not comparison.problem and any(
-        directory.is_relative_to(home_directory()) for directory in directories
-    )
+    is_in_home = (directory.is_relative_to(home_directory()) for directory in directories)
+    return not comparison.problem and any(is_in_home)
 
 
 def sample(calls: Sequence[RemoteCall], count: int = _MAX_SAMPLE_SIZE) -> list[RemoteCall]:

@@ -5,7 +5,7 @@ A script usually chooses its device when it is imported::
     device = "cuda" if torch.cuda.is_available() else "cpu"
 
 A host that got the value of the user's laptop would leave its GPU idle.  So the sandbox records
-which variables its own import has given the program's value, and hosts keep their values of those.
+which variables get the program's value from its own import, and hosts compute those themselves.
 """
 
 from __future__ import annotations

@@ -27,9 +27,8 @@ from pyboinc.slave.calls.files.output_patterns import covers
 from pyboinc.utils.messages.formatting import shorten_list
 
 _INPUTS_TOO_LARGE = (
-    "each call of {function}() reads another file, such as "
-    "{example}, and they are too many or too large to "
-    "send to every host; pass each call the path of its file as an argument"
+    "each call of {function}() reads another file, such as {example}, and they are too many or too "
+    "large to send to every host; pass each call the path of its file as an argument"
 )
 
 
@@ -57,7 +56,7 @@ def _missed_by_others(tried: Sequence[TriedCalls]) -> set[str]:
 def describe_unread_inputs(
     archive: FunctionArchive, tried: Sequence[TriedCalls], seen: Observation
 ) -> str | None:
-    """Return an error text if hosts would need files that were only predicted, and get none."""
+    """Return an error text if calls need predicted files, which public hosts do not get."""
     needs = archive.needs
     if needs.rules.sends_guesses:
         return None
@@ -69,7 +68,7 @@ def describe_unread_inputs(
 
 
 def with_common_inputs(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> Requirements:
-    """Return its requirements with the derived patterns, and what every call is to get."""
+    """Return the archive's requirements, plus the derived patterns and the common inputs."""
     needs = archive.needs
     program = archive.program
     common = {name for name in tried[0].comparison.supplied.names if not needs.outputs.covers(name)}
@@ -78,15 +77,15 @@ def with_common_inputs(archive: FunctionArchive, tried: Sequence[TriedCalls]) ->
     files = set(filter(_file_predicate(archive.function), common))
     reads = {program.recorded_name(program.path_for(name)): "" for name in sorted(files)}
     requirements = _with_reads_of_outputs(archive, tried[0])
+    unobserved = (
+        trial_files.unobserved_inputs(archive, calls[0], comparison.trials.local)
+        for calls, comparison in tried
+    )
     return replace(
         requirements.with_files(reads | requirements.paths),
         output_folders=sorted({*requirements.output_folders, *(common - files)}),
         input_patterns=sorted(needs.known.input_patterns),
-        reads_in_c_code=requirements.reads_in_c_code
-        or any(
-            trial_files.unobserved_inputs(archive, calls[0], comparison.trials.local)
-            for calls, comparison in tried
-        ),
+        reads_in_c_code=requirements.reads_in_c_code or any(unobserved),
     )
 
 
@@ -138,9 +137,8 @@ def describe_unobserved_inputs(archive: FunctionArchive, tried: Sequence[TriedCa
     for calls, comparison in tried[1:]:
         unobserved = trial_files.unobserved_inputs(archive, calls[0], comparison.trials.local)
         if names := sorted(unobserved & comparison.supplied.names):
-            return _INPUTS_TOO_LARGE.format(
-                function=function.name, example=function.program.display_name(names[0])
-            )
+            example = function.program.display_name(names[0])
+            return _INPUTS_TOO_LARGE.format(function=function.name, example=example)
     return None
 
 

@@ -1,7 +1,7 @@
-"""Runs and compares trials, the test jobs that show whether a function will work for volunteers.
+"""Runs and compares *trials*: test jobs that show whether a function will work on hosts.
 
 The same calls run twice on this computer.  The *local* trial runs in a fork of the user's program.
-The *remote* trial runs in a sandbox that has only what a volunteer would receive.  Messages for the
+The *remote* trial runs in a sandbox that has only what a host would receive.  Messages for the
 user call the former "here" and the latter "there".
 """
 
@@ -24,7 +24,7 @@ from typing import Any, NamedTuple
 
 from pyboinc import codec
 from pyboinc.config import Settings
-from pyboinc.config.limits import Limits, limit_message
+from pyboinc.config.limits import limit_message
 from pyboinc.config.soft_limits import is_soft, local_disk, local_memory
 from pyboinc.errors import ConfigurationError, EncodeError, PyboincError, RejectedResult, SlaveError
 from pyboinc.executor import simulation_hooks
@@ -88,7 +88,7 @@ SAMPLE_SECONDS = 2.0
 
 _MAX_SHOWN_LENGTH = 10_000
 _MAX_REDACTED_LENGTH = 100_000
-"""Only the start of a result is shown, and searching megabytes for secrets takes minutes."""
+"""Only this much of a result is searched for secrets, which takes minutes for megabytes."""
 
 _ADDRESS_PATTERN = re.compile(r"0x[0-9a-fA-F]+")
 
@@ -107,25 +107,25 @@ class Trial(NamedTuple):
     seconds: float
     stderr: str
     imports: ImportListing
-    """What the imports have created; empty for a local trial."""
+    """What the user's modules define after their import; empty for a local trial."""
     was_cut_short: bool = False
     roots: Sequence[str] = ()
     """The directories to which the ``root`` of a local trial's changes refers."""
     hidden_paths: Sequence[str] = ()
-    """The absolute paths of the user's that a sandbox has kept its calls from using."""
+    """The user's absolute paths that a sandbox has blocked."""
     command_paths: Sequence[str] = ()
     """The absolute paths outside a sandbox that its calls have put into command lines."""
     started_programs: Sequence[str] = ()
     """The programs that Python code has started in a sandbox."""
     found_programs: Sequence[str] = ()
-    """Those that the calls have found there with ``shutil.which``."""
+    """The programs that the calls have found with ``shutil.which``."""
     found_by_imports: Sequence[str] = ()
     imported_variables: Sequence[str] = ()
     """The variables to which the import in a GPU job's sandbox has given the program's value."""
     had_hosts_view: bool = False
     """Whether the kernel has hidden the user's files from a sandbox."""
     symptoms: Set[str] = frozenset()
-    """The identities of those that the calls of a local trial have had."""
+    """The identities of the symptoms that the calls of a local trial have shown."""
 
     @classmethod
     def empty(cls) -> Trial:
@@ -207,7 +207,7 @@ class TrialPair(NamedTuple):
         return [(module, variable) for module, separator, variable in names if separator]
 
     def portable_package_settings(self) -> list[tuple[str, str]]:
-        """Return those that are safe to send untested: no paths, nor state of Python's modules."""
+        """Return the differing settings that are safe to send untested: no paths, no stdlib."""
         return [
             (module, variable)
             for module, variable in self.differing_package_settings()
@@ -231,23 +231,18 @@ class TrialPair(NamedTuple):
         error = self.remote.output.exceptions.get(position)
         if isinstance(error, EncodeError):
             return str(error)
-        traceback_text = (
-            redact(error.__cause__.args[0].rstrip()) if error and error.__cause__ else ""
-        )
+        cause = error.__cause__ if error else None
+        traceback = redact(cause.args[0].rstrip()) if cause else ""
         if isinstance(error, SlaveError):  # it names the cause itself
-            return f"{self.name}() fails there: {error}\n{traceback_text}"
+            return f"{self.name}() fails there: {error}\n{traceback}"
         if isinstance(error, OSError):  # no variable is to blame for a missing file
-            return (
-                f"{self.name}() fails there: {excerpt_line(redact(str(error)))}\n{traceback_text}"
-            )
-        if traceback_text:
+            return f"{self.name}() fails there: {excerpt_line(redact(str(error)))}\n{traceback}"
+        if traceback:
             summary = excerpt_line(redact(f"{type(error).__name__}: {error}"))
-            return f"{self.name}() fails there ({summary}){self._likely_cause()}\n{traceback_text}"
-        local_text = _result_text(self.local.output, position)
-        remote_text = _result_text(self.remote.output, position)
-        return (
-            f"{self.name}() gives {local_text} here, and {remote_text} there{self._likely_cause()}"
-        )
+            return f"{self.name}() fails there ({summary}){self._likely_cause()}\n{traceback}"
+        here = _result_text(self.local.output, position)
+        there = _result_text(self.remote.output, position)
+        return f"{self.name}() gives {here} here, and {there} there{self._likely_cause()}"
 
     def _differing_dependencies(self) -> list[str]:
         local = self.local.dependency_hashes
@@ -265,21 +260,16 @@ class TrialPair(NamedTuple):
 
 
 def _are_equal(first: Any, second: Any) -> bool:
-    """Whether two results are equal.
-
-    Their hashes are compared first.  Equal pandas tables may have different hashes, so the codec
-    then compares the values.
-    """
+    """Whether two results are equal, by hash or, as equal tables may hash unequally, by value."""
     if isinstance(first, str) != isinstance(second, str):  # an error's text, and a large result
         return False
     if key_of(first) == key_of(second):
         return True
     classes = LoadedClassRegistry({})
     try:
-        data = [
-            codec.encode(item, "a result", classes, _UNLIMITED_BUDGET) for item in (first, second)
-        ]
-        return codec.same_value(data[0], data[1], classes, _UNLIMITED_BUDGET)
+        first_data = codec.encode(first, "a result", classes, _UNLIMITED_BUDGET)
+        second_data = codec.encode(second, "a result", classes, _UNLIMITED_BUDGET)
+        return codec.same_value(first_data, second_data, classes, _UNLIMITED_BUDGET)
     except (EncodeError, RejectedResult):
         return False
 
@@ -318,7 +308,7 @@ def _result_text(output: JobOutput, position: int) -> str:
 
 
 class OutOfMemory(PyboincError):
-    """This computer is too small for a trial, which says nothing against the hosts."""
+    """This computer lacks the memory for a trial.  The calls may still work on hosts."""
 
 
 _time_limit: ContextVar[float] = ContextVar("time limit")
@@ -407,9 +397,9 @@ class TrialLauncher:
     unpack: Unpack
     stop_if_requested: Callable[[], object]
     has_slow_calls: bool = field(default=False, init=False)
-    """Whether any local run has taken longer than a sample may."""
+    """Whether any local run has taken longer than ``SAMPLE_SECONDS``."""
     stops_sandbox: bool = field(default=False, init=False)
-    """Whether a sandbox gets no more time than the local run, which has no result to compare."""
+    """Whether sandboxes are stopped at the time limit too, as the local run was cut short."""
     visible_paths: Sequence[str] | None = field(default=None, init=False)
     """If set, sandboxes get a host's view of the files, with these exceptions."""
     readable_paths: Set[str] = field(default=frozenset(), init=False)
@@ -417,16 +407,12 @@ class TrialLauncher:
     local_symptoms: set[str] = field(default_factory=set, init=False)
     """The identities of the symptoms that any local run has had."""
     on_slow_run: Callable[[float], None] | None = field(default=None, init=False)
-    """Regularly receives for how many seconds a slow local run has lasted."""
+    """A callback that regularly gets the elapsed seconds of a slow local run."""
     kept: KeptRuns = field(default_factory=KeptRuns, init=False)
 
     @property
-    def _limits(self) -> Limits:
-        return self.settings.limits
-
-    @property
     def lacks_gpu(self) -> bool:
-        return device_for(self._limits) == NO_DEVICE
+        return device_for(self.settings.limits) == NO_DEVICE
 
     def is_complete(self, local: Trial) -> bool:
         """Whether a *local* run has shown all that its calls do."""
@@ -446,9 +432,8 @@ class TrialLauncher:
         overlaid = self.function.live.runner.writable_directories
         overlaid = list(dict.fromkeys([*overlaid, *map(os.path.realpath, named_directories)]))
         seconds = _seconds_allowed()
-        options = TrialOptions(
-            overlaid, 0 if seconds == math.inf else int(seconds), awaited_symptom
-        )
+        limit = 0 if seconds == math.inf else int(seconds)
+        options = TrialOptions(overlaid, limit, awaited_symptom)
         place = self.kept.place_of_local_run(calls, options)
         if (trial := self._read_kept(place, is_sandboxed=False)) is None:
             options.save(self.function.state_directory)
@@ -481,10 +466,9 @@ class TrialLauncher:
             return None
 
         def unpack(raw_output: Any) -> JobOutput:
-            is_sealed = not is_sandboxed and isinstance(raw_output[0], bytes)
-            return (
-                unseal_output(str(place), raw_output[0]) if is_sealed else self.unpack(raw_output)
-            )
+            if not is_sandboxed and isinstance(raw_output[0], bytes):
+                return unseal_output(str(place), raw_output[0])
+            return self.unpack(raw_output)
 
         try:
             trial = self.read_trial(str(place), ended, is_sandboxed, unpack)
@@ -529,7 +513,7 @@ class TrialLauncher:
             variables[VISIBLE_PATHS] = json.dumps(list(self.visible_paths or ()))
         if is_sandboxed:
             variables[READABLE_PATHS] = json.dumps(sorted(self.readable_paths))
-        memory = self._limits.memory
+        memory = self.settings.limits.memory
         if BESIDE_LOCAL not in variables:  # two large calls at once might not fit
             memory = local_memory(memory)
         with (
@@ -554,16 +538,16 @@ class TrialLauncher:
                 input=job_input,
                 time_limit=self._seconds_until_kill(is_sandboxed),
                 memory=memory if is_sandboxed else math.inf,
-                disk=local_disk(self._limits.disk, os.path.dirname(directory)),
+                disk=local_disk(self.settings.limits.disk, os.path.dirname(directory)),
                 max_output=self.max_output,
                 cores=self.settings.cores,
-                gpu=device_for(self._limits),
+                gpu=device_for(self.settings.limits),
             )
             worker.start(request)
             yield RunningTrial(self, worker, request, is_sandboxed)
 
     def _seconds_until_kill(self, is_sandboxed: bool) -> float:
-        """A sandbox needs time for its imports, and C code ignores a local run's interruption."""
+        """Return the hard time limit, which allows for imports and uninterruptible C code."""
         seconds = _seconds_allowed()
         if seconds == math.inf:
             return self.settings.delay_bound
@@ -604,7 +588,8 @@ class TrialLauncher:
             raise OutOfMemory(self.function.name)
         # The pool's initializer may fail only because it finds no GPU.
         if ended.exit_status and (ended.reason or not self.lacks_gpu):
-            cause = ended.slot_error or self._limit_reached(ended) or trial.stderr or _ending(ended)
+            ending = f"it ends with {'signal' if ended.signal else 'exit code'} {ended.exit_status}"
+            cause = ended.slot_error or self._limit_reached(ended) or trial.stderr or ending
             raise ConfigurationError(f"{self.function.name}() fails as a volunteer's job: {cause}")
         output = Path(slot, OUTPUT)
         if ended.exit_status or not output.exists():
@@ -618,8 +603,4 @@ class TrialLauncher:
     def _is_out_of_memory(self, ended: EndedInstance) -> bool:
         if ended.reason is None:  # the kernel ends a process in this way when memory runs out
             return ended.signal and ended.exit_status == signal.SIGKILL
-        return ended.reason == "memory limit" and is_soft("memory", self._limits.memory)
-
-
-def _ending(ended: EndedInstance) -> str:
-    return f"it ends with {'signal' if ended.signal else 'exit code'} {ended.exit_status}"
+        return ended.reason == "memory limit" and is_soft("memory", self.settings.limits.memory)

@@ -28,7 +28,7 @@ def find_leftovers(function: RemoteFunction, writers: TextLog) -> set[str]:
 
 
 def conflicting_path(function: RemoteFunction, trial: Trial) -> Path | None:
-    """Return the path that a call of a local *trial* could not create, because it exists."""
+    """Return the path for which a call of a local *trial* raised ``FileExistsError``."""
     for error in trial.output.exceptions.values():
         if isinstance(error, FileExistsError) and isinstance(error.filename, str | Path):
             return Path(os.path.abspath(Path(function.program.working_directory, error.filename)))

@@ -73,7 +73,7 @@ class SandboxedCall(NamedTuple):
 
 
 class OutputTrials:
-    """Extends the derived outputs of the function that *comparer* tries."""
+    """Derives the outputs of *comparer*'s function from its trials."""
 
     def __init__(self, comparer: CallComparer) -> None:
         self.comparer = comparer
@@ -86,22 +86,17 @@ class OutputTrials:
         # wildcards only if they differ between calls.
         self._directories_by_call: list[set[str]] = []
 
-    @property
-    def _derived(self) -> DerivedOutputs:
-        return self.needs.outputs
-
     def _add(self, outputs: DerivedOutputs) -> None:
-        """Each finding takes effect at once, because the next rerun is packed with it."""
+        """Record *outputs* at once, because the next rerun is packed with them."""
         self.needs.add(Observation(outputs=outputs))
 
     def learn_from(self, archive: FunctionArchive, tried: Sequence[TriedCalls]) -> str | None:
         """Like :meth:`learn`, for calls that have also been tried locally."""
+        returns_any_file = archive.requirements.returns_any_file
         sandboxed: list[SandboxedCall] = []
         for calls, comparison in tried:
             trials = comparison.trials
-            if archive.requirements.returns_any_file and (
-                problem := self._describe_update(trials.local)
-            ):
+            if returns_any_file and (problem := self._describe_update(trials.local)):
                 return problem
             sandboxed += SandboxedCall.all_of(trials.remote, calls)
         return self.learn(archive, sandboxed, self.learn_from_local_runs(archive, tried))
@@ -164,9 +159,9 @@ class OutputTrials:
         *continued* names the existing files that the calls appended to locally.  Return an error
         text if a call's only result is a file that hosts cannot return.
         """
-        lost = {
-            name: problem for run in tried for name, problem in run.report.unreturned_files.items()
-        }
+        lost: dict[str, str] = {}
+        for run in tried:
+            lost |= run.report.unreturned_files
         returns_any_file = archive.requirements.returns_any_file
         skipped = self._examine_common_files(archive, tried)
         lost |= skipped
@@ -174,9 +169,8 @@ class OutputTrials:
             self._add(DerivedOutputs(skipped=skipped))
             self._names_by_call += (run.files.keys() - lost.keys() for run in tried)
             self._add(DerivedOutputs(patterns=derive_patterns(self._names_by_call)))
-            self._add(
-                DerivedOutputs(appended=_patterns_covering(self._derived.patterns, continued))
-            )
+            appended = _patterns_covering(self.needs.outputs.patterns, continued)
+            self._add(DerivedOutputs(appended=appended))
             if self._has_quorum:
                 lost |= self._find_varying(archive, tried)
         self.needs.save_outputs()
@@ -226,9 +220,8 @@ class OutputTrials:
             else:
                 unclear[first.call].append(name)
         for call, names in unclear.items():
-            updated = self._classify_by_rerun(
-                archive, call, {name: writers[name] for name in names}
-            )
+            their_writers = {name: writers[name] for name in names}
+            updated = self._classify_by_rerun(archive, call, their_writers)
             skipped |= dict.fromkeys(updated, _UPDATED)
         return skipped | dict.fromkeys(self._scratch_files(tried), _SCRATCH)
 
@@ -250,13 +243,13 @@ class OutputTrials:
                 is_classified = self._classify(name, first, again, given[name])
                 if others and not is_classified:
                     updated.append(name)
-                elif others and name in self._derived.headers:
+                elif others and name in self.needs.outputs.headers:
                     self._add(DerivedOutputs(common=[name]))
         return updated
 
     def _scratch_files(self, tried: Sequence[SandboxedCall]) -> Iterator[str]:
         """Yield the large files that several calls overwrite."""
-        for name in self._derived.overwritten:
+        for name in self.needs.outputs.overwritten:
             sizes = [len(run.files[name].content) for run in tried if name in run.files]
             if len(sizes) > 1 and sizes[0] > MAX_COMMON_BYTES:
                 yield name
@@ -302,7 +295,7 @@ class OutputTrials:
                 # In a job of several calls, only the first has written the header.
                 if name not in again or not again[name].content.endswith(file.content)
             )
-        self._add(DerivedOutputs(varying=_patterns_covering(self._derived.patterns, varying)))
+        self._add(DerivedOutputs(varying=_patterns_covering(self.needs.outputs.patterns, varying)))
         return dict.fromkeys(varying, _VARYING)
 
 

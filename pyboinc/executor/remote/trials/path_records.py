@@ -1,7 +1,7 @@
-"""Records the absolute paths of the user's computer that the calls of a sandboxed trial have used.
+"""Lists in which a sandboxed trial records the absolute paths and the programs that it uses.
 
-A path in a variable or an argument is translated for a host.  So a call that uses one of these has
-it in its code, or has got it from the environment or from a file.
+A path in a variable or an argument is translated for a host.  So a call that still uses one of the
+user's absolute paths has it in its code, or has got it from the environment or from a file.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ FOUND_PROGRAMS = PathRecord("found_programs")
 """The names of the programs that calls have found with ``shutil.which``."""
 
 FOUND_BY_IMPORTS = PathRecord("found_by_imports")
-"""Those that the imports have found.  Hiding one from the calls would show nothing."""
+"""The programs that the imports have found.  Hiding one from the calls would show nothing."""
 
 HOSTS_VIEW = PathRecord("hosts_view")
-"""The slot itself, if the kernel has hidden the user's other files."""
+"""A flag: has one entry if the kernel has hidden the user's files from the sandbox."""

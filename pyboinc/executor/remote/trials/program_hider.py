@@ -14,7 +14,7 @@ _OUTWARD_EVENTS = (*process_events.PROGRAM_EVENTS, "socket.connect")
 
 
 class ProgramHider:
-    """Hides *program*.  The job ends without a result if its fallback reaches beyond the sandbox.
+    """Hides *program*, and ends the job if its fallback starts a process or connects anywhere.
 
     Such a fallback might install the program on the user's computer.
     """

@@ -12,7 +12,7 @@ import time
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.call_reads import of_kind
-from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.local.trial_options import HIDDEN_PROGRAM
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.call_review import ReturnedCall
 from pyboinc.executor.remote.function_programs import require
@@ -47,7 +47,7 @@ def try_without_programs(
         if time.monotonic() > deadline:
             break
         try:
-            without = comparer.run_without_program(archive, tried.calls, name)
+            without = comparer.run_with_option(archive, tried.calls, HIDDEN_PROGRAM, name)
         except ConfigurationError:  # the whole job has failed, as in the pool's initializer
             without = None
         if without is None or has_gone_wrong(trials, without):
@@ -58,7 +58,7 @@ def try_without_programs(
 
 
 def has_gone_wrong(trials: TrialPair, without: Trial) -> bool:
-    """Compare the sandboxed one of the *trials* with a run *without* a program."""
+    """Whether a run *without* a program has done worse than the sandbox of the *trials*."""
     usual = trials.remote.output
     if without.output.exceptions.keys() - usual.exceptions.keys():
         return True
@@ -71,20 +71,18 @@ def has_gone_wrong(trials: TrialPair, without: Trial) -> bool:
 def does_the_same(function: RemoteFunction, returned: ReturnedCall, local: Trial) -> bool:
     """Whether a *local* run has the result and the files of a call that a host has *returned*.
 
-    A call with neither has left nothing to compare.
+    The answer is no if the call has neither a result nor files, since nothing can be compared.
     """
     if local.was_cut_short or not local.has_only_results:
         return False
-    result = returned.output.results[returned.position]
-    files = returned.output.returned_files.get(returned.position, ())
-    output = JobOutput([result], returned_files={0: files})
+    output = returned.own_output
     if TrialPair("", local, Trial.empty()._replace(output=output)).describe_difference():
         return False
     here = trial_files.written_locally(function, returned.requirements, local)
     there = trial_files.returned_by_host(function, output)
     paths = [path for path in {*here, *there} if may_be_result(function.program.name_of(path))]
     are_equal = all(here.get(path) and here[path] == there.get(path) for path in paths)
-    return are_equal and (result is not None or bool(paths))
+    return are_equal and (output.results[0] is not None or bool(paths))
 
 
 def _has_other_result(trials: TrialPair, without: Trial) -> bool:

@@ -1,10 +1,8 @@
-"""Keeps the runs of trials for the later masters of one simulation.
+"""Caches the runs of trials for the later masters of one simulation.
 
 A simulation starts the same program many times, and a trial takes most of each start.  So the slot
-of each run is kept in a *place*, whose name is a hash of what the run was given.  A restarted
-master repeats the local run all the same, because that meets whatever the killed master has left.
-
-Outside a simulation there are no places, and nothing is kept.
+of each run is kept in a directory, its *place*, which is named by a hash of the run's inputs.  A
+restarted master still repeats the local run, which must see whatever the killed master has left.
 """
 
 from __future__ import annotations
@@ -35,7 +33,7 @@ _ENDING_FILE = "ending.json"
 
 
 class KeptRuns:
-    """Names the places for the trial runs of one function."""
+    """Names the places for one function's trial runs; None outside a simulation."""
 
     def __init__(self) -> None:
         self.were_used = False
@@ -63,7 +61,7 @@ class KeptRuns:
         return self._next_place([call.key for call in calls], options)
 
     def _next_place(self, *conditions: object) -> Path | None:
-        """Each repetition of a run gets its own place, since a trial looks for what varies."""
+        """Return the next place for these *conditions*.  Repeats differ, to show what varies."""
         if self._directory is None:
             return None
         name = sha256(repr(conditions).encode()).hexdigest()

@@ -5,9 +5,9 @@ The first row that applies gives the :class:`Recurrence`:
 =====================================================================  ============
 On this computer, the call                                             The symptom
 =====================================================================  ============
-or another has had the same symptom, at the same line                  is harmless
-cannot run, or finds its own files of the host in its way              is unknown
-is still running, and the host's has only ended or lacked a path       is unknown
+has the same symptom at the same line, or another call had it          is harmless
+cannot run, or runs into the files that its host has returned          is unknown
+is still running, and on the host only ended early or lacked a path    is unknown
 is still running, after five times its time on the host                is premature
 is still running, after less than that                                 is unknown
 has ended, and has left the same result, files and printed output      is alike
@@ -28,7 +28,6 @@ from typing import NamedTuple
 
 from pyboinc.codec.agreement import close_to
 from pyboinc.errors import ConfigurationError, EncodeError
-from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.remote.call_review import ReturnedCall
 from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.comparison import CallComparer
@@ -43,18 +42,20 @@ MAX_SECONDS = 120
 """The bounds of a local run's time limit."""
 
 _SLOWDOWN = 5
-"""This computer may be slower than the host, by this factor."""
+"""The factor by which this computer may be slower than the host."""
 
 _CERTAINLY_SOONER = 10
-"""A call that has merely ended so many times sooner is not just on a faster host."""
+"""A call that ends this many times sooner on its host is not just on a faster computer."""
 
 _ROUNDING = close_to(1e-5, 1e-9)
 
 
 class Recurrence(Enum):
+    """What a local run has shown about a symptom; see the table above."""
+
     HARMLESS = auto()
     ALIKE = auto()
-    """It has done no harm to this call."""
+    """The symptom has not recurred, but has made no difference to this call."""
     HOST_ONLY = auto()
     PREMATURE = auto()
     """The host's call has ended far too soon.  No local runs have ruled out chance."""
@@ -64,7 +65,7 @@ class Recurrence(Enum):
 class SymptomVerdict(NamedTuple):
     recurrence: Recurrence
     reason: str = ""
-    """Why it is unknown."""
+    """Why the recurrence is unknown."""
 
 
 HARMLESS = SymptomVerdict(Recurrence.HARMLESS)
@@ -103,7 +104,7 @@ def try_symptom(comparer: CallComparer, returned: ReturnedCall, symptom: Symptom
                 return HARMLESS
             if not local.output.results:
                 return unknown("its process has not come to its end")
-            if _is_in_own_way(comparer, returned, local):
+            if _has_met_own_outputs(comparer, returned, local):
                 return unknown("its files are here already")
             if local.was_cut_short:
                 if seconds >= needed and symptom.kind not in (ENDED, LACKED_PATH):
@@ -114,8 +115,8 @@ def try_symptom(comparer: CallComparer, returned: ReturnedCall, symptom: Symptom
         return unknown("it cannot run here now")
 
 
-def _is_in_own_way(comparer: CallComparer, returned: ReturnedCall, local: Trial) -> bool:
-    """Whether a *local* run has met an output that the host's call has begun without."""
+def _has_met_own_outputs(comparer: CallComparer, returned: ReturnedCall, local: Trial) -> bool:
+    """Whether a *local* run has found an output file that did not exist on the call's host."""
     program = comparer.program
     written = {program.recorded_name(program.path_for(name)) for name in returned.files}
     found = trial_files.names_found(local) - returned.requirements.paths.keys()
@@ -130,7 +131,7 @@ def _judge_ended(
         return unknown(f"it raises {type(local.output.exceptions[0]).__name__} here")
     if symptom.kind == ENDED and local.seconds < _CERTAINLY_SOONER * (symptom.seconds or 0):
         return HARMLESS
-    if not (has_raised or _has_left_otherwise(comparer, returned, local, local)):
+    if not (has_raised or _host_differs(comparer, returned, local, local)):
         return _ALIKE
     again = comparer.run_for_symptom(returned.call, symptom.identity)
     if symptom.identity in again.symptoms:
@@ -139,12 +140,14 @@ def _judge_ended(
         return _VARIES
     if not has_raised and again.output.exceptions:
         return _VARIES
-    if not (has_raised or _has_left_otherwise(comparer, returned, local, again)):
+    if not (has_raised or _host_differs(comparer, returned, local, again)):
         return _ALIKE
-    return _HOST_ONLY if _do_agree(comparer, returned, local, again) else _VARIES
+    return _HOST_ONLY if _local_runs_agree(comparer, returned, local, again) else _VARIES
 
 
-def _do_agree(comparer: CallComparer, returned: ReturnedCall, local: Trial, again: Trial) -> bool:
+def _local_runs_agree(
+    comparer: CallComparer, returned: ReturnedCall, local: Trial, again: Trial
+) -> bool:
     """Whether two local runs leave the same result and files, or without those print the same."""
     if TrialPair("", local, again).describe_difference() is not None:
         return False
@@ -162,13 +165,12 @@ def _printed_by(trial: Trial) -> str:
     return trial.output.records[0].printed[0] if trial.output.records else ""
 
 
-def _has_left_otherwise(
+def _host_differs(
     comparer: CallComparer, returned: ReturnedCall, local: Trial, again: Trial
 ) -> bool:
     """Whether the host's call differs in something on which two local runs agree."""
-    result = returned.output.results[returned.position]
-    files = returned.output.returned_files.get(returned.position, ())
-    output = JobOutput([result], returned_files={0: files}, reports={0: returned.report})
+    output = returned.own_output
+    result, files = output.results[0], output.returned_files[0]
     trials = TrialPair("", local, Trial.empty()._replace(output=output))
     if any(comparer.file_differences(returned.requirements, trials, again)):
         return True
@@ -178,10 +180,9 @@ def _has_left_otherwise(
     if here is None:
         there = restore(returned.report.stdout, comparer.program.job_directory)
         return not files and _printed_by(local) == _printed_by(again) != there
-    is_repeatable = TrialPair("", local, again).describe_difference() is None
-    return (
-        is_repeatable and trials.describe_difference() is not None and not _are_close(here, result)
-    )
+    if TrialPair("", local, again).describe_difference() is not None:
+        return False  # the result varies in any case
+    return trials.describe_difference() is not None and not _are_close(here, result)
 
 
 def _are_close(first: object, second: object) -> bool:

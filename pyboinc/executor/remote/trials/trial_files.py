@@ -93,9 +93,8 @@ class MissingFiles(NamedTuple):
 
     def joined(self, other: MissingFiles) -> MissingFiles:
         pairs = zip_longest(self.by_call, other.by_call, fillvalue=frozenset[str]())
-        return MissingFiles(
-            [{*left, *right} for left, right in pairs], {*self.listed, *other.listed}
-        )
+        by_call = [{*left, *right} for left, right in pairs]
+        return MissingFiles(by_call, {*self.listed, *other.listed})
 
 
 # Files written by a local trial.
@@ -245,9 +244,8 @@ def hidden_home_files_written(function: RemoteFunction, trial: Trial) -> list[st
     """Return a local *trial*'s files in hidden parts of the home directory, which hosts keep."""
     home = home_directory()
     own = own_entries_of_home(function)
-    names = (
-        relative_name(path, home) for path in paths_written(function, trial) if os.path.isfile(path)
-    )
+    files = filter(os.path.isfile, paths_written(function, trial))
+    names = (relative_name(path, home) for path in files)
     return sorted(
         f"~/{name}"
         for name in names
@@ -271,7 +269,6 @@ def without_own_outputs(
     result as soon as its files arrive.
     """
     program = function.program
-    roots = function.program.output_roots
     written = set(map(program.name_of, paths_written(function, trial)))
     unread = written_unread(function, trial)
 
@@ -284,9 +281,8 @@ def without_own_outputs(
         if kind is ReadKind.MATCHES:
             is_empty = next(glob.iglob(subject, root_dir=program.job_directory), None) is None
             return is_empty and any(covers(name, output) for output in written)
-        is_returned = requirements.returns_any_file or matches_outputs(
-            path, roots, requirements.outputs
-        )
+        is_declared = matches_outputs(path, program.output_roots, requirements.outputs)
+        is_returned = requirements.returns_any_file or is_declared
         return (name in unread and is_returned) or (name in written and not os.path.exists(path))
 
     reads = trial.output.records[0].reads if trial.output.records else {}
@@ -305,9 +301,8 @@ def without_own_outputs(
 
 def names_read(trial: Trial) -> set[str]:
     """Return the recorded names of the files and directories that a local *trial* looked at."""
-    return {
-        name for record in trial.output.records for name in of_kind(record.reads, ReadKind.PATH)
-    }
+    records = trial.output.records
+    return {name for record in records for name in of_kind(record.reads, ReadKind.PATH)}
 
 
 def names_found(trial: Trial) -> set[str]:
@@ -319,7 +314,7 @@ def names_found(trial: Trial) -> set[str]:
 def observe_local_run(
     needs: Needs, trial: Trial, can_be_requested: Callable[[str], bool]
 ) -> tuple[Trial, Observation]:
-    """Return a local *trial* without its doubtful reads, and what it shows about the user's files.
+    """Return a local *trial* without its doubtful reads, and an observation of its files.
 
     A file that was only examined, as with ``is_file()``, may not be needed, and stays a guess.  If
     the send policy withholds it, it is dropped, and the sandbox shows whether it matters.
@@ -352,7 +347,7 @@ def observe_local_run(
 
 
 def _relabel_conda_programs(function: RemoteFunction, reads: Reads) -> None:
-    """Count those among the files that were read as installed programs, which are not sent."""
+    """Relabel the conda commands among the *reads* as installed programs, which are not sent."""
     for name in of_kind(reads, ReadKind.PATH):
         if is_conda_command(function.program.path_for(name)):
             state = reads.pop(Dependency(ReadKind.PATH, name))
@@ -371,14 +366,10 @@ def _found_by_searches(function: RemoteFunction, reads: Reads, names: Set[str]) 
     """Return those *names* that a listing or a glob pattern among the *reads* covers."""
     path_for = function.program.path_for
     listed = set(map(path_for, of_kind(reads, ReadKind.PATH)))
-    patterns = [
-        path_for(pattern).replace("**/", "*") for pattern in of_kind(reads, ReadKind.MATCHES)
-    ]
+    globs = [path_for(each).replace("**/", "*") for each in of_kind(reads, ReadKind.MATCHES)]
 
     def is_found(path: str) -> bool:
-        return os.path.dirname(path) in listed or any(
-            fnmatchcase(path, pattern) for pattern in patterns
-        )
+        return os.path.dirname(path) in listed or any(fnmatchcase(path, each) for each in globs)
 
     return {name for name in names if is_found(path_for(name))}
 
@@ -391,7 +382,7 @@ def data_files_read(needs: Needs, trial: Trial, position: int) -> set[str]:
 
 
 def paths_used(function: RemoteFunction, trial: Trial) -> set[str]:
-    """Return the paths that a local *trial* read or written, with their directories."""
+    """Return the paths that a local *trial* read or wrote, with their directories."""
     reads = (read for record in trial.output.records for read in record.reads)
     paths = {
         function.program.path_for(name)
@@ -455,9 +446,8 @@ def observe_lookups(needs: Needs, sandbox: Trial, call_count: int, sent: Set[str
     output = sandbox.output
     wanted: list[str] = []
     for position in range(call_count):
-        names = _find_unsent(
-            needs, filterfalse(glob.has_magic, output.report(position).looked_for), sent
-        )
+        exact = filterfalse(glob.has_magic, output.report(position).looked_for)
+        names = _find_unsent(needs, exact, sent)
         failed_to_open = isinstance(output.exceptions.get(position), FileNotFoundError)
         if needs.rules.grants_requests or (failed_to_open and len(names) == 1):
             wanted += names
@@ -494,9 +484,8 @@ def _find_unsent(needs: Needs, patterns: Iterable[str], sent: Set[str]) -> list[
 
 
 def _allowed_in_sandbox(needs: Needs, patterns: Iterable[str], sent: Set[str]) -> set[str]:
-    """Return the unsent directories that match, and such files if the send policy allows them."""
+    """Return the unsent matches of *patterns*: directories, and files that a trial may get."""
     names = _find_unsent(needs, patterns, sent)
     allowed = needs.select_data(names, is_for_trial=True).sent
-    return {
-        name for name in names if name in allowed or os.path.isdir(needs.program.path_for(name))
-    }
+    path_for = needs.program.path_for
+    return {name for name in names if name in allowed or os.path.isdir(path_for(name))}

@@ -1,4 +1,4 @@
-"""The warnings and remarks that follow from a trial which a function has passed."""
+"""Produces the warnings and remarks for a function that has passed its trial."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def about(
 
 
 def about_function(context: FunctionContext) -> Iterator[str]:
-    """Yield the notes that hold even if no call is tried."""
+    """Yield the notes that apply even if no call is tried."""
     function = context.function
     yield from function.late_files.notes
     for pattern in context.settings.send_env:

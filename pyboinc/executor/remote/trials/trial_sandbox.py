@@ -1,8 +1,8 @@
-"""Hides the user's files from a local trial job, so that it runs as it would on a host.
+"""Hides the user's files from a sandboxed trial, so that it runs as it would on a host.
 
 The fork server of that job imports this module, which subscribes to audit events.  The job's Python
-code can then open only those of the user's files that were sent with it.  With a host's view
-(``worker/host_view.py``), that holds for C code and subprocesses too.
+code can then open only those of the user's files that were sent with it.  Where the kernel can hide
+files (``worker/host_view.py``), that holds for C code and subprocesses too.
 
 The module also records hashes of the variables that the function uses.  If the result differs from
 that of the same call in the user's program, they help to explain why.

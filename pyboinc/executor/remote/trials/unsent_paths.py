@@ -1,8 +1,8 @@
 """Finds the absolute paths that a call uses, and that hosts do not get.
 
-A trial's sandbox begins with a host's view of the files.  Hosts may share the user's disk, though.
-So calls that differ with that view are tried again without it, and only those runs can stop them.
-Python code may then read its paths, but never write there: on a host with another directory of the
+A sandbox first runs with a *host's view*, in which the kernel hides the user's unsent files.  Hosts
+may share the user's disk, though, so calls that fail in that view are retried without it.  Python
+code may then read the user's paths, but never write there: on a host with another directory of the
 same name, that result would be lost.
 """
 
@@ -32,7 +32,7 @@ Attempt = Callable[[], tuple[FunctionArchive, CallComparison]]
 
 @dataclass
 class UnsentPaths:
-    """Runs the comparisons of one trial, and collects the ``notes`` about such paths."""
+    """Runs the comparisons of one trial, and collects ``notes`` about unsent paths."""
 
     comparer: CallComparer
     notes: list[str] = field(default_factory=list, init=False)
@@ -41,7 +41,7 @@ class UnsentPaths:
     def compare(
         self, calls: Sequence[RemoteCall], attempt: Attempt
     ) -> tuple[FunctionArchive, CallComparison]:
-        """Return what *attempt* returns with a host's view if *calls* pass, and else without."""
+        """Run *attempt* with a host's view; if *calls* fail there, repeat it without."""
         # A simulation has a check of its own for this.
         if self._has_failed or self.comparer.context.hosts.are_simulated:
             return attempt()
@@ -63,7 +63,7 @@ class UnsentPaths:
     def retry_with_shared_disk(
         self, archive: FunctionArchive, comparison: CallComparison, attempt: Attempt
     ) -> tuple[FunctionArchive, CallComparison]:
-        """Let Python read the paths that it has lacked; if that helps, hosts must have them.
+        """Retry with read access to the blocked paths; if that helps, require them of hosts.
 
         This rules out all hosts without the user's disk, so it is a trial's last resort.
         """
@@ -130,7 +130,7 @@ class UnsentPaths:
         return False
 
     def _require(self, paths: set[str], spelled_out: set[str]) -> None:
-        """Let hosts check for a path, if the experiment has shown that this very one is needed."""
+        """Make hosts check for a path, if the trials have shown that exactly this one is needed."""
         if len(paths) == 1 and paths <= spelled_out and not is_hidden(min(paths)):
             self.comparer.needs.add(Observation(outputs=DerivedOutputs(required_paths=paths)))
 
@@ -138,11 +138,9 @@ class UnsentPaths:
 def _messages_of(sandbox: Trial) -> Iterator[str]:
     yield sandbox.stderr
     for report in sandbox.output.reports.values():
-        yield from (
-            report.stderr,
-            report.stdout,
-            *(str(each.get("msg")) for each in report.records),
-        )
+        yield report.stderr
+        yield report.stdout
+        yield from (str(record.get("msg")) for record in report.records)
     yield from (str(error.__cause__) for error in sandbox.output.exceptions.values())
 
 
