@@ -132,8 +132,10 @@ class ArchiveSelector:
         others: Sequence[RemoteCall] = (),
     ) -> FunctionArchive:
         inherited = (replaced.inherited or replaced.requirements) if replaced else None
-        candidates = list(self._waiting_calls or others)
-        archive = self._reload_archive() or self._trials.new_archive(calls, candidates, inherited)
+        archive = self._reload_archive()
+        if archive is None:
+            candidates = list(self._waiting_calls or others)
+            archive = self._trials.new_archive(calls, candidates, inherited)
         archive.inherited = inherited
         archive.returned_count = max(call.returned_before for call in calls)
         self._store(archive)

@@ -94,7 +94,7 @@ class ReturnedCall:
             names |= from_shell.difference(self.report.absent_programs)
         return names
 
-    @cached_property
+    @property
     def missing_inputs(self) -> Sequence[str]:
         """The paths that the call stopped for or named in a command, and that its host lacked."""
         return self.report.missing_inputs[:_MAX_NAMES]
@@ -252,13 +252,11 @@ class CallReview:
         """Return the missed programs that may be optional, as when a call only logs a version."""
         if returned.error or returned.requirements.trial.is_incomplete:
             return set()
-        names = returned.programs_not_found.intersection(
-            programs_of(returned.report.failed_queries)
-        )
+        names = returned.programs_not_found & programs_of(returned.report.failed_queries)
         return {name for name in names if self.programs.is_undecided(name, self.needs.known)}
 
     def observe_programs(self, returned: ReturnedCall) -> Observation:
-        """Mark the programs that the call lacked as required, unless they were already."""
+        """Return the programs that the call has shown to be required, if its job had no check."""
         known = self.needs.known
         absent = returned.report.absent_programs[:_MAX_NAMES]
         not_found = returned.programs_not_found
@@ -345,9 +343,8 @@ class CallReview:
         """Whether the call may have lacked a file that a run on this computer would reveal."""
         if returned.has_file_error or self._requested_files(returned):
             return True
-        needs = self.needs
-        missed = self._unsent_matches(returned, [*returned.report.looked_for[:_MAX_NAMES]])
-        return bool(missed if needs.rules.sends_guesses else needs.select(missed).sent)
+        missed = self._unsent_matches(returned, list(returned.report.looked_for[:_MAX_NAMES]))
+        return bool(missed if self.needs.rules.sends_guesses else self.needs.select(missed).sent)
 
     # Outputs.
 

@@ -87,7 +87,7 @@ class FunctionPrograms:
     def needed_among(
         self, not_found: Iterable[str], absent: Iterable[str], known: Observation
     ) -> set[str]:
-        """Return the programs in a call's report that it needed, and that this computer has."""
+        """Return the programs in a call's report that it needed and would have had here."""
         needed = {name for name in absent if known.programs.get(name) == ProgramNeed.REQUIRED}
         for name in not_found:
             if self.is_installed_here(name) or name in self.declared.packages:

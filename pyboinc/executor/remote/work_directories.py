@@ -1,4 +1,4 @@
-"""Finds a function's *work directories*, whose files private hosts may freely read and return.
+"""Finds a function's *work directories*, where private hosts need no pattern to use a file.
 
 These are the script's directory, the working directory, and any directory that the function names
 in an argument, a variable or a literal such as ``"~/data"`` or ``"../results"``.  A link directly

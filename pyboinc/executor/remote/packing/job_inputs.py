@@ -62,7 +62,6 @@ class JobInputs:
     def __post_init__(self) -> None:
         self.function = self.needs.function
         self.program = self.needs.program
-        self.work_directories = self.requests.directories
         self._prefetcher = Prefetcher(self.requests, is_off=self.settings.minimal_files)
         self._outlines = Outlines(self.requests, self._prefetcher, self._is_made_by_calls)
         self._existing: list[str] = []
@@ -145,7 +144,7 @@ class JobInputs:
             only=self._stable_patterns(archive),
         )
         if requirements.send_rules.grants_requests:
-            directories = self.work_directories.for_outputs()
+            directories = self.requests.directories.for_outputs()
             options = options._replace(
                 work_directories=[*map(self.program.name_of, directories)],
                 stops_at_miss=not self.hosts.are_simulated,  # that depends on real time
@@ -228,8 +227,8 @@ class JobInputs:
         """Return the directories in the work directories, except those that the calls create."""
         if submitted_at > self._searched_at:
             self._searched_at = next_moment()
-            roots = self.work_directories.for_outputs()
-            entries = islice(self.work_directories.walk(roots), MAX_LOCAL_FILES)
+            roots = self.requests.directories.for_outputs()
+            entries = islice(self.requests.directories.walk(roots), MAX_LOCAL_FILES)
             paths = chain(roots, (entry.path for entry in entries if is_directory(entry)))
             self._existing = [*islice(filterfalse(self._is_made_by_calls, paths), _MAX_EXISTING)]
         return self._existing

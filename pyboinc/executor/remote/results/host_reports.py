@@ -107,13 +107,12 @@ class HostReports:
         cannot observe such reads, so a missing file would go unnoticed there.
         """
         program = self._program
-        roots = self._program.output_roots
         named = list(self._function.encoder.use_counts) if requirements.sends_named_files else []
         similar = find_missed_files(
             (program.job_directory, program.working_directory),
             set(map(_pattern_of_similar_files, names)),
             [*requirements.paths, *named],
-            lambda path: not requirements.is_output(path, roots),
+            lambda path: not requirements.is_output(path, program.output_roots),
         )
         if not similar:
             return []
@@ -134,7 +133,7 @@ class HostReports:
             warnings[Doubt.EXTENDED_FILES] = _APPENDED_TO_EMPTY.format(files=shorten_list(extended))
         if disputed := _disputed_files(output):
             warnings[Doubt.DISPUTED_FILES] = _DISPUTED_FILES.format(files=shorten_list(disputed))
-        if names := [*report.with_host_paths]:
+        if names := list(report.with_host_paths):
             warnings[Doubt.HOST_PATHS] = _HOST_PATH_IN_FILE.format(files=shorten_list(names))
         is_shown = Doubt.MISSING_INPUTS in self._reported
         is_known = is_shown and Doubt.MISSING_INPUTS in self.doubts_about(archive)

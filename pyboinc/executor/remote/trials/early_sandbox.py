@@ -39,7 +39,7 @@ class EarlySandbox:
     start: StartSandbox
     reports: HostReports
     starts: int = field(default=0, init=False)
-    was_taken: bool = field(default=False, init=False)
+    was_taken: bool = field(default=False, init=False)  # whether a comparison has used its result
     _is_final: bool = field(default=False, init=False)  # whether it must not start again
     _running: RunningTrial | None = field(default=None, init=False)
     _stack: ExitStack = field(default_factory=ExitStack, init=False)

@@ -105,7 +105,7 @@ class FunctionTrial:
         return self.launcher.has_slow_calls and time.monotonic() >= self._deadline
 
     def run(self) -> FunctionArchive:
-        """Return a tested archive; raise ``ConfigurationError`` if none gives local results."""
+        """Return a tested archive; raise ``ConfigurationError`` if the calls pass with none."""
         try:
             return self._with_adjusted_contents(self._run)
         except OutOfMemory:

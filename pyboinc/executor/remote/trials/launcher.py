@@ -308,7 +308,7 @@ def _result_text(output: JobOutput, position: int) -> str:
 
 
 class OutOfMemory(PyboincError):
-    """This computer lacks the memory for a trial.  The calls may still work on hosts."""
+    """A trial has run out of memory on this computer.  The calls may still work on hosts."""
 
 
 _time_limit: ContextVar[float] = ContextVar("time limit")
