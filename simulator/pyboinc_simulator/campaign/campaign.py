@@ -383,13 +383,17 @@ class Campaign:
         finally:
             self._is_in_users_code = False
 
+    def show_baseline(self) -> None:
+        """Put the baseline's files back at their paths."""
+        self.files.workspace.show_baseline()
+
     @contextmanager
     def after_baseline(self) -> Iterator[IsolatedValidator]:
-        """Put the baseline's files back at their paths, and yield the program's validator.
+        """Show the baseline's files, and yield the program's validator.
 
         Probes, which run a job without its master, need this: its input may refer to those files.
         """
-        self.files.workspace.show_baseline()
+        self.show_baseline()
         directory = self.files.workspace.mirrored(self.files.directory)
         with self.running_users_code():
             validator = IsolatedValidator(directory, UserClasses(directory), self.slaves.max_output)

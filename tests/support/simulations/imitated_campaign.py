@@ -254,6 +254,9 @@ class _Campaign:
     def as_original(self, text: str) -> str:
         return text
 
+    def show_baseline(self) -> None:
+        """The imitation has no files."""
+
     def after_baseline(self) -> nullcontext[None]:
         return nullcontext()
 

@@ -166,7 +166,7 @@ class JobExperiments:
         slaves = self._campaign.slaves
         if slaves.has_probed(self.calls[job].job, probe):
             # Most requests are repeats, and preparing for the user's code scans all modules.
-            self._campaign.files.workspace.show_baseline()
+            self._campaign.show_baseline()
             return slaves.probe(self.calls[job].job, probe)
         experiments.budget.spend(seconds * (1 + bool(probe.interruptions)))
         activity = f"running job {job} again, which takes about {span_text(seconds)}"

@@ -41,6 +41,7 @@ class Host:
             home=Home({}, ""),
             paths=HostPaths(str(root), directory),
             manifest={"name": "call"},
+            name_of=lambda path: os.path.relpath(path, directory),
             path_of=lambda name: os.path.normpath(self.directory / name),
         )
         self.writes = FileWrites(str(root))
