@@ -2,6 +2,10 @@
 
 To *record* a job is to append it to the spool, the job directory's log of jobs.  ``PoolMaster``
 then commits the recorded jobs and submits them to the backend.
+
+A job is *local*, runs *in place* (on a host that shares the user's disk), or is sent to a remote
+host.  Each kind has its own policy for job sizes.  A *trial* is a test run on this computer, and a
+*spot check* recomputes one cached call to test whether the others are still valid.
 """
 
 from __future__ import annotations
@@ -34,7 +38,7 @@ _ACTIVE_HOST_SECONDS = 3_600.0
 """How recently a host must have contacted the project to count as available."""
 
 _RECOUNT_SECONDS = 30.0
-_RECOUNT_IN_PLACE_SECONDS = 2.0  # allocations come and go, and their server is on this computer
+_RECOUNT_IN_PLACE_SECONDS = 2.0  # a cluster's nodes come and go, and asking for them is cheap
 
 _MAX_RECORDING_SECONDS = 2.0
 """After this time the jobs recorded so far are submitted, so hosts work while more are packed."""
@@ -49,14 +53,14 @@ def capacity_by_host(backend: Backend, limits: Limits, since: float) -> list[int
 
 
 def count_usable_cores(backend: Backend, settings: Settings) -> int:
-    """Return how many calls run at once, on the hosts and on a served project's own workers."""
+    """Return how many calls can run at once, on the hosts and in the backend's local workers."""
     since = time.time() - _ACTIVE_HOST_SECONDS
     on_hosts = sum(capacity_by_host(backend, settings.limits, since))
     return on_hosts + _count_workers(backend, settings)
 
 
 def _count_workers(backend: Backend, settings: Settings) -> int:
-    # A third party's backend need not inherit the optional methods.
+    # A third party's backend need not inherit the optional methods; `int()` then gives 0.
     workers: int = getattr(backend, "worker_count", int)()
     return workers // settings.cores
 
@@ -72,6 +76,8 @@ class CallGrouper:
         self._sizes_in_place = InPlaceJobSizes(batch.settings, batch.hosts, self._count_cores)
         self.queues: dict[FunctionSnapshot, CallQueue] = {}
         self.functions_of_phase: set[FunctionSnapshot] = set()
+        """The functions that have had calls since the pool was last idle."""
+        # Without a way to watch files, the cache must know which ones the calls may have read.
         self._listing = None if system.CAN_WATCH_FILES else FolderListing(str(batch.directory.path))
 
     def set_workers(self, workers: int | None) -> None:
@@ -79,14 +85,14 @@ class CallGrouper:
 
     @property
     def has_local_jobs(self) -> bool:
-        """Whether jobs run on this computer, in processes that start from a program copy."""
+        """Whether jobs run on this computer, in processes that start from a copy of the program."""
         # Check both the current policy and a fresh one: `pyboinc serve` may have been started in
-        # this directory since the last phase, or may be restarting during this one.
+        # this directory since the pool was last busy, or may be restarting now.
         return self._choose_sizes().are_local and self.sizes.are_local
 
     @property
     def sizes_of_logged_jobs(self) -> JobSizes | None:
-        """The sizing policy for jobs that write call logs (local or in place); None if none do."""
+        """The sizing policy for jobs that report each result at once; None if there are none."""
         if self.sizes.are_local:
             return self.sizes
         return self._sizes_in_place if any(q.runs_in_place for q in self.queues.values()) else None
@@ -114,6 +120,7 @@ class CallGrouper:
         return sum(count**2 for count in capacities) / max(1, sum(capacities))
 
     def _current_capacities(self) -> list[int]:
+        """Return how many jobs each host can run at once.  The answer is cached for a while."""
         now = time.time()
         pause = _RECOUNT_IN_PLACE_SECONDS if self._batch.runs_in_place else _RECOUNT_SECONDS
         if now >= self._cores_counted_at + pause:
@@ -156,6 +163,7 @@ class CallGrouper:
         return is_complete
 
     def _record_jobs_of(self, queue: CallQueue) -> bool:
+        """Record jobs for the waiting calls of *queue*; return False if the time ran out first."""
         deadline = math.inf
         while queue.waiting and self._has_room(queue):
             if calls := self._take_calls(queue):
@@ -183,6 +191,7 @@ class CallGrouper:
             queue.cancel_trials()
 
     def _has_room(self, queue: CallQueue) -> bool:
+        """Whether another job may be made for *queue* now."""
         jobs = self._batch.jobs
         if queue.is_learning and self.sizes.has_enough_for_now(jobs.count_of(queue)):
             return False
@@ -218,6 +227,7 @@ class CallGrouper:
         return HostQueues(self._batch)
 
     def _record_job(self, queue: CallQueue, calls: list[PoolCall]) -> None:
+        """Record one job for *calls*, or fail them if it cannot be prepared."""
         batch = self._batch
         try:
             archive, job_input = queue.prepare_job(calls)
@@ -232,7 +242,8 @@ class CallGrouper:
             batch.warn_once(note)
         limits = self._sizes_for(queue).limits(queue.call_time, len(calls))
         if not queue.jobs_need_copy and any(call.has_raised_before for call in calls):
-            # Its exception would otherwise appear only after all the jobs of the earlier run.
+            # Hurry a call that raised in an earlier run.  Otherwise the program would see its
+            # exception only after all the remaining jobs of that run.
             limits["priority"] = min(batch.settings.priority + 1, MAX_PRIORITY)
         index = batch.calls.record_function_call(archive, job_input, limits)
         batch.jobs.add(batch.directory.program.job_of(index), queue, calls)

@@ -27,9 +27,10 @@ class CallProgress:
         self._submitted = 0
         self.cancelled = 0
         self._was_interrupted = False  # whether Ctrl-C caused the latest cancellation
+        # Python keeps the last uncaught exception.  One from an earlier cell must not count.
         self._earlier_error_id = id(getattr(sys, "last_value", None))
         self._failed = 0
-        self._cancelled_at: float | None = None
+        self._cancelled_at: float | None = None  # of the oldest cancellation not yet taken
 
     def add(self, future: Future[Any]) -> None:
         self._submitted += 1
@@ -49,7 +50,7 @@ class CallProgress:
             error = peek_exception(future)
         except CancelledError as cancellation:
             error = cancellation
-            start_future(future)
+            start_future(future)  # tells `wait` and `as_completed` of the cancellation
             self._was_interrupted = is_interrupted
             self._cancelled_at = self._cancelled_at or time.monotonic()
         if type(error) in (CancelledError, BrokenProcessPool):  # see `terminate_workers`
@@ -65,7 +66,7 @@ class CallProgress:
         return self._was_interrupted or (is_new and is_caused_by_interrupt(error))
 
     def take_cancellations(self) -> bool:
-        """Return whether calls have been cancelled since this last returned True."""
+        """Return True, once, when new cancellations have waited for ``_CANCEL_DELAY_SECONDS``."""
         since = self._cancelled_at
         if since is None or time.monotonic() < since + _CANCEL_DELAY_SECONDS:
             return False

@@ -1,4 +1,9 @@
-"""Queues the calls of one function until they are grouped into jobs."""
+"""Queues the calls of one function until they are grouped into jobs.
+
+The queue's hooks concern jobs on *hosts*, which are other computers.  A *trial* is a test run on
+this computer, which finds out what such jobs need.  A *review* decides whether a host's result is
+accepted, held until more is known, or computed again.  A job's *sequence* is its permanent number.
+"""
 
 from __future__ import annotations
 
@@ -47,8 +52,9 @@ class CallQueue:
     """
 
     jobs_need_copy = True
-    """Whether the jobs run in forks of the program copy, rather than from a complete archive."""
+    """Whether the jobs start from a copy of this program's memory, not from a complete archive."""
     runs_in_place = False
+    """Whether the jobs run on hosts that share the user's disk, and use the real files."""
     is_cancellable_in_job = False
     """Whether a call stays cancellable until a host reports that it has begun.  A local call is
     marked as running once it is in a job, since only a few short jobs are made in advance."""
@@ -149,6 +155,7 @@ class CallQueue:
         """Hook: called before the program gets the result at *position* in a job's *output*."""
 
     def status_of(self, sequence: int) -> JobStatus:
+        """Return whether the job is confirmed or rejected, or still waits for its trial."""
         return JobStatus.CONFIRMED
 
     def decide_on(self, provisional: Sequence[tuple[int, Sequence[_OwnCall]]]) -> None:
@@ -243,11 +250,11 @@ class CallQueue:
         return replace(call, content=dumps((path, (), {})))
 
 
-def _may_join(call: PoolCall, job: Sequence[PoolCall], max_calls: int) -> bool:
-    """Whether *call* may be added to *job*, which is the list of calls collected so far."""
+def _may_join(call: PoolCall, taken: Sequence[PoolCall], max_calls: int) -> bool:
+    """Whether *call* may go into the same job as the calls that were *taken* so far."""
     # Calls that the program grouped with `chunksize` have the same `chunk` object; others None.
-    if call.chunk is not job[0].chunk:
+    if call.chunk is not taken[0].chunk:
         return False
-    if len(job) >= min(call.max_calls_in_job, job[0].max_calls_in_job):
+    if len(taken) >= min(call.max_calls_in_job, taken[0].max_calls_in_job):
         return False
-    return call.chunk is not None or len(job) < max_calls
+    return call.chunk is not None or len(taken) < max_calls

@@ -1,13 +1,13 @@
 """Repeats a call of an earlier run inside the user's program, for ``pyboinc replay``.
 
-The command writes the call's input to a slot, and runs the program with the slot's path in the
-environment variable :data:`SLOT_VARIABLE`.  The session then uses a :class:`PoolReplay` instead
-of running jobs.
+The command writes the call's input to a scratch directory (the *slot*), and runs the program with
+the slot's path in the environment variable :data:`SLOT_VARIABLE`.  The program's pools then use a
+:class:`PoolReplay` instead of running jobs.
 
-The original job ran in a program copy, made when the program first submitted the function.  So when
-the program submits that function again, it has the state that the job saw.  The call is then
-executed in the program's own process, which exits afterwards.  Calls that the program submits
-before that receive their stored results, and nothing is written to the job directory.
+The original job saw the program's variables as they were when the function was first submitted.  So
+the replay waits until the program submits that function again.  The call is then executed in the
+program's own process, which exits afterwards.  Calls that the program submits before that receive
+their stored results, and nothing is written to the job directory.
 
 This is unrelated to the replay of a resumed master, which passes results to its handlers.
 """
@@ -45,7 +45,8 @@ DEBUG_FILE = "debug"
 def function_id(state_directory: str, script_name: str, version: str) -> str:
     """Return an ID for a pool's function that stays the same when the user edits the function.
 
-    *version* is that of the function's snapshot.
+    *version* is the text with the function's hashes (see ``function_version.py``).  Only its number
+    is used, which distinguishes functions with the same name.
     """
     return f"{state_directory} {script_name} {VersionHeader.of(version).number}"
 
@@ -67,7 +68,7 @@ class ReplayRunner(LocalRunner):
 
 
 class PoolReplay:
-    """Takes the place of a pool's master during a replay; *path* is the job directory."""
+    """Serves a pool's calls during a replay, without making jobs; *path* is the job directory."""
 
     def __init__(self, path: Path) -> None:
         self._slot = os.environ[SLOT_VARIABLE]
@@ -76,22 +77,22 @@ class PoolReplay:
         self._earlier = EarlierResults(self._directory, self._unpack, reuse="trust")
 
     def _unpack(self, raw_output: Any) -> JobOutput:
-        # An output is a pair of results and exceptions.  For a local job the first item is a signed
-        # pickle that holds both, so the second is not needed.
+        """Decode a job's stored output, which is a pair of its results and exceptions."""
         results, _ = raw_output
-        if type(results) is bytes:
+        if type(results) is bytes:  # a local job's signed pickle, which has the exceptions too
             return unseal_output(str(self._directory.state), results)
         if type(results) is not list:
             raise RejectedResult("a replay loads no pickle from a host")
-        return JobOutput(results)
+        return JobOutput(results)  # plain values, such as numbers
 
     def complete_from_storage(self, submissions: Sequence[Submission]) -> None:
         """Complete the future of each call with the result that an earlier run stored for it."""
         for function, call in submissions:
-            workers = self._earlier.changes.workers_views[None]
-            entries = self._earlier.candidates(call.key, (), workers)
+            # The cache tracks what each pool's workers have read.  A replay has none, hence None.
+            no_workers = self._earlier.changes.workers_views[None]
+            entries = self._earlier.candidates(call.key, equivalent_versions=(), workers=no_workers)
             valid = (
-                each for each in entries if each.result and not each.find_change(function.seeds)
+                entry for entry in entries if entry.result and not entry.find_change(function.seeds)
             )
             entry = next(valid, None)
             output = self._earlier.stored.read_output(entry.call.sequence) if entry else None

@@ -5,6 +5,10 @@ that exists returns a wrong result without it, and raises nothing.  So each call
 *reviewed*, and is sent again if it has missed a file that it can get.  Likewise, a cached result is
 not used if the settings now name files that its job did not get, or did not return.
 
+A job is identified by its number, the *sequence*.  Its *archive* has the function's code and data.
+A *prefetched* file was sent in case a call needs it, although none was known to.  A *trial* is a
+test run on this computer, which confirms or rejects the jobs that were sent while it ran.
+
 Jobs that ran in forks of the program had all the user's files, and pass every check here.  So a
 pool that has only such jobs does not load this module.
 """
@@ -60,32 +64,34 @@ class HostResults:
         self._digest_of_stamps = cache(digest_of_stamps)
         self._has_told_of_unread_file = False
 
-    def check_output(self, job: PendingJob, output: JobOutput) -> None:
+    def check_output(self, pending: PendingJob, output: JobOutput) -> None:
         """Raise ``RejectedResult`` if *output* has a file that must not be put in place."""
-        if sent := self._log.sent_job(job.sequence):
-            self._returned_files.check(sent, job.queue, output)
+        if sent := self._log.sent_job(pending.sequence):
+            self._returned_files.check(sent, pending.queue, output)
         elif output.returned_files:
             raise RejectedResult("it has files, although its job has run on this computer")
 
-    def has_returned_any_file(self, job: PendingJob) -> bool:
-        """Whether *job* was told to return every file that it wrote, with no list of patterns."""
-        sent = self._log.sent_job(job.sequence)
+    def has_returned_any_file(self, pending: PendingJob) -> bool:
+        """Whether the job was told to return every file that it wrote, with no list of patterns."""
+        sent = self._log.sent_job(pending.sequence)
         return sent is not None and sent.requirements.returns_any_file and sent.options.only is None
 
-    def review(self, job: PendingJob, output: JobOutput, position: int) -> CallVerdict:
+    def review(self, pending: PendingJob, output: JobOutput, position: int) -> CallVerdict:
         """Return the verdict on one call: ``RESEND`` if its result is unusable, else the queue's.
 
         Raise ``SlaveError`` if sending it again would not help.
         """
-        call = job.calls[position]
+        call = pending.calls[position]
         error = output.exceptions.get(position)
         if isinstance(error, EncodeError) and call.is_reused:
             if isinstance(error, UnloadedPickle):
-                self._batch.show_note_once(self._why_not_loaded(job.queue))
+                self._batch.show_note_once(self._why_not_loaded(pending.queue))
             return CallVerdict.RESEND  # its job was made with the settings of an earlier run
-        if self._has_used_changed_file(job.sequence, output.report(position)):
+        if self._has_used_changed_file(pending.sequence, output.report(position)):
             return CallVerdict.RESEND
-        return job.queue.review(job.sequence, output, position, call, job.is_cached, job.details)
+        return pending.queue.review(
+            pending.sequence, output, position, call, pending.is_cached, pending.details
+        )
 
     def _has_used_changed_file(self, sequence: int, report: CallReport) -> bool:
         """Whether an earlier run's job has used a prefetched file that was edited while it ran."""
@@ -97,16 +103,21 @@ class HostResults:
             self._batch.show_note_once(f"{name} was changed: calls that used it are recomputed")
         return name is not None
 
-    def _note_changed_prefetched(self, job: SentJob, is_finished: bool) -> None:
-        """Remember the edited prefetched files of a running *job*, or mention one if it is done."""
+    def _note_changed_prefetched(self, sent: SentJob, is_finished: bool) -> None:
+        """Handle the prefetched files of an earlier job that the user has edited since.
+
+        For a running job, remember them until its output shows whether a call used one.  For a
+        finished job, mention one if an external program may have depended on it without reading it.
+        """
         if not is_finished:
-            self._changed_prefetched.setdefault(job.sequence, job.changed_prefetched())
+            self._changed_prefetched.setdefault(sent.sequence, sent.changed_prefetched())
             return
-        doubts = ArchiveDoubts(str(self._directory.state), job.archive)
-        starts_program = job.requirements.starts_program or Doubt.UNLISTED_INPUTS in doubts
+        doubts = ArchiveDoubts(str(self._directory.state), sent.archive)
+        starts_program = sent.requirements.starts_program or Doubt.UNLISTED_INPUTS in doubts
         if not starts_program or self._has_told_of_unread_file:
             return
-        paths = (os.path.join(job.job_directory, name) for name in job.changed_prefetched())
+        paths = (os.path.join(sent.job_directory, name) for name in sent.changed_prefetched())
+        # Skip the files that calls have written.
         if path := min(filterfalse(self._directory.writers.get, paths), default=None):
             self._has_told_of_unread_file = True
             self._batch.show_notes(
@@ -119,39 +130,49 @@ class HostResults:
         reason = "may come from untrusted hosts" if has_setting else "need trust_results"
         return f"stored results of {queue.name}() are pickles that {reason}: they are recomputed"
 
-    def examine_job(self, job: PendingJob, details: Job, output: JobOutput) -> None:
+    def examine_job(self, pending: PendingJob, details: Job, output: JobOutput) -> None:
         """Act on what a host's job has reported about its use of files."""
-        report = job.queue.examine_job(job.sequence, details, output, [*job.calls.values()])
+        report = pending.queue.examine_job(
+            pending.sequence, details, output, [*pending.calls.values()]
+        )
         if report is not None:
-            self._changes.searches.record(job.sequence, report)
+            self._changes.searches.record(pending.sequence, report)
             if report.extended:
-                self._returned_files.keep_files_replaced_by(job.sequence)
+                self._returned_files.keep_files_replaced_by(pending.sequence)
 
-    def put_files_in_place(self, job: PendingJob, output: JobOutput, position: int) -> JobOutput:
+    def put_files_in_place(
+        self, pending: PendingJob, output: JobOutput, position: int
+    ) -> JobOutput:
         """Save the files that a call returned, and return the job's *output*.
 
         If the call returned None and its result file could not be saved, the returned output has an
         exception for it.
         """
-        sent = self._log.sent_job(job.sequence)
+        sent = self._log.sent_job(pending.sequence)
         assert sent is not None
         outputs = declared_outputs(self._batch.settings, sent.job_directory)
         files = [
-            ReceivedFile(file, sent, job.queue, output.report(position), outputs)
+            ReceivedFile(file, sent, pending.queue, output.report(position), outputs)
             for file in output.returned_files[position]
         ]
-        lost = self._returned_files.put_in_place(files, position, is_new=not job.is_cached)
+
+        # `lost` maps the name of each file that could not be saved to the reason.
+        lost = self._returned_files.put_in_place(files, position, is_new=not pending.is_cached)
         for file in files:
             is_placed = file.display_name not in lost and str(file.path) in RETURNED_PATHS
             if is_placed and not file.match.patterns:
                 self._summary.add(file.display_name)
+
         for name, problem in lost.items():
             if output.result_or_error(position) is None and may_be_result(name):
-                error = SlaveError(describe_loss(job.queue.name, name, problem))
+                error = SlaveError(describe_loss(pending.queue.name, name, problem))
                 return output._replace(exceptions={**output.exceptions, position: error})
-        if only := _only_output_withheld(files, lost):
-            text = f"the only output of {job.queue.name}() is left out: {only} {lost[only]}"
-            note_unnoticed(job.calls[position].future, SlaveError(text))
+        if output_name := _only_output_withheld(files, lost):
+            text = (
+                f"the only output of {pending.queue.name}() is left out: "
+                f"{output_name} {lost[output_name]}"
+            )
+            note_unnoticed(pending.calls[position].future, SlaveError(text))
         return output
 
     def reason_not_to_reuse(
@@ -159,7 +180,7 @@ class HostResults:
     ) -> str | None:
         """Return why an earlier host's job does not suit the current run, or None if it does."""
         if sequence not in self._reasons:
-            self._reasons[sequence] = self._find_reason(queue, sequence, call, is_finished)
+            self._reasons[sequence] = self._examine_earlier_job(queue, sequence, call, is_finished)
         return self._reasons[sequence]
 
     def forget_reasons(self) -> None:
@@ -168,73 +189,88 @@ class HostResults:
         self._current_programs.clear()
         self._digest_of_stamps.cache_clear()
 
-    def _find_reason(
+    def _examine_earlier_job(
         self, queue: CallQueue, sequence: int, call: PoolCall, is_finished: bool
     ) -> str | None:
+        """Return the reason not to reuse a job.  If there is none, repeat the job's warnings."""
         sent = self._log.sent_job(sequence)
         if sent is None:
             return None
         status = self._log.status_of(sequence)
-        if status is JobStatus.REJECTED or (
-            status is JobStatus.PROVISIONAL and queue.jobs_need_copy
-        ):
+        # A queue that sends no files makes no trial, so it could never confirm the job.
+        is_unconfirmable = status is JobStatus.PROVISIONAL and queue.jobs_need_copy
+        if status is JobStatus.REJECTED or is_unconfirmable:
             return f"calls of {queue.name}() that no trial has confirmed are recomputed"
+
         has_included_files = self._batch.settings.include or sent.requirements.input_patterns
         requirements = (
             sent.requirements.with_files(sent.digests) if has_included_files else sent.requirements
         )
-        job = self._directory.spool.call(sequence)
+        spooled = self._directory.spool.call(sequence)
+        if change := self._describe_change(queue, sent, is_finished):
+            return change
+        if queue.has_new_included_files(spooled, requirements, call):
+            return f"the setting include matches new files: calls of {queue.name}() are recomputed"
+
+        self._note_changed_prefetched(sent, is_finished)
+        for warning in queue.earlier_warnings(spooled.bundle):
+            self._batch.warn_once(warning)
+        return None
+
+    def _describe_change(self, queue: CallQueue, sent: SentJob, is_finished: bool) -> str | None:
+        """Return a note if the job's programs, packages, shared paths or outputs have changed."""
         if self._has_other_programs(sent, is_finished):
             return f"the programs of {queue.name}() have changed: its calls are recomputed"
         if sent.archive not in self._changed_modules:
             self._changed_modules[sent.archive] = changed_modules(sent.requirements)
-        if names := self._changed_modules[sent.archive]:
-            return f"the package {names[0]} has changed: calls of {queue.name}() are recomputed"
-        for path, state in sent.options.shared_paths.items():
-            if state != self._digest_of_stamps(path):
+        if packages := self._changed_modules[sent.archive]:
+            return f"the package {packages[0]} has changed: calls of {queue.name}() are recomputed"
+        for path, old_digest in sent.options.shared_paths.items():
+            if old_digest != self._digest_of_stamps(path):
                 return f"{path} has changed: calls of {queue.name}() are recomputed"
         if self._may_have_left_wanted_files(sent):
             return (
                 f"the setting outputs has changed: calls of {queue.name}() that have left such "
                 "files on their hosts are recomputed"
             )
-        if queue.has_new_included_files(job, requirements, call):
-            return f"the setting include matches new files: calls of {queue.name}() are recomputed"
-        self._note_changed_prefetched(sent, is_finished)
-        for warning in queue.earlier_warnings(job.bundle):
-            self._batch.warn_once(warning)
         return None
 
-    def _has_other_programs(self, job: SentJob, is_finished: bool) -> bool:
-        """Whether *job* differs from a new one in its packages, or waits for unneeded programs."""
-        old = self._directory.archives.programs_of(job.archive)
-        if job.archive not in self._current_programs:
-            self._current_programs[job.archive] = programs_for_archive(
-                self._batch.settings.programs, job.requirements.programs
+    def _has_other_programs(self, sent: SentJob, is_finished: bool) -> bool:
+        """Whether a new job would ask for other packages or external programs than this one.
+
+        Programs count only if the job is unfinished, and requires one that is no longer needed.  It
+        might then wait forever for a host that has that program.
+        """
+        old = self._directory.archives.programs_of(sent.archive)
+        if sent.archive not in self._current_programs:
+            self._current_programs[sent.archive] = programs_for_archive(
+                self._batch.settings.programs, sent.requirements.programs
             )
-        new = self._current_programs[job.archive]
+        new = self._current_programs[sent.archive]
         if not is_finished and not set(old.required) <= set(new.required):
             return True
         return (old.named_packages, old.owner_packages) != (new.named_packages, new.owner_packages)
 
-    def _may_have_left_wanted_files(self, job: SentJob) -> bool:
-        """Whether the setting ``outputs`` now asks for files that *job* may not have returned."""
+    def _may_have_left_wanted_files(self, sent: SentJob) -> bool:
+        """Whether the setting ``outputs`` now asks for files that the job may not have returned."""
         settings = self._batch.settings
-        outputs = declared_outputs(settings, job.job_directory)
-        has_new_patterns = not set(outputs) <= set(job.requirements.outputs)
-        if has_new_patterns and not job.requirements.returns_any_file:
+        outputs = declared_outputs(settings, sent.job_directory)
+        has_new_patterns = not set(outputs) <= set(sent.requirements.outputs)
+        if has_new_patterns and not sent.requirements.returns_any_file:
             return True
         wants_more = has_new_patterns or (
-            bool(job.requirements.outputs) and returns_any_file(settings)
+            bool(sent.requirements.outputs) and returns_any_file(settings)
         )
-        doubts = ArchiveDoubts(str(self._directory.state), job.archive)
+        doubts = ArchiveDoubts(str(self._directory.state), sent.archive)
         return wants_more and doubts.has_unreturned_files
 
 
 def _only_output_withheld(files: Sequence[ReceivedFile], lost: Container[str]) -> str | None:
-    """Return the name of a call's output if all are *lost* for being outside the work directories.
+    """Return an output's name if the call has left nothing usable, because of where it wrote.
 
-    A file that is refused for its name, such as ``run.sh``, is more likely a scratch file.
+    That is so if every output is *lost* (not saved), and lies outside the directories in which
+    hosts may create files.  A file that is refused for its name, such as ``run.sh``, does not
+    count, because it is more likely a scratch file.
     """
     outputs = [file for file in files if may_be_result(file.display_name)]
     are_withheld = all(

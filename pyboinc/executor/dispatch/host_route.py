@@ -1,8 +1,8 @@
 """Imports all the code for jobs on other computers, which a local pool never loads.
 
 A pool imports this module as soon as it finds that a function's jobs are not local, before it forks
-the program.  Loading everything at once lets the trials inherit it, and keeps an upgrade of PyBOINC
-during a long run from mixing two releases.
+the program.  The forks that run *trials*, the local tests of a function, then inherit the code.
+Loading it all at once also keeps an upgrade of PyBOINC during a long run from mixing two releases.
 """
 
 from __future__ import annotations
@@ -27,7 +27,11 @@ __all__ = ["HostQueues", "InPlaceFunction", "RemoteFunction", "uses_shared_objec
 
 
 class HostQueues:
-    """Creates the queues of *batch* whose jobs go to hosts, and shares their findings."""
+    """Creates the call queues of *batch* whose jobs go to hosts.
+
+    The queues share what trials have found out, and the *symptoms* seen so far: signs, such as an
+    exception, that a call may have gone wrong on its host.
+    """
 
     def __init__(self, batch: PoolBatch) -> None:
         self._batch = batch

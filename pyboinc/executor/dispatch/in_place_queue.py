@@ -1,7 +1,8 @@
-"""Queues the calls of a function that runs in place: on hosts that share the user's disk.
+"""Queues the calls of a function that runs *in place*: on hosts that share the user's disk.
 
-Such calls write the real files.  So the queue permits each job before it runs, makes sure that it
-has stopped before its calls are redone, and waits until its writes are visible on this computer.
+Such calls write the real files.  So a job may run only while it has a *permit*, a signed file that
+the queue writes into the job directory.  The queue also makes sure that a job has stopped before
+its calls are redone, and waits until the job's writes are visible on this computer.
 """
 
 from __future__ import annotations
@@ -80,30 +81,38 @@ class InPlaceQueue(CallQueue):
         self._batch = batch
         self._permits = Permits(batch.directory.path)
         self._shown_exceptions: set[type] = set()
-        self._has_left_file = False
-        self._run = secrets.token_hex(8)
+        self._has_warned_of_file_on_host = False
+        self._run_id = secrets.token_hex(8)
         script_files.start_watching()
 
     @property
     def _checkpoints(self) -> Path:
+        """The directory in which the function's calls save their checkpoints."""
         directory = self._batch.directory
         of_batch = directory.paths.private_lab.checkpoints / directory.run_record.token
         return of_batch / self._function.sources_digest  # an edit invalidates all checkpoints
 
     def begin_job(self, sequence: int) -> None:
+        """Save the program's variables for the job's worker, and grant the job its permit."""
         directory = self._batch.directory
-        launch, *states = self._function.save()
+        launch_path, *state_paths = self._function.save()
         disk.make_directory(self._checkpoints)
         max_output = self._batch.settings.max_output
         job_input = directory.spool.data(directory.spool.call(sequence))
 
         def is_named(name: bytes) -> bool:
-            return name in job_input or any(_contains(state, name) for state in states)
+            """Whether the file *name* occurs in the job's input or in the program's variables."""
+            return name in job_input or any(_contains(path, name) for path in state_paths)
 
-        temporary = temporary_paths.list_for_job(str(directory.path), is_named)
-        changed = script_files.changed_directories()
-        checkpoints = str(self._checkpoints)
-        permit = Permit(launch, states, checkpoints, max_output, self._run, temporary, changed)
+        permit = Permit(
+            launch=launch_path,
+            states=state_paths,
+            temporary_paths=temporary_paths.list_for_job(str(directory.path), is_named),
+            changed_directories=script_files.changed_directories(),
+            checkpoints=str(self._checkpoints),
+            max_output=max_output,
+            run=self._run_id,
+        )
         self._permits.grant(sequence, permit, job_input)
 
     def end_jobs(self, sequences: Sequence[int]) -> None:
@@ -113,6 +122,7 @@ class InPlaceQueue(CallQueue):
         disk.remove(self._checkpoints / call.key.hex())
 
     def prepare_delivery(self, output: JobOutput, position: int) -> None:
+        """Wait for the call's files, and report problems that are due to its host."""
         details = output.records[position].on_host if output.records else None
         if details is None:
             return
@@ -159,13 +169,14 @@ class InPlaceQueue(CallQueue):
             time.sleep(_POLL_SECONDS)
 
     def _warn_of_file_on_host(self, details: HostDetails) -> None:
-        shared = str(self._batch.directory.path), self.working_directory
-        if self._has_left_file:
+        """Warn, once, if a call has written a file to a disk that only its host has."""
+        shared_directories = str(self._batch.directory.path), self.working_directory
+        if self._has_warned_of_file_on_host:
             return
-        left = (path for path, exists in details.stand_in_changes.items() if exists)
-        written = visibility.first_left_on_host(details.change_times, shared)
-        if path := written or min(left, default=None):
-            self._has_left_file = True
+        temporary = (path for path, exists in details.stand_in_changes.items() if exists)
+        written = visibility.first_left_on_host(details.change_times, shared_directories)
+        if path := written or min(temporary, default=None):
+            self._has_warned_of_file_on_host = True
             self._batch.show_note_once(
                 Alert(
                     f"{self.name}() wrote {path} on {details.name}, but it is not here; if the "

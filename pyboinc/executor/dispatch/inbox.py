@@ -1,4 +1,4 @@
-"""Passes calls from the program's threads to the master thread, which turns them into jobs.
+"""Passes calls from the program's threads to the *master*, the thread that turns them into jobs.
 
 The master can also wait here until the program has finished submitting, which lets it group the
 calls into larger jobs.
@@ -33,6 +33,7 @@ _CPU_TICK_SECONDS = 0.002
 this is assumed to be polling its futures, not computing."""
 
 Submission = tuple[FunctionSnapshot, PoolCall]
+"""A call, with the snapshot of the program that was taken for its function."""
 
 
 class AbandonedPool(NamedTuple):
@@ -114,14 +115,15 @@ class CallInbox:
         """
         last_activity = None
         deadline = 0.0
-        last_deadline = time.monotonic() + max_seconds
+        final_deadline = time.monotonic() + max_seconds
         blocked_polls = 0
         while blocked_polls < _CONFIRMING_POLLS:
-            activity = len(self._submissions), _main_thread_cpu_ticks() if cpu_is_activity else 0
+            cpu_ticks = _main_thread_cpu_ticks() if cpu_is_activity else 0
+            activity = len(self._submissions), cpu_ticks
             if activity != last_activity:
                 last_activity = activity
                 deadline = time.monotonic() + seconds
-            if time.monotonic() >= min(deadline, last_deadline):
+            if time.monotonic() >= min(deadline, final_deadline):
                 return
             time.sleep(_POLL_SECONDS)
             blocked_polls = blocked_polls + 1 if is_program_blocked() else 0
@@ -149,6 +151,7 @@ def _is_blocked(thread: threading.Thread) -> bool:
 
 
 def _main_thread_cpu_ticks() -> int:
+    """Return the main thread's CPU time in units of ``_CPU_TICK_SECONDS``; 0 if it is unknown."""
     main = threading.main_thread().ident
     if main is None or not hasattr(time, "pthread_getcpuclockid"):  # macOS
         return 0

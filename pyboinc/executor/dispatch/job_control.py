@@ -10,6 +10,9 @@ Hosts report which call each job is making.  The pool uses these status reports 
 
 Each of these only makes or withdraws ordinary jobs.  Without the program, or without reports, the
 jobs run to their end.  A report may be outdated, or false; at worst, a call is then made twice.
+
+A call's *position* is its index in its job.  A job that runs *in place*, on a host that shares the
+user's disk, reports its position through a log file instead.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ _SLOW_FACTOR = 4
 """The multiple of its expected duration after which a call counts as slow."""
 
 _STUCK_SECONDS = 30.0
-"""A slow call that has run this long loses all other calls of its job, even if no core is idle."""
+"""Once a slow call has run this long, all other calls leave its job, even if no core is idle."""
 
 _MAX_TIMES_TAKEN_BACK = 2
 """How often a call may be taken back from behind a job's first call.  The first call may be slow in
@@ -63,10 +66,12 @@ class _RunningJob(NamedTuple):
 
     @property
     def earlier_seconds(self) -> float:
+        """The time that the job spent on its finished calls."""
         return self.status.job_seconds - self.status.call_seconds
 
     @property
     def is_slow(self) -> bool:
+        """Whether the call takes far longer than the job's earlier ones, or than the estimate."""
         position = self.status.position
         expected = self.job.queue.call_time.expected_seconds
         if position:
@@ -75,8 +80,9 @@ class _RunningJob(NamedTuple):
 
     @property
     def is_stuck(self) -> bool:
-        patience = max(_STUCK_SECONDS, 2 * self.earlier_seconds)
-        return self.is_slow and self.status.call_seconds >= patience
+        """Whether the call has run so long that repeating the finished ones beats waiting."""
+        min_seconds = max(_STUCK_SECONDS, 2 * self.earlier_seconds)
+        return self.is_slow and self.status.call_seconds >= min_seconds
 
     @property
     def gain(self) -> float:
@@ -131,21 +137,21 @@ class JobControl:
         running, crashed = _running_and_crashed(statuses, jobs)
         for job, status in running:
             job.mark_begun(status.position + 1)
-        # With a quorum, all instances of a job must make the same calls.
+        # With a quorum, several hosts run each job, and they must all make the same calls.
         if self._batch.directory.run_record.limits.get("quorum", 1) == 1:
             for job, status in crashed:
                 job.isolate(status)
             self._batch.jobs.withdraw([job for job, _ in crashed])
-            unsplit = [each for each in running if each.job.calls and not each.job.is_kept]
-            if unsplit:  # counting cores asks the server, which blocks if that is down
-                self._stop_unneeded(unsplit)
-                self._rebalance(unsplit, len(jobs))
+            splittable = [item for item in running if item.job.calls and not item.job.is_kept]
+            if splittable:  # counting cores asks the server, which blocks if that is down
+                self._stop_unneeded(splittable)
+                self._rebalance(splittable, len(jobs))
 
     def _stop_unneeded(self, running: list[_RunningJob]) -> None:
         """Stop the jobs that have no wanted calls left, and each queue's first job to raise."""
         to_stop = []
         for job, status in running:
-            if status.position + 1 == status.call_count:
+            if status.position + 1 == status.call_count:  # it ends after this call anyway
                 continue
             # The exception may end the program, so deliver it at once.  A program that survives the
             # first one can wait for later ones.
@@ -161,27 +167,28 @@ class JobControl:
         """Take calls back from the jobs that would hold them up longest."""
         idle_cores = self._grouper.count_usable_cores() - job_count
         min_gain = self._grouper.sizes.min_gain
-        has_no_queue = idle_cores >= 0
+        has_core_for_each_job = idle_cores >= 0
         to_stop = []
-        for each in sorted(running, key=lambda each: -each.gain):
-            job = each.job
-            if _is_chunk(job) or each.status.call_count == 1:
+        for candidate in sorted(running, key=lambda item: -item.gain):
+            job = candidate.job
+            if _is_chunk(job) or candidate.status.call_count == 1:
                 continue
-            is_worthwhile = each.gain >= min_gain
-            is_wanted = idle_cores > 0 or (has_no_queue and each.is_slow)
-            positions = each.later if each.is_stuck or (is_worthwhile and is_wanted) else []
+            is_worthwhile = candidate.gain >= min_gain
+            is_wanted = idle_cores > 0 or (has_core_for_each_job and candidate.is_slow)
+            takes_later_calls = candidate.is_stuck or (is_worthwhile and is_wanted)
+            positions = candidate.later if takes_later_calls else []
             if positions:
                 idle_cores -= len(positions)
                 to_stop.append(job)
-                job.queue.call_time.has_outlasted_estimate |= each.is_slow
-            if each.is_stuck:
-                positions += each.earlier
+                job.queue.call_time.has_outlasted_estimate |= candidate.is_slow
+            if candidate.is_stuck:
+                positions += candidate.earlier
             for position in positions:
                 job.calls[position].times_taken_back += 1
                 job.has_lost_calls = True
             job.return_to_queue(positions)
         self._batch.jobs.stop_early([job for job in to_stop if job.calls])
-        self._batch.jobs.withdraw([each.job for each in running if not each.job.calls])
+        self._batch.jobs.withdraw([item.job for item in running if not item.job.calls])
 
 
 def _running_and_crashed(
@@ -195,7 +202,7 @@ def _running_and_crashed(
         if job is None:
             continue
         call = CallStatus.parse(status.call)
-        if job.queue.runs_in_place:  # its position comes from its call log instead
+        if job.queue.runs_in_place:  # its position comes from its log file instead
             position = job.logged_position
             is_known = status.has_failed and position is not None and len(job.calls) > 1
             call = CallStatus(position or 0, max(job.calls) + 1) if is_known else None

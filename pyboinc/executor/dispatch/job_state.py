@@ -41,16 +41,16 @@ class PendingJob:
     details: Job | None = None
     """The backend's record of the job.  It is set when the job's output arrives."""
     held_failure: Failure | None = None
-    """The job's failure, if it has failed while its function's trial was still running."""
+    """The job's failure, if it came while the function's local test run was still going on."""
     has_lost_calls: bool = False
     """Whether some of the job's calls were cancelled, or were given to other jobs."""
     is_kept: bool = False
     """Whether Ctrl-C has cancelled the calls.  The job keeps running for the next run to resume."""
     is_stopping: bool = False
     """Whether the job has been asked to end after its current call."""
-    _logs: dict[Path, CallLogReader] = field(default_factory=dict)  # one for each instance
+    _logs: dict[Path, CallLogReader] = field(default_factory=dict)  # one for each attempt
     _began_at: float | None = None  # when its first call log was noticed
-    _has_returned_calls: bool = False
+    _has_returned_calls: bool = False  # whether `take_back_calls` has done its work
 
     @property
     def status(self) -> JobStatus:
@@ -80,7 +80,8 @@ class PendingJob:
     def isolate(self, crashed: CallStatus) -> None:
         """Return all calls to the queue, so that the one that has *crashed* gets its own job."""
         for position, call in self.calls.items():
-            # Memory may have run out gradually, so no later job is as large as this one.
+            # Memory may have run out gradually, so the other calls get smaller jobs too.  Those
+            # before the crash are known to fit into one job.
             size = crashed.position if position < crashed.position else crashed.call_count // 2
             call.max_calls_in_job = 1 if position == crashed.position else size
             call.chunk = None
@@ -92,7 +93,10 @@ class PendingJob:
         return self._count_logged() if self._logs else None
 
     def take_finished(self, logs: Iterable[Path]) -> Iterator[tuple[PoolCall, JobOutput, int]]:
-        """Remove each call newly finished in *logs*, and yield ``(call, output, position)``."""
+        """Remove and yield each call that has newly finished in *logs*.
+
+        Each comes with an output that has its result, and with its position in that output.
+        """
         self._logs = {log: self._logs.get(log) or CallLogReader(log) for log in logs}
         self._began_at = self._began_at or time.monotonic()
         if not self.is_stopping and time.monotonic() <= self._began_at + _SHORT_JOB_SECONDS:
@@ -132,10 +136,10 @@ class PendingJob:
         """Once the job is sure to stop, return the calls after its last one to their queue."""
         if not (self.is_stopping and self._logs) or self._has_returned_calls:
             return
-        running: int | None = self._count_logged()
-        if self.queue.runs_in_place:
-            running = call_logs.confirmed_last(next(iter(self._logs)))
-        if running is None:
+        last_position: int | None = self._count_logged()
+        if self.queue.runs_in_place:  # on a network disk, only the host knows how far it has got
+            last_position = call_logs.confirmed_last(next(iter(self._logs)))
+        if last_position is None:
             return
         self._has_returned_calls = True
-        self.return_to_queue(position for position in self.calls if position > running)
+        self.return_to_queue(position for position in self.calls if position > last_position)

@@ -8,6 +8,11 @@ When a job ends, each of its calls is either delivered to the program, or return
 jobs of four, then two, and then one.  Only a call that has failed alone raises ``JobsFailed``.  If
 a host says which call has crashed, that one is isolated at once: by ``job_control.py`` after a
 status report, and otherwise when the job has failed.
+
+A *trial* is a test run on this computer, which finds out what the function needs on hosts.  A job
+that was sent before its trial ended is *provisional*, and its results are *held* until the trial
+confirms or rejects it.  A *spot check* recomputes one cached call, to test the cache.  A job with
+*private files* returns its writes with its output, and may be *held back* if they conflict.
 """
 
 from __future__ import annotations
@@ -64,7 +69,7 @@ class PendingJobs:
         """When the oldest of the reused results was computed, in seconds since the epoch."""
         self._used_jobs: set[int] = set()  # created by this run, or reused by it
         self.jobs_of_earlier_masters: set[int] = set()
-        """The jobs that this run had used before its pool got a new master."""
+        """The jobs that this run had used before its batch was reopened."""
         self._batch = batch
         self._directory = batch.directory
         self._call_logs = CallLogs(batch.directory.state)
@@ -86,6 +91,7 @@ class PendingJobs:
 
     @property
     def _hosts(self) -> HostResults:
+        """The reviewer of hosts' results, which is created when it is first needed."""
         if self._host_results is None:
             with unshadowed_imports():  # a local pool needs it only to reuse the results of hosts
                 from pyboinc.executor.dispatch.host_results import HostResults
@@ -176,13 +182,13 @@ class PendingJobs:
 
     def _try_to_reuse(self, queue: CallQueue, call: PoolCall) -> bool:
         """Attach *call* to an earlier job or a spot check; return False if it needs a new job."""
-        earlier = self._claim(queue, call)
-        if earlier is None:
+        entry = self._claim(queue, call)
+        if entry is None:
             return queue.matcher.postpone(call)
-        if not queue.admit(call):
+        if not queue.admit(call):  # it was cancelled
             return True
-        sequence, position = earlier.call
-        is_finished = earlier.result is not None
+        sequence, position = entry.call
+        is_finished = entry.result is not None
         self.reused_calls += is_finished
         if sequence not in self._used_jobs:
             self._use_earlier_job(sequence, is_finished)
@@ -200,20 +206,19 @@ class PendingJobs:
     def _claim(self, queue: CallQueue, call: PoolCall) -> CacheEntry | None:
         """Claim a cached result for *call*, skipping those whose hosts had the wrong files."""
         problem = None
-        while earlier := queue.matcher.claim(call, self._failed_jobs):
-            if not self.review_log.was_sent(earlier.call.sequence):
-                return earlier
-            is_finished = earlier.result is not None
-            problem = self._hosts.reason_not_to_reuse(
-                queue, earlier.call.sequence, call, is_finished
-            )
+        while entry := queue.matcher.claim(call, self._failed_jobs):
+            if not self.review_log.was_sent(entry.call.sequence):
+                return entry
+            is_finished = entry.result is not None
+            problem = self._hosts.reason_not_to_reuse(queue, entry.call.sequence, call, is_finished)
             if problem is None:
-                return earlier
+                return entry
         if problem:
             self._batch.show_note_once(problem)
         return None
 
     def _use_earlier_job(self, sequence: int, is_finished: bool) -> None:
+        """Count an earlier run's job as part of this run, so that its outcome is handled."""
         stored = self.earlier.stored
         self._used_jobs.add(sequence)
         if is_finished:
@@ -275,6 +280,7 @@ class PendingJobs:
             self._handle_failure(job, replace(outcome, index=index))
             self._resolve_held_back_jobs(job)
             return
+
         outcome = self.earlier.stored.load_pickles(sequence, outcome)
         if outcome.exceptions:
             self.earlier.history.record_raised_call()
@@ -283,7 +289,8 @@ class PendingJobs:
         is_new = sequence >= self.earlier.job_count
         are_all_awaited = is_new or all(position in job.calls for position in range(call_count))
         self._outputs[sequence] = JobOutput() if are_all_awaited else outcome
-        name = arrival.file.rpartition(".")[0]
+
+        name = arrival.file.rpartition(".")[0]  # the job's name, without the file's suffix
         details = Job(index, name, self._batch.backend.describe, self._batch.calls.input_of)
         job.details = details
         is_typical = self._review_and_deliver(job, outcome) or job.queue.jobs_need_copy
@@ -298,32 +305,44 @@ class PendingJobs:
         job.mark_begun(len(output.results))
         job.drop_cancelled()
         verdicts = {position: self._review(job, output, position) for position in job.calls}
-        held = {n: job.calls.pop(n) for n in verdicts if verdicts[n] is CallVerdict.HOLD}
-        resent = [job.calls.pop(n) for n in verdicts if verdicts[n] is CallVerdict.RESEND]
+        held = {
+            position: job.calls.pop(position)
+            for position, verdict in verdicts.items()
+            if verdict is CallVerdict.HOLD
+        }
+        resent = [
+            job.calls.pop(position)
+            for position, verdict in verdicts.items()
+            if verdict is CallVerdict.RESEND
+        ]
         for position, error in verdicts.items():
             if isinstance(error, SlaveError):
                 call = job.calls.pop(position)
-                self._delivery.deliver(job.queue, call, JobOutput([None], {0: error}), 0)
+                failed_output = JobOutput(results=[None], exceptions={0: error})
+                self._delivery.deliver(job.queue, call, failed_output, position=0)
+
         if held:
             self._held.append(replace(job, calls=held))
         elif job.details and verdicts and not job.queue.jobs_need_copy:
             # This comes first, because the program may change its files once it has a result.
             self._hosts.examine_job(job, job.details, output)
-        is_whole = bool(verdicts) and len(job.calls) == len(verdicts)
+        are_all_accepted = bool(verdicts) and len(job.calls) == len(verdicts)
         self._deliver_output(job.sequence, output)
         for call in resent:
             self._retry(job.queue, call)
-        return is_whole
+        return are_all_accepted
 
     def _review(
         self, job: PendingJob, output: JobOutput, position: int
     ) -> CallVerdict | SlaveError:
         """Return the verdict on one call of *job*, or the error with which it must fail."""
-        if job.queue.jobs_need_copy and not job.is_cached:
+        has_users_files = job.queue.jobs_need_copy  # its jobs run here, or share this disk
+        if has_users_files and not job.is_cached:
             return CallVerdict.ACCEPT
         is_unusable = isinstance(output.exceptions.get(position), EncodeError)
-        if job.queue.jobs_need_copy and not (is_unusable or self.review_log.was_sent(job.sequence)):
-            return job.queue.review(job.sequence, output, position, job.calls[position], True)
+        if has_users_files and not (is_unusable or self.review_log.was_sent(job.sequence)):
+            call = job.calls[position]
+            return job.queue.review(job.sequence, output, position, call, is_cached=True)
         try:
             return self._hosts.review(job, output, position)
         except SlaveError as error:
@@ -337,11 +356,13 @@ class PendingJobs:
         for record in output.records[-1:]:
             for warning in filter(None, (record.lock_warning, *record.warnings)):
                 self._batch.warn_once(f"calls of {job.queue.name}() {warning}")
+
         # The files are those of the job's last call.  If that call is recomputed, it rewrites them.
         is_last_redone = job.is_cached and len(output.results) - 1 in output.exceptions
         has_files = output.file_changes and not is_last_redone
         if has_files and not self.private_changes.apply(job, output):
             return
+
         for position, call in job.calls.items():
             if position >= len(output.results):  # the job has ended before this call
                 if not job.is_stopping:  # it ended by itself, so make the next job smaller
@@ -381,7 +402,8 @@ class PendingJobs:
         sequences = [sequence for sequence, job in self._provisional.items() if job.queue is queue]
         if not sequences:
             return []
-        candidates = *(self._jobs[each] for each in sequences if each in self._jobs), *self._held
+        running = (self._jobs[sequence] for sequence in sequences if sequence in self._jobs)
+        candidates = *running, *self._held
         jobs = [
             job
             for job in candidates
@@ -392,6 +414,7 @@ class PendingJobs:
         return jobs
 
     def _replace_rejected(self, jobs: list[PendingJob]) -> None:
+        """Withdraw those *jobs* that the trial has rejected, and retry their calls."""
         rejected = [job for job in jobs if job.status is JobStatus.REJECTED]
         self._failed_jobs.update(job.sequence for job in rejected)
         if running := [job.sequence for job in rejected if job.sequence in self._jobs]:
@@ -435,6 +458,7 @@ class PendingJobs:
         may_be_due_to_files = has_disagreed and (
             job.queue.give_up_undeclared_outputs() or self._hosts.has_returned_any_file(job)
         )
+
         crashed = CallStatus.at_crash(failure.stderr)
         if crashed and crashed.position in job.calls and len(job.calls) > 1:
             job.isolate(crashed)
@@ -451,7 +475,7 @@ class PendingJobs:
             elif call.is_reused:
                 self._retry(job.queue, call)
             elif call.is_spot_check:
-                self._delivery.finish_spot_check(job.queue, None, 0)
+                self._delivery.finish_spot_check(job.queue, output=None, position=0)
             elif call.start():
                 self._fail_call(job, call, failure)
 

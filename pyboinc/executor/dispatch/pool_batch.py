@@ -1,9 +1,12 @@
 """Keeps the job directory for a program's pools: its lock, its settings and its list of jobs.
 
-For a pool, a phase is one busy period: it begins when the master locks the job directory, and ends
-when it runs out of calls and releases the lock.  ``MasterBatch``, which ordinary masters use too,
-writes the spool and the journal so that they survive a crash.  It treats each job as a single call,
-so ``batch.calls`` and the journal count jobs, not the pool's calls.
+The *batch* is the set of all jobs in the directory.  The *spool* is the log with their inputs, and
+the *journal* lists those that the current run needs.  ``MasterBatch``, which ordinary masters use
+too, writes both so that they survive a crash.  It treats each job as a single call, so
+``batch.calls`` and the journal count jobs, not the pool's calls.
+
+A *phase* is one busy period: it begins when the directory is locked, and ends when the pools run
+out of calls and release the lock.  Calls run *in place* if their hosts share the user's disk.
 """
 
 from __future__ import annotations
@@ -116,14 +119,14 @@ class PoolBatch(MasterBatch):
         """Return whether calls may run in place.  The first call asks the hosts."""
         if self.runs_in_place is None:
             self.runs_in_place = self._do_hosts_share_disk() and self._has_no_quorum()
-            if self.runs_in_place:  # a backup would only wait for the first instance's lease
+            if self.runs_in_place:  # a backup instance would only wait for the first one to end
                 self.settings = self.settings.with_values({"max_backups": 0}, "argument")
         return self.runs_in_place
 
     def _do_hosts_share_disk(self) -> bool:
         if not self.settings.lends_computers:
             return False
-        # A function's snapshot depends on the answer, so the batch is not open yet.
+        # The answer is needed to prepare a function's first call, before the batch is open.
         with self._temporary_backend() as backend:
             return backend.hosts_share_disk()
 
@@ -135,6 +138,7 @@ class PoolBatch(MasterBatch):
 
     @contextmanager
     def _temporary_backend(self) -> Iterator[Backend]:
+        """Open a separate backend for a query, with the directory's lock if it needs that."""
         settings = self.settings
         path = self.directory.path
         read_only = not settings.lends_computers  # a read-only backend never waits for its server
@@ -147,12 +151,13 @@ class PoolBatch(MasterBatch):
                 yield backend
 
     def _has_no_quorum(self) -> bool:
+        """Whether each job runs only once.  If not, tell the user that files are copied."""
         if self.settings.limits.quorum > 1:
             say("pyboinc: with a quorum, each instance gets its own copy of a call's files")
         return self.settings.limits.quorum == 1
 
     def end_run_in_place(self) -> None:
-        """Revoke all permits, so that no host keeps running, and delete the saved program state."""
+        """Revoke the jobs' permits to run in place, and delete the program's saved variables."""
         if self.runs_in_place and self._jobs is not None:
             from pyboinc.executor.in_place.permits import Permits  # see host_route.py
 
@@ -200,6 +205,7 @@ class PoolBatch(MasterBatch):
                 self._open_directory()
 
     def _open_directory(self) -> None:
+        """Open the batch with the current settings, and load the results that it has stored."""
         directory = self.directory
         previous = self._jobs
         # Setting the batch aside would also discard the results of this run's earlier pools.
@@ -213,12 +219,14 @@ class PoolBatch(MasterBatch):
         pickles = self._check_hosts_for_pickles()
         self.is_open = True
         self.save_worker_counts()
-        self.calls.classes.add_installed([CompletedProcess])  # see Definitions.classes
+
+        self.calls.classes.add_installed([CompletedProcess])  # see `Definitions.classes`
         previous_results = None if previous is None else previous.earlier
         earlier = EarlierResults(directory, self.unpack, self.settings.reuse, previous_results)
         if pickles is not None:
             earlier.stored.load_pickles = pickles.load_if_trusted
         earlier.stored.allow_classes = self._allow_classes
+
         if self.phase == 1:
             create_secret_key(directory.state)
             copy_socket.forget_addresses(str(directory.state))
@@ -236,6 +244,7 @@ class PoolBatch(MasterBatch):
         self.outcomes.check = self.jobs.check_output
 
     def _stop_earlier_run_in_place(self) -> None:
+        """Wait for the in-place jobs of an earlier run to stop, if it has left traces of any."""
         paths = self.directory.paths.private_lab
         if any(path.exists() for path in (paths.jobs, paths.programs, paths.checkpoints)):
             with unshadowed_imports():  # a local pool loads no code for hosts
@@ -256,7 +265,7 @@ class PoolBatch(MasterBatch):
         return pickles
 
     def _discard_unused_results(self) -> None:
-        """Stop reusing results in this run, and reject for good those that it has not used."""
+        """Stop reusing earlier results in this run.  Those not used so far are never used again."""
         history = self.jobs.earlier.history
         earlier_jobs = set(range(self.jobs.earlier.job_count))
         history.reject(earlier_jobs - self.jobs.jobs_of_run())
@@ -265,15 +274,16 @@ class PoolBatch(MasterBatch):
 
     @contextmanager
     def recording_first_jobs(self) -> Iterator[None]:
-        """Commit the phase's first jobs to the journal, the list of jobs that this run needs."""
+        """Commit the jobs that are recorded in this context, the phase's first, to the journal."""
         journal = self.directory.journal
         # If the journal already has this phase, its list of jobs is that of an earlier run.  This
-        # run then replaces the list with its own, as a new edition.
+        # run then replaces the list with its own, and counts that as the journal's next edition.
         replaces_journal = self.phase in journal.phases
         if replaces_journal:
             journal.program = CallJobMap()
         self.calls.continue_at(self.phase, len(journal.program))
         yield
+
         quorum = self.settings.limits.quorum
         for note in notes_on_hosts(self.backend, self.calls, self.directory, quorum):
             self.show_note_once(note)
@@ -282,6 +292,7 @@ class PoolBatch(MasterBatch):
                 "results that need trust_results agree only if their pickles are the same to the "
                 "last byte; if their jobs fail for that, give the pool quorum=1"
             )
+
         if replaces_journal:
             self.directory.run_record.slaves = []
             self.directory.run_record.preload = []
@@ -337,7 +348,7 @@ class PoolBatch(MasterBatch):
     def record_exit(self, has_failed: bool) -> None:
         """Record whether an exception has ended the program, for ``pyboinc status``."""
         if self._jobs is not None:
-            with suppress(OSError, PyboincError):  # as above
+            with suppress(OSError, PyboincError):  # `pyboinc clean` may have removed the batch
                 self._jobs.earlier.history.record_exit(has_failed)
 
     def mention_returned_files(self) -> None:
@@ -372,6 +383,7 @@ class PoolBatch(MasterBatch):
 
 @contextmanager
 def _advising_on_busy() -> Iterator[None]:
+    """Add advice for pools to a ``DirectoryBusy`` error that is raised in this context."""
     try:
         yield
     except DirectoryBusy as error:

@@ -3,6 +3,10 @@
 The loop runs in a background thread.  Every run of a script submits all its calls again.  Calls
 with a valid cached result reuse it, and the others are grouped into new jobs.  Jobs of earlier runs
 that this run does not ask for are *uncalled*, and are cancelled.
+
+A *phase* is one busy period, during which the master holds the job directory's lock.  A *trial* is
+a test run on this computer of a function that is sent to hosts.  A *spot check* recomputes one
+cached call, to test whether the others are still valid.
 """
 
 from __future__ import annotations
@@ -36,7 +40,7 @@ _SUBMIT_PAUSE_SECONDS = 0.02
 """After this long without a new call, the program's submit loop is assumed to have ended."""
 
 _FOLLOW_SECONDS = 0.1
-"""The minimum interval between two reads of the call logs of running jobs."""
+"""The minimum interval between two looks at the results that running jobs have logged."""
 
 _TRIAL_POLL_SECONDS = 0.05
 
@@ -68,7 +72,7 @@ class PoolMaster:
         self.batch = batch
         self._use_new_grouper()
         self._retries_seen = 0
-        self._reported_calls = 0
+        self._reported_calls = 0  # how many reused calls the user has been told about
         self._cached_before_phase = 0
         self._phase_of_first_report: dict[frozenset[str], int] = {}  # by the functions' names
 
@@ -96,7 +100,10 @@ class PoolMaster:
         return self._grouper.has_local_jobs
 
     def count_workers(self, at_least: int) -> int:
-        """Return how many calls the hosts can make at once, but *at_least*; thread-safe."""
+        """Return how many calls the hosts can make at once, or *at_least* if that is more.
+
+        This is thread-safe.
+        """
         if not self.batch.sends_jobs():
             return at_least
         with self.busy_lock:
@@ -134,7 +141,7 @@ class PoolMaster:
         if batch.phase and directory.master_lock.has_batch_changed():
             # A pyboinc_master() in this program, for example, has used the directory.
             self._replace_batch(
-                PoolBatch(directory.path, batch.arguments, batch.caller, self, batch)
+                PoolBatch(directory.path, batch.arguments, batch.caller, self, previous=batch)
             )
             if batch.runs_in_place:
                 self.batch.decide_on_place()
@@ -156,24 +163,28 @@ class PoolMaster:
             batch.make_jobs()  # submits the recorded jobs to the backend
             if batch.uncalled:
                 batch.triage_arrivals()  # sets the outcomes of uncalled jobs aside
+
             self._program_wait = ProgramWait()
             while self._dispatch_calls():
                 if not batch.handle_due_outcomes(batch.jobs.handle_outcome):
                     self._wait_for_jobs()
                 self._follow_running_jobs()
                 self._follow_jobs_on_hosts()
+
             self._report_reuse()
             batch.show_final_counts()
 
     def _may_pause(self) -> bool:
         """Whether the emulator may be kept alive for the program's next pool.
 
-        With private files it may not, because its keepers would keep the job servers alive too.
+        With private files it may not, because the processes that hold the jobs' private views of
+        the files would stay alive too.
         """
         functions = self._grouper.functions_of_phase
         return self.has_local_jobs and not any(function.private_files for function in functions)
 
     def _begin_phase(self) -> None:
+        """Wait briefly for the program's first calls, and record their jobs."""
         with self.batch.recording_first_jobs():
             self._cached_before_phase = self.batch.jobs.delivered_from_cache
             with self._allowing_forks():
@@ -181,8 +192,8 @@ class PoolMaster:
                     _SUBMIT_PAUSE_SECONDS, max_seconds=self._grouper.sizes.max_wait
                 )
             self._record_jobs()
-            # Uncalled local jobs can never run: they need the program copy of their own run, or
-            # its permit.
+            # Uncalled local and in-place jobs can never run, because they need the variables of
+            # the run that made them.
             if self.has_local_jobs or self.batch.runs_in_place:
                 self.batch.cancel_uncalled_once()
         self._report_first_reuse()
@@ -205,6 +216,7 @@ class PoolMaster:
             # cancel them only once it has needed a new job.
             if batch.uncalled.makes_new_jobs:
                 batch.cancel_uncalled_once()
+
             if batch.count_outstanding():
                 return True
             may_compare = self._grouper.has_calls_to_compare and not batch.has_ctrl_c()
@@ -240,13 +252,12 @@ class PoolMaster:
     def _report_first_reuse(self) -> None:
         """Report the first cached results that are reused; the rest follow when the phase ends.
 
-        The report waits for any spot check, the recomputed call that decides whether cached results
-        are still valid.
+        The report waits for any spot check.  If that takes long, say so instead.
         """
-        checked = [queue for queue in self._grouper.queues.values() if queue.matcher.check]
-        if not checked and not self._reported_calls:
+        checking_queues = [queue for queue in self._grouper.queues.values() if queue.matcher.check]
+        if not checking_queues and not self._reported_calls:
             self._report_reuse()
-        for queue in checked:
+        for queue in checking_queues:
             check = queue.matcher.check
             if check and time.time() - check.began_at > _LONG_CHECK_SECONDS:
                 self.batch.show_note_once(
@@ -254,6 +265,7 @@ class PoolMaster:
                 )
 
     def _report_reuse(self) -> None:
+        """Tell the user how many calls have been reused since the last report."""
         jobs = self.batch.jobs
         count = jobs.reused_calls - self._reported_calls
         if not count:
@@ -262,7 +274,7 @@ class PoolMaster:
         self._reported_calls = jobs.reused_calls
         calls = f"1{more} call repeats one" if count == 1 else f"{count:,}{more} calls are those"
         age = span_text(max(0.0, time.time() - jobs.oldest_reused_at))
-        # An optimizer would get this note in each of its rounds.
+        # Only log repeats: a script such as an optimizer would get this note in each round.
         names = frozenset(function.name for function in self._grouper.functions_of_phase)
         first_phase = self._phase_of_first_report.setdefault(names, self.batch.phase)
         if first_phase != self.batch.phase and self.batch.caller.program is not None:
@@ -277,7 +289,7 @@ class PoolMaster:
         """Deliver what local jobs have finished so far, and take calls back from slow ones."""
         sizes = self._grouper.sizes_of_logged_jobs
         now = time.monotonic()
-        # With a quorum, all instances of a job must run the same calls, and then be compared.
+        # With a quorum, several instances of a job must make the same calls, and then be compared.
         quorum = self.batch.directory.run_record.limits.get("quorum", 1)
         if sizes is None or quorum > 1:
             return
@@ -289,6 +301,7 @@ class PoolMaster:
         jobs.take_back_calls(sizes.seconds_until_split(len(jobs)), sizes.min_gain)
 
     def _follow_jobs_on_hosts(self) -> None:
+        """Pass cancellations on to the hosts' jobs, and act on the hosts' status reports."""
         if self._grouper.sizes.are_local:
             return
         progress = self.progress
@@ -326,11 +339,11 @@ class PoolMaster:
             self.batch.jobs.cancel_timed_out_jobs()
 
     def _may_lack_unnamed_program(self) -> bool:
-        """Whether jobs may be waiting for a program that the user has not declared as needed."""
+        """Whether jobs may be waiting for an external program that the user has not declared."""
         finished, _ = self.progress.finished_and_total()
         if self.batch.runs_in_place:
             return False
-        # A project has many more hosts than those that have reported so far.
+        # Only for private hosts: a public project has many more than have reported so far.
         return not (finished or self.batch.settings.programs) and self.batch.hosts().are_private
 
     @contextmanager

@@ -1,7 +1,8 @@
 """Takes a *snapshot* of the program at each function's first call; its jobs start from that.
 
-This module chooses the kind of snapshot: for local jobs, for jobs that run in place on hosts that
-share the disk, or for jobs that are packed and sent.
+A snapshot preserves the variables that the function's calls will see.  This module chooses its
+kind: for local jobs, for jobs that run *in place* (on hosts that share the disk), or for jobs that
+are packed and sent.  A local snapshot has a *program copy*, an idle fork that starts its workers.
 """
 
 from __future__ import annotations
@@ -47,9 +48,10 @@ class PoolSnapshots:
         has_overlays = system.HAS_OVERLAYS and not self._has_gpu  # GPU jobs are never forked
         self.private_files = private_files and has_overlays
         self._lacks_private_files = private_files and not has_overlays
-        # Without overlays, workers that take turns come closest to private files.
+        # Private files need overlay mounts.  Without them, the next best thing is to make a call
+        # wait before it overwrites a file that another running call has overwritten.
         self.options = options._replace(takes_turns=True) if self._lacks_private_files else options
-        self._cell = 0
+        self._cell = 0  # the number of the notebook cell that submitted the latest call
         self._snapshots: dict[object, FunctionSnapshot] = {}
 
     def taken(self) -> list[FunctionSnapshot]:
@@ -66,9 +68,10 @@ class PoolSnapshots:
         is_notebook = self._session.caller.program is None
         # IPython's input history grows with each cell that is run.
         cell = len(vars(sys.modules["__main__"]).get("_ih", ())) if is_notebook else 0
-        if is_idle and (cell != self._cell or self._has_unreachable_copy()):
+        if is_idle and (cell != self._cell or self._has_obsolete_local_snapshot()):
             self.drop()
         self._cell = cell
+
         # All closures of a function share a snapshot, as do all callable objects of a class.
         function, bound_arguments, _ = split_callable(fn)
         code = getattr(function, "__code__", function) or type(bound_arguments[0])
@@ -83,12 +86,13 @@ class PoolSnapshots:
                     self._snapshots[key] = self._take_snapshot(fn)
         return self._snapshots[key]
 
-    def _has_unreachable_copy(self) -> bool:
+    def _has_obsolete_local_snapshot(self) -> bool:
         """Whether a snapshot is for local jobs, although jobs are no longer local."""
         are_portable = all(snapshot.runs_on_hosts for snapshot in self.taken())
         return not are_portable and not self._session.is_local
 
     def _take_snapshot(self, function: Callable[..., Any]) -> FunctionSnapshot:
+        """Take the right kind of snapshot for *function*, and start its program copy."""
         session = self._session
         batch = session.master.batch
         is_local = session.is_local
@@ -97,8 +101,9 @@ class PoolSnapshots:
                 from pyboinc.executor.dispatch.host_route import RemoteFunction
         elif self._lacks_private_files:
             _warn_of_real_files("a pool with a GPU" if self._has_gpu else "this system")
-        # A *runner* executes calls on this computer.  If the jobs go to other computers, it
-        # is needed only for the trial.
+
+        # A runner executes calls on this computer.  If the jobs go to other computers, it is needed
+        # only for the trial, a local test run.
         runner_class = LocalRunner if is_local else TrialRunner
         if session.replay:
             runner_class = ReplayRunner
@@ -107,6 +112,7 @@ class PoolSnapshots:
         live = self._prepare(function, runner_class)
         # With private files each job gets a fresh fork, so the options for workers don't apply.
         options = WorkerOptions() if live.runner.private_files else self._options_of_workers()
+
         number = session.count_function(function_name(function))
         if is_local:
             # A change to a file named by the setting `include` must invalidate cached results.
@@ -118,6 +124,7 @@ class PoolSnapshots:
             batch.calls.guard.refresh()
             snapshot.searches_arguments = batch.calls.guard.is_active
         snapshot.has_one_worker = self._worker_count() == 1
+
         if session.replay:
             session.replay.run_if_requested(snapshot, live.runner)
         else:
@@ -133,6 +140,7 @@ class PoolSnapshots:
     def _prepare(
         self, function: Callable[..., Any], runner_class: type[LocalRunner]
     ) -> LiveFunction:
+        """Find what *function* depends on, and give it a runner with this pool's settings."""
         batch = self._session.master.batch
         live = LiveFunction(function, self._initializer, batch.directory.path, runner_class)
         if not self.private_files and runner_class is LocalRunner:

@@ -1,7 +1,8 @@
 """Applies the private files of finished jobs, and redoes the jobs whose files conflict.
 
 A job with *private files* writes to its own view of the user's directories, which no other job
-sees.  It returns its changes with its output, and they are *applied*: made to the real files.
+sees.  It returns its changes with its output, and they are *applied*: made to the real files.  A
+few files, such as databases, are *shared* instead: the job writes to the real ones directly.
 
 For example, two jobs at once read ``total.txt``, add to the number, and write it back.  Applying
 the second job's file would undo the first one's write.  After such a *conflict* the second job is
@@ -58,19 +59,20 @@ class PrivateChanges:
         self._files = ChangeApplier(roots, directory.state / WRITTEN_BY_EXECUTORS_FILE)
         self._scratch = directory.state / SCRATCH_DIRECTORY
         self._held_back: dict[int, _HeldBackJob] = {}
-        self._serial_queues: set[CallQueue] = set()
+        self._serial_queues: set[CallQueue] = set()  # those whose jobs run one at a time
 
     def apply(self, job: PendingJob, output: JobOutput) -> bool:
         """Apply the files that *job* wrote; return False if it is held back or redone instead."""
         calls = job.calls.values()
         queue = job.queue
-        if any(call.is_spot_check for call in calls):  # only its result matters; discard its files
+        if any(call.is_spot_check for call in calls):  # it only tests the cache; discard its files
             return True
         is_reused = job.is_cached
         changes = output.file_changes
-        # If the last call has recorded its writes to shared files, they were checked in the lookup.
+        # The cache has already checked the shared files, if the last call recorded their states.
         if is_reused and output.real_writes(len(output.results) - 1):
             changes = [change for change in changes if change.kind != "shared"]
+
         conflict = self._files.find_conflict(str(job.sequence), changes, is_reused)
         if conflict is None:
             if self._files.try_apply(str(job.sequence), changes, is_reused):
@@ -85,6 +87,8 @@ class PrivateChanges:
         elif not (is_reused or conflict.is_about_creation):
             update = "update" if conflict.is_certain else "may update"
             self._run_serially(queue, f"{update} {conflict.name}")
+
+        # The job's files cannot be used, so its calls are made again.
         self._warn_of_shared_writes(queue, changes)
         for call in calls:
             if call.is_reused and conflict:  # an earlier run may have redone it already
@@ -95,7 +99,10 @@ class PrivateChanges:
         return False
 
     def without_refused_call(self, job: PendingJob, output: JobOutput) -> JobOutput:
-        """Drop the job's last call, which failed on another job's lock file, to redo it once."""
+        """Drop the job's last call, which failed on another job's lock file, from its *output*.
+
+        The call is then made again.  If it fails like this a second time, its error is kept.
+        """
         call = job.calls.get(len(output.records) - 1)
         if call is not None and not call.is_reused:
             if call.was_refused_lock:
@@ -107,6 +114,7 @@ class PrivateChanges:
         return JobOutput(output.results[:-1], output.exceptions, output.records[:-1])
 
     def _run_serially(self, queue: CallQueue, action: str) -> None:
+        """Run the queue's jobs one at a time.  *action* completes "calls of f() ..."."""
         if queue not in self._serial_queues:
             self._serial_queues.add(queue)
             self._batch.warn_once(
@@ -150,9 +158,8 @@ class PrivateChanges:
 
     def keep_files_of(self, sequence: int) -> None:
         """Apply the private files that the last attempt at a failed job wrote."""
-        attempts = [
-            job for job in find_unfinished(self._scratch, False) if job.sequence == sequence
-        ]
+        unfinished = find_unfinished(self._scratch, includes_running=False)
+        attempts = [job for job in unfinished if job.sequence == sequence]
         if attempts:
             self._files.apply_unfinished(attempts[-1], will_be_redone=False)
         for attempt in attempts:
@@ -160,7 +167,8 @@ class PrivateChanges:
 
     def recover(self, stored: StoredJobs) -> None:
         """Apply the private files that the jobs of a killed run wrote, and remove its leftovers."""
-        last_attempts = {job.sequence: job for job in find_unfinished(self._scratch, True)}
+        unfinished = find_unfinished(self._scratch, includes_running=True)
+        last_attempts = {job.sequence: job for job in unfinished}
         for job in last_attempts.values():
             is_killed = stored.has_only_call_log(job.sequence)
             if is_killed or stored.read_output(job.sequence) is None:

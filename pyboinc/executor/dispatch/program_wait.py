@@ -1,7 +1,7 @@
 """Fails a run if no host has an external program that its calls were found to need.
 
-The trial detected that need; the user did not declare it, and so does not expect an unattended
-script to wait forever.
+A test run on this computer has detected that need.  The user did not declare it, and so does not
+expect an unattended script to wait forever.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ class ProgramWait:
             return
         self._polled_at = now
         texts = [reason.text for reason in backend.wait_reasons() if reason.cause == "programs"]
-        if not texts:  # the reason vanishes briefly whenever a host is asked, so keep the total
+        # The reason vanishes briefly whenever a host is asked, so do not reset the waiting time.
+        if not texts:
             return
         self._waited_seconds += _POLL_SECONDS
         if self._waited_seconds >= _MAX_WAIT_SECONDS:

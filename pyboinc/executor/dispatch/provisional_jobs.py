@@ -1,7 +1,11 @@
 """Checks whether a job that was sent during its function's trial had all that it needed.
 
-For example, the trial finds after a minute that calls also read ``grid.txt``.  The jobs that were
-sent before lack that file, so they are rejected, and their calls are sent again.
+A *trial* is a test run on this computer, which finds out what calls need.  For example, it finds
+after a minute that they also read ``grid.txt``.  The jobs that were sent before lack that file, so
+they are rejected, and their calls are sent again.
+
+A job gets its files from the *archive* that all of the function's jobs share, and from the
+*attachments* in its own input.
 """
 
 from __future__ import annotations
@@ -29,12 +33,13 @@ def find_missing(
 
     Each item is a phrase for a message, such as "grid.txt", "$SEED" or "to return *.png".
     """
-    wanted = attachments_in(jobs.for_hosts(tested, calls, None).input)
+    wanted = attachments_in(jobs.for_hosts(tested, calls, seconds_per_call=None).input)
     missing = _contents(tested.needs, tested.packed.digest, wanted)
     missing -= _contents(tested.needs, job.archive, job.attachments)
     missing |= _missing_directories(tested, calls, job)
+    # `only` has the patterns of the files to return.  Without it, the job returns every file.
     if job.options.only is None:
-        return missing | {f"to leave {each} on hosts" for each in tested.needs.outputs.varying}
+        return missing | {f"to leave {name} on hosts" for name in tested.needs.outputs.varying}
     patterns = set(JobOptions.of(wanted).only or ()).difference(job.options.only)
     return missing | {f"to return {pattern}" for pattern in patterns}
 

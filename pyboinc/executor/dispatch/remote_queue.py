@@ -1,7 +1,12 @@
 """Queues the calls of a function that runs on hosts, and reviews their results.
 
-The queue connects ``dispatch`` with the package ``remote``, which packs the function, runs its
-trials and checks what hosts return.
+The queue connects ``dispatch`` with the package ``remote``, which does the work.  The terms are:
+
+* The *archive* has the function's code and data, and all its jobs share it.
+* A *trial* is a test run on this computer, which finds out what the archive needs.  Jobs that are
+  sent before it ends are *provisional*, until it confirms or rejects them.
+* A *review* gives the *verdict* on a call that a host has returned: accept, hold or resend it.
+* A *symptom* is a sign, such as an exception, that a call may have gone wrong on its host.
 """
 
 from __future__ import annotations
@@ -125,13 +130,14 @@ class RemoteCallQueue(CallQueue):
         return self.call_time.seconds is not None
 
     def input_size(self, call: RemoteCall, counted: set[str]) -> int:
-        """Estimate a call's bytes, with its separate values and the files that it names."""
+        """Estimate a call's bytes, with its large values and the files that it names."""
         in_archive = self._archives.latest_files
         paths = {path for path in call.files if self._program.recorded_name(path) not in in_archive}
         own_bytes = call.content_bytes() + self._needs.size_of(paths | call.extra_paths)
         return own_bytes + self._size_of_values(call, counted)
 
     def _size_of_values(self, call: RemoteCall, counted: set[str]) -> int:
+        """Return the size of the call's large values that are not *counted* yet, and count them."""
         values = with_parts(value for value in call.values if value.name not in counted)
         new = [value for name, value in values.items() if name not in counted]
         counted.update(values)
@@ -149,7 +155,7 @@ class RemoteCallQueue(CallQueue):
 
     def advance_trials(self, has_running_jobs: Callable[[], bool]) -> bool:
         has_news = self._follow_ups.advance()
-        if self._follow_ups.task is None:  # without private files, two runs could clash
+        if self._follow_ups.task is None:  # two test runs at once could write the same files
             has_news |= self._failures.advance()
         has_news |= self._archives.advance_trial(self._batch.warn_once)
         return has_news | self._review.stop_waiting(has_running_jobs)
@@ -185,6 +191,7 @@ class RemoteCallQueue(CallQueue):
     def _compare(
         self, tested: FunctionArchive, job: SentJob, calls: Sequence[RemoteCall]
     ) -> JobStatus:
+        """Confirm a provisional *job* if it had all that the *tested* archive has, or reject it."""
         missing = find_missing(self._context.jobs, tested, job, calls)
         if not missing:
             self._reports.carry_over(tested.packed.digest, job.archive)
@@ -215,10 +222,12 @@ class RemoteCallQueue(CallQueue):
         job = self._log.sent_job(sequence)
         if job is None:  # an earlier run has made the call on this computer
             return super().review(sequence, output, position, call, is_cached)
+
+        # Use the verdict of an earlier review, and skip calls that have nothing to review.
         logged = self._log.verdict_on(sequence, position)
         awaits_trial = self.status_of(sequence) is JobStatus.PROVISIONAL
-        if logged is CallVerdict.ACCEPT or not (
-            logged or _needs_review(job, output, position, is_cached)
+        if logged is CallVerdict.ACCEPT or (
+            not logged and not _needs_review(job, output, position, is_cached)
         ):
             self._failures.known.has_sound_result |= has_result
             return CallVerdict.HOLD if awaits_trial else CallVerdict.ACCEPT
@@ -228,6 +237,7 @@ class RemoteCallQueue(CallQueue):
             self._review.prepare_to_resend(returned)  # its next job may not have been made
             call.has_raised_before |= not logged
             return CallVerdict.RESEND
+
         try:
             verdict = self._verdict_on(returned, awaits_trial)
         except SlaveError:  # by the next run, the hosts may have been fixed
@@ -237,6 +247,8 @@ class RemoteCallQueue(CallQueue):
             verdict = self._failures.decide(returned, details, job.archive)
         if verdict is CallVerdict.ACCEPT:
             self._review.warn_of_doubts(returned, job.archive)
+
+        # Store the verdict for later runs.
         if verdict is CallVerdict.RESEND:
             self._log.set_verdict(sequence, position, verdict)
         elif verdict is CallVerdict.ACCEPT and returned.error is None:
@@ -256,6 +268,7 @@ class RemoteCallQueue(CallQueue):
     ) -> None:
         if job := self._log.sent_job(sequence):
             (failure,) = error.failures
+            # Present the failed import as a call that raised, so that it is compared like one.
             symptom = Symptom(RAISED, error_class, seconds=longest_time(failure.attempts))
             output = JobOutput(
                 [None], {0: error}, reports={0: CallReport(symptoms=[symptom.encode()])}
@@ -273,11 +286,12 @@ class RemoteCallQueue(CallQueue):
         requirements = job.requirements
         if any(report):
             requirements = job.requirements_given(output.reports.values())
-        # The job's searches may be those of a call that has been sent again with its files.
+        # If a call is sent again, the files that the job missed may be that call's.  So do not
+        # attribute them to the other calls.
         verdicts = (self._log.verdict_on(sequence, position) for position in output.reports)
-        kept = [] if CallVerdict.RESEND in verdicts else calls
+        kept_calls = [] if CallVerdict.RESEND in verdicts else calls
         self._batch.show_notes(
-            *self._reports.of_job(job.archive, requirements, kept, output, report)
+            *self._reports.of_job(job.archive, requirements, kept_calls, output, report)
         )
         return report
 

@@ -1,8 +1,8 @@
 """Hands the result of a call to the program: shows what it printed, and completes its future.
 
-The result of a *spot check* goes to the cache instead.  That is a cached call which is computed
-again, to test whether its function's other cached results are still valid.  Those calls wait
-meanwhile, and are looked up again once the two results have been compared.
+The result of a *spot check* goes to the cache instead.  A spot check computes one cached call
+again, to test whether its function's other cached results are still valid.  The calls that would
+reuse those results wait meanwhile, and are looked up again after the comparison.
 """
 
 from __future__ import annotations
@@ -71,6 +71,7 @@ class ResultDelivery:
         show_messages(report, str(self._directory.path))
 
     def _warn_of_repeated_update(self, queue: CallQueue, output: JobOutput, position: int) -> None:
+        """Record a computed call's writes; warn if it has updated a file for the second time."""
         path = self._changes.record_computed(output, position)
         if path and queue not in self._queues_with_repeated_update:
             self._queues_with_repeated_update.add(queue)
@@ -93,15 +94,15 @@ class ResultDelivery:
         assert queue.matcher.check is not None
         call = queue.matcher.check.call
         postponed = queue.matcher.end_check()
-        # *call* is the one that the spot check has recomputed.  It gets the new result if the spot
-        # check has changed real files, as that must not happen twice, or if the cached result is
-        # not trusted.  Otherwise it is looked up again.  So is a call that returns files,
-        # because those of the spot check were discarded.
+        # *call* is the one that the spot check has recomputed.  It gets the new result if the check
+        # has failed, or has changed real files, which must not happen twice.  Otherwise it is
+        # looked up in the cache again.  The same holds if its output has files, because a spot
+        # check's files are discarded.
         has_files = output and (output.file_changes or output.returned_files)
         if output and not has_files and (output.real_writes(position) or not outcome.has_passed):
             postponed.remove(call)
             self.deliver(queue, call, output, position)
-        queue.new_calls[:0] = postponed
+        queue.new_calls[:0] = postponed  # ahead of the calls that were submitted later
         if outcome.note:
             self._batch.show_note_once(outcome.note)
 

@@ -1,10 +1,11 @@
 """Stores the verdicts on hosts' jobs and calls, so that a later run decides in the same way.
 
-A later run could not repeat the review, because the user's files may have changed by then.
+The *verdict* on a call says whether its result was accepted, or the call was sent again.  A later
+run could not decide that anew, because the user's files may have changed by then.
 
-A *provisional* job is one that hosts have started before its function's trial ended.  None of its
-results is used until it is confirmed.  If the program is killed before that, its next run keeps the
-job and repeats the trial.
+A *provisional* job is one that hosts have started before its function's *trial*, a test run on this
+computer, ended.  None of its results is used until the trial confirms it.  If the program is killed
+before that, its next run keeps the job and repeats the trial.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class JobStatus(Enum):
 
 
 class ReviewLog:
-    """The log of verdicts in the job *directory*.  Jobs are identified by their sequence."""
+    """The log of verdicts in the job *directory*.  A job's *sequence* is its permanent number."""
 
     def __init__(self, directory: JobDirectory) -> None:
         self._directory = directory
@@ -47,11 +48,12 @@ class ReviewLog:
         archive = self._directory.spool.call(sequence).bundle
         if archive not in self._is_for_hosts:
             manifest = read_archive(self._directory.bundle_path(archive)).manifest
-            self._is_for_hosts[archive] = "needs" in manifest
+            self._is_for_hosts[archive] = "needs" in manifest  # local archives lack this entry
         return self._is_for_hosts[archive]
 
     def sent_job(self, sequence: int) -> SentJob | None:
         """Return what was sent for a job, or None if it was a local job."""
+        # Once any job is known to have been sent, the code for hosts may as well be loaded.
         may_be_sent = any(self._is_for_hosts.values()) or self.was_sent(sequence)
         return self._sent_jobs.get(sequence) if may_be_sent else None
 
@@ -79,4 +81,5 @@ class ReviewLog:
         self._log.set(f"{self._key(sequence)} {position}", _WORDS[verdict])
 
     def _key(self, sequence: int) -> str:
+        """Return a job's key in the log.  A new batch reuses sequences, so add the batch's ID."""
         return f"{self._directory.run_record.token[:8]} {sequence}"

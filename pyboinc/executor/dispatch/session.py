@@ -1,7 +1,11 @@
-"""Runs a pool's master in a background thread for as long as there are calls.
+"""Runs a pool's *master*, the loop that manages its jobs, in a thread while there are calls.
 
 Only one master can use a job directory at a time.  So all pools of a program that use the same job
 directory share one :class:`Session`, and those that are open together share their settings.
+
+A *run* is one execution of a script, or one busy period in a notebook.  If it is interrupted, the
+next run resumes its jobs.  A *refusal* is the error of a call that PyBOINC could not run at all; it
+is reported at exit if the program has overlooked it.
 """
 
 from __future__ import annotations
@@ -97,6 +101,7 @@ class Session:
         self._batch.mention_returned_files()
         if isinstance(self.error, Interrupted) and self.has_ctrl_c() and not has_shown_error():
             self._batch.show_notes(str(self.error))
+
         uncaught = getattr(sys, "last_value", None)
         if not isinstance(uncaught, KeyboardInterrupt):
             self._record_finished_run(is_exiting=True)
@@ -139,6 +144,7 @@ class Session:
             )
 
     def has_other_settings(self, settings: Mapping[str, Any]) -> bool:
+        """Whether a new pool with these *settings* would change the current ones."""
         wanted = _without_workers(self.settings_for_pool(settings))
         return wanted != _without_workers(self._batch.arguments)
 
@@ -178,9 +184,9 @@ class Session:
     def may_wait(self) -> bool:
         """Whether a pool may block until its calls have finished.
 
-        It may not after Ctrl-C while an exception is being handled, as in a ``finally`` clause,
-        because that exception may be ending the program.  The master keeps running, so a program
-        that continues instead can still get its results.
+        After Ctrl-C, it must not block while an exception is being handled, as in a ``finally``
+        clause, because that exception may be ending the program.  The master keeps running, so a
+        program that continues instead can still get its results.
         """
         return sys.exc_info()[1] is None or not self._has_interrupted_calls()
 
@@ -232,6 +238,7 @@ class Session:
         self._thread.start()
 
     def _run(self, ended: threading.Event) -> None:
+        """Run the master until no calls are left; if it fails, pass its error to all futures."""
         try:
             # PyBOINC's own file accesses must not be recorded as dependencies of the program.
             with LISTENER.paused_in_this_thread():
@@ -261,7 +268,7 @@ class Session:
         """Return what one call raises after *error* has ended the master."""
         if isinstance(error, KeyboardInterrupt):
             return error
-        # Any other error needs its traceback, and may not survive being copied.
+        # Copy only PyBOINC's errors.  Any other needs its traceback, and may not survive a copy.
         refusal = copy_error(error) if isinstance(error, PyboincError) else error
         self._refused_by_master.add(refusal)
         return refusal
@@ -335,15 +342,17 @@ def session_at(path: Path, settings: Mapping[str, Any], caller: Caller) -> Sessi
         if must_end:
             session.end_run()
             _sessions.pop(path, None)
+
     session = _sessions.get(path)  # a master that fails removes its session too
     if session is None:
         session = _sessions[path] = Session(path, settings, caller)
     elif session.has_other_settings(settings):
         session.master.change_settings(session.settings_for_pool(settings))
+
     if not _without_workers(settings):
         session.mention_kept_hosts()
     workers = settings.get("workers")
-    # A message to a server can hold only a plain number.
+    # A `PoolSize` cannot be sent to a server, so convert it to a plain number.
     session.workers = int(workers) if isinstance(workers, PoolSize) else workers
     if caller.program is None:  # in a notebook, a new pool begins a new run
         session.was_interrupted = False
