@@ -1,8 +1,9 @@
 """Keeps a call's checkpoint in the job directory, so that it resumes in any job on any host.
 
-The file has a line with a checksum, then the saved state, and then a JSON line with the ID of the
-run and the states of the files that the call had read so far.  A later run ignores the checkpoint
-if one of those files has changed.
+A *checkpoint* is a value that a long call saves, to continue from it after an interruption.  The
+file has a line with a checksum, then that value, and then a JSON line with the ID of the run and
+the *states* (usually hashes) of the files that the call had read so far.  A later run ignores the
+checkpoint if one of those files has changed.
 """
 
 from __future__ import annotations
@@ -25,7 +26,11 @@ from pyboinc.slave.files import read_bytes, write_atomically, write_bytes
 
 
 class ResumableCall(LocalCallInstance):
-    """The current call of an in-place *job*: number *index* of *total*, with the cache *key*."""
+    """The current call of a *job* on a host that shares the disk: number *index* of *total*.
+
+    The checkpoint's file is named by the call's cache *key*, in the directory that the job's
+    *permit* names.  *recorder* observes which files the call uses.
+    """
 
     def __init__(
         self,
@@ -62,10 +67,11 @@ class ResumableCall(LocalCallInstance):
         with self._recorder.paused():
             origin = json.dumps([self._run, self._inputs()]).encode()
             write_atomically(self._path, checkpoint + b"\n" + origin)
-            write_bytes(f"{self.slot}/{CHECKPOINTED_FILE}", b"")
+            write_bytes(f"{self.slot}/{CHECKPOINTED_FILE}", b"")  # so that BOINC's client is told
         self._has_file = True
 
     def _read_checkpoint(self) -> bytes:
+        """Return the saved checkpoint, or no bytes if it is damaged or outdated."""
         recorded = self._recorder.events.reads
         with self._recorder.paused():
             visibility.refresh(os.path.dirname(self._path))
@@ -76,7 +82,9 @@ class ResumableCall(LocalCallInstance):
             except ValueError:  # a power cut has left the file incomplete
                 return b""
             reads = call_reads.with_kind(ReadKind.PATH, inputs)
-            if run != self._run and (changed := call_reads.first_change(reads, recorded.root, {})):
+            if run != self._run and (
+                changed := call_reads.first_change(reads, recorded.root, known={})
+            ):
                 note = f"{changed.name} has changed, so a call has ignored its checkpoint"
                 print(f"pyboinc: {note}", file=sys.stderr)
                 return b""

@@ -1,7 +1,8 @@
-"""Takes the snapshot of a function whose calls run in place, on hosts that share the disk.
+"""Takes the snapshot of a function whose calls run *in place*: on hosts that share the disk.
 
-Hosts cannot fork the program, so its state is pickled as for a spawned worker, and is saved in the
-job directory.
+A *snapshot* preserves what the function's calls see of the program.  Hosts cannot fork the program,
+so its variables and settings, its *state*, are pickled and saved in the job directory.  If later
+calls need further variables, those are saved as *updates*.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from pyboinc.slave.calls.results.log_records import describe_loggers
 from pyboinc.utils.filesystem import disk
 from pyboinc.worker import processes
 
-_subprocess: Any = subprocess
+_subprocess: Any = subprocess  # its private functions have no type stubs
 
 
 def uses_shared_object(live: LiveFunction) -> bool:
@@ -59,21 +60,22 @@ class InPlaceFunction(FunctionSnapshot):
         files.saved_sources.update(sources)  # functions are pickled by their line in the source
         self._sender = StateSender(live.runner, live.dependencies, live.keys_of_objects)
         self.pickler.on_dependencies = self._prepare_for_arguments
+
         runner = live.runner.without_user_code()
         program = SavedProgram(
-            self._sender.take_state(),
-            runner,
-            sources,
-            files_of_modules(),
-            describe_loggers(),
-            files_of_packages(),
+            state=self._sender.take_state(),
+            runner=runner,
+            sources=sources,
+            modules=files_of_modules(),
+            loggers=describe_loggers(),
+            package_files=files_of_packages(),
         )
         self.sources_digest = digest(*sorted(sources.values())).hex()
         launch = WorkerLaunch(
-            [sys.executable, *_subprocess._args_from_interpreter_flags()],
-            self.working_directory,
-            dict(os.environ),
-            processes.environment()["PYTHONPATH"],
+            interpreter=[sys.executable, *_subprocess._args_from_interpreter_flags()],
+            directory=self.working_directory,
+            environment=dict(os.environ),
+            python_path=processes.environment()["PYTHONPATH"],
         )
         self._unsaved = [json.dumps(launch).encode(), pickle.dumps(program)]
         self._paths: list[str] = []
@@ -85,7 +87,7 @@ class InPlaceFunction(FunctionSnapshot):
     def save(self) -> list[str]:
         """Save what is new; return the paths of the ``WorkerLaunch``, the state and its updates.
 
-        The caller must hold the master's lock.
+        The caller must hold the job directory's lock.
         """
         disk.make_private_directory(Path(self._directory))
         while self._unsaved:
@@ -94,6 +96,7 @@ class InPlaceFunction(FunctionSnapshot):
         return list(self._paths)
 
     def encode_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[PoolCall]:
+        """Encode the calls, but fail those whose arguments work only within one computer."""
         arguments = list(arguments)
         calls = super().encode_calls(function, arguments)
         if self.pickler.has_shared_memory:

@@ -1,4 +1,4 @@
-"""Keeps two instances of a job from running at the same time, without relying on file locks.
+"""Keeps two *instances* of a job, or attempts at it, from running at once, without file locks.
 
 Many clusters' file systems have no locks, or locks that hold only within one computer.  Instead, an
 instance creates a *lease*, a file in the job's directory, and rewrites it every few seconds.  The
@@ -22,7 +22,7 @@ RENEWAL_SECONDS = 2.0
 EXPIRY_SECONDS = 30.0
 
 _POLL_SECONDS = 0.5
-_NAME_PATTERN = re.compile(r"lease-[0-9]{6}-[0-9]+")
+_NAME_PATTERN = re.compile(r"lease-[0-9]{6}-[0-9]+")  # the instance's number, and its start time
 
 
 def _now() -> float:
@@ -41,15 +41,17 @@ def leases_in(directory: Path) -> list[Path]:
 
 def await_end(list_leases: Callable[[], Iterable[Path]]) -> None:
     """Block until *list_leases* returns no leases, removing those that expire meanwhile."""
+    # For each lease: its content, and when that was first seen.
     seen: dict[Path, tuple[bytes, float]] = {}
     while leases := list(list_leases()):
         for lease in leases:
             with suppress(FileNotFoundError):
                 began_at = _now()
                 content = lease.read_bytes()
-                if lease not in seen or seen[lease][0] != content:
+                old_content, unchanged_since = seen.get(lease, (None, 0.0))
+                if content != old_content:
                     seen[lease] = content, _now()
-                elif began_at > seen[lease][1] + EXPIRY_SECONDS:
+                elif began_at > unchanged_since + EXPIRY_SECONDS:
                     lease.unlink()
         time.sleep(_POLL_SECONDS)
 
@@ -59,7 +61,10 @@ class LeaseLost(Exception):
 
 
 class Lease:
-    """The lease of one *instance* of a job.  It is stored beside the job's *permit* file."""
+    """The lease of one *instance* of a job.
+
+    It is stored beside the job's *permit*, a file that exists while the pool wants the job to run.
+    """
 
     def __init__(self, permit: Path, instance: int) -> None:
         self._permit = permit
@@ -75,7 +80,7 @@ class Lease:
         """
         with suppress(FileNotFoundError):  # the job's directory is gone, which `renew` notices
             self._path.touch(exist_ok=False)
-        await_end(lambda: self.renew()[:-1])
+        await_end(lambda: self.renew()[:-1])  # all leases but this one
 
     def renew(self) -> list[Path]:
         """Rewrite the lease, and return all of the job's leases, of which it is the last.
@@ -89,7 +94,7 @@ class Lease:
                 file.write(b"%d\n" % self._renewals)
             # Every instance writes first and lists afterwards, so of two, one sees the other.
             leases = leases_in(self._path.parent)
-            self._permit.open("rb").close()
+            self._permit.open("rb").close()  # opening it bypasses NFS's cache
         except FileNotFoundError:
             raise LeaseLost from None
         if leases[-1:] != [self._path]:
@@ -99,6 +104,7 @@ class Lease:
 
     @property
     def is_overdue(self) -> bool:
+        """Whether the lease was renewed so long ago that its holder must pause its calls."""
         return _now() > self._renewed_at + EXPIRY_SECONDS / 2
 
     def release(self) -> None:

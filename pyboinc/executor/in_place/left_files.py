@@ -1,8 +1,8 @@
 """Fails a script that needs a temporary file which a call has left on its host.
 
-A host that does not share ``/tmp`` has *stand-ins* for the script's temporary directories (see
-``stand_ins.py``).  What a call writes there never reaches the program.  Most such files are scratch
-files, so they are an error only once the script's Python code uses one.
+A host that does not share ``/tmp`` gets *stand-ins*, local imitations of the script's temporary
+directories (see ``stand_ins.py``).  What a call writes there is a *left file*: it never reaches the
+program.  Most are scratch files, so one is an error only once the script's Python code uses it.
 
 A script may also look for such a file only to remove it.  So a lookup finds a *stub*, an empty file
 without permissions.  If the script does not remove the stub by name, it may have passed the path to
@@ -50,13 +50,16 @@ class LeftFiles:
 
     def __init__(self) -> None:
         self._reported_at: dict[tuple[str, str], int] = {}  # by host and path
-        self._hosts: dict[str, frozenset[str]] = {}  # by path
-        self._stubs: dict[str, str] = {}  # the host, by path
+        self._hosts: dict[str, frozenset[str]] = {}  # by path: the hosts that have the file
+        self._stubs: dict[str, str] = {}  # by the path of each stub: a host that has the file
         self._is_watching = False
         self._error = ""
 
     def update(self, host: str, time: int, changes: Mapping[str, bool]) -> None:
-        """Record whether each path in *changes* existed on *host* at *time*, in any order."""
+        """Record whether each path in *changes* existed on *host* at *time*.
+
+        Reports may arrive in any order, so one is ignored if a later one is known already.
+        """
         for path, exists in changes.items():
             if time < self._reported_at.get((host, path), 0):
                 continue
@@ -68,6 +71,7 @@ class LeftFiles:
             else:
                 self._hosts.pop(path, None)
                 self._remove_stub(path)
+
         if self._hosts and not self._is_watching:
             self._is_watching = True
             atexit.register(self.check_at_exit)
@@ -80,7 +84,7 @@ class LeftFiles:
                 self._hosts.pop(path, None)
 
     def check_at_exit(self) -> None:
-        """Fail if the script has caught the error, or has kept a stub."""
+        """Fail the run if the script has caught a ``LeftFileNeeded``, or has kept a stub."""
         for path, host in list(self._stubs.items()):
             self._error = self._error or _explain(path, host)
             self._remove_stub(path)
@@ -89,6 +93,7 @@ class LeftFiles:
             replace_exit_code(LeftFileNeeded.exit_code)
 
     def _on_event(self, event: FileEvent) -> None:
+        """Handle a file operation of this process; raise if the script needs a left file."""
         if event.operation == file_events.REMOVE:
             if event.path in self._hosts and self._stubs.pop(event.path, ""):
                 self.forget(event.path)
@@ -96,27 +101,29 @@ class LeftFiles:
         if event.operation in _REMOVALS and event.path not in self._stubs:
             self.forget(event.path)
             return
+
         for path in self._paths_needed_by(event):
             hosts = self._hosts.get(path)
             if not hosts or (os.path.lexists(path) and path not in self._stubs):
                 continue
             if not _is_by_script(event):
                 continue
-            if not (_only_looks(event) and self._put_stub(path, min(hosts))):
-                message = _explain(path, min(hosts))
-                self._error = self._error or message
-                raise LeftFileNeeded(message)
+            if _only_looks(event) and self._put_stub(path, min(hosts)):
+                continue
+            message = _explain(path, min(hosts))
+            self._error = self._error or message
+            raise LeftFileNeeded(message)
 
     def _put_stub(self, path: str, host: str) -> bool:
         """Create a stub at *path* if possible; return whether there is one."""
         with suppress(OSError), process_hooks.UNOBSERVED:
-            os.close(os.open(path, os.O_CREAT | os.O_EXCL, 0))
+            os.close(os.open(path, os.O_CREAT | os.O_EXCL, 0))  # no permissions
             self._stubs[path] = host
         return path in self._stubs
 
     def _remove_stub(self, path: str) -> None:
         with suppress(OSError), process_hooks.UNOBSERVED:
-            # The script may have put a file of its own there.
+            # The script may have put a file of its own there, which would have permissions.
             if self._stubs.pop(path, None) and os.lstat(path).st_mode == stat.S_IFREG:
                 os.remove(path)
 
@@ -130,7 +137,7 @@ class LeftFiles:
             yield from (path for path in list(self._hosts) if os.path.dirname(path) == event.path)
         elif event.operation == file_events.RENAME:
             yield from (path for path in list(self._hosts) if is_within(path, event.path))
-        if not event.flags & (os.O_TRUNC | os.O_EXCL):
+        if not event.flags & (os.O_TRUNC | os.O_EXCL):  # otherwise the old content is not needed
             yield event.path
         yield from map(str, PurePath(event.path).parents)
 
@@ -152,13 +159,13 @@ def _only_looks(event: FileEvent) -> bool:
 
 def _may_match(path: str, pattern: str) -> bool:
     """Whether a glob may find *path*, or something below it."""
-    names = path.split("/")
-    parts = pattern.split("/")
-    if "**" in parts:
-        parts = parts[: parts.index("**")]
-    elif len(parts) < len(names):
+    path_parts = path.split("/")
+    pattern_parts = pattern.split("/")
+    if "**" in pattern_parts:
+        pattern_parts = pattern_parts[: pattern_parts.index("**")]
+    elif len(pattern_parts) < len(path_parts):
         return False
-    return all(map(fnmatchcase, names, parts))
+    return all(map(fnmatchcase, path_parts, pattern_parts))
 
 
 def _is_by_script(event: FileEvent) -> bool:

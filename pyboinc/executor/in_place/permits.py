@@ -1,8 +1,11 @@
-"""Lets a job run in place only while the current run wants it.
+"""Lets a job run *in place*, on a host that shares the disk, only while the current run wants it.
 
 A job's input is unpickled with the user's rights, and its calls write real files.  So the pool
 writes a *permit* for each job into the job directory, with a signature of the job's input.  A host
 that finds no matching permit does not start the job, and stops it when the permit disappears.
+
+A job is identified by its number, the *sequence*.  While it runs, it keeps a *lease* file beside
+its permit (see ``leases.py``).
 """
 
 from __future__ import annotations
@@ -27,9 +30,11 @@ class Permit(NamedTuple):
     launch: str
     """The path of the ``WorkerLaunch``, which says how to start a worker."""
     states: list[str]
-    """The paths of the program's pickled state and of its updates, in order."""
+    """The paths of the program's pickled variables and of their updates, in order."""
     checkpoints: str
+    """The directory in which calls save their checkpoints."""
     max_output: int
+    """The size limit for the job's output, in bytes."""
     run: str
     """A random ID that all jobs of one run share."""
     temporary_paths: Sequence[Sequence[Any]] = []  # as JSON returns it
@@ -61,11 +66,11 @@ class Permits:
         """Return the permit for the job *sequence*, if it is signed for this input."""
         path = self.path_of(sequence)
         for directory in self._jobs, path.parent:
-            refresh(directory)
+            refresh(directory)  # an NFS client may remember that the permit was missing
         with suppress(FileNotFoundError):
-            signed, fields = json.loads(path.read_bytes())
+            stored_signature, fields = json.loads(path.read_bytes())
             permit = Permit(*fields)
-            if hmac.compare_digest(signed, self._sign(sequence, permit, job_input)):
+            if hmac.compare_digest(stored_signature, self._sign(sequence, permit, job_input)):
                 return permit
         return None
 
@@ -82,13 +87,13 @@ class Permits:
         self.revoke(sequences)
         directories = [self.path_of(sequence).parent for sequence in sequences]
 
-        def running() -> list[Path]:
+        def list_leases() -> list[Path]:
             found = [lease for directory in directories for lease in leases.leases_in(directory)]
             if found:
                 on_wait()
             return found
 
         with disk.wrap_os_errors("read", self._jobs):
-            leases.await_end(running)
+            leases.await_end(list_leases)
         for directory in directories:
             disk.remove_empty(directory)

@@ -34,9 +34,11 @@ def read_sources() -> dict[str, bytes]:
         variables = vars(module)
         origin = variables.get("__spec__") or variables.get("__loader__") or object()
         with suppress(OSError):
-            if path not in _first_seen or _first_seen[path][0] is not origin:
-                _first_seen[path] = origin, Path(path).read_bytes()
-            sources[path] = _first_seen[path][1]
+            known_origin, source = _first_seen.get(path, (None, b""))
+            if known_origin is not origin:
+                source = Path(path).read_bytes()
+                _first_seen[path] = origin, source
+            sources[path] = source
     return sources
 
 
@@ -55,7 +57,10 @@ def files_of_packages() -> list[str]:
 
 
 def import_from(sources: Mapping[str, bytes], modules: Mapping[str, str]) -> None:
-    """Make tracebacks in this process, and imports of these *modules*, use the saved *sources*."""
+    """Make this process's imports and tracebacks use the saved *sources*.
+
+    *modules* has the path of each module, by its name.
+    """
     files.saved_sources.update(sources)
     sys.meta_path.insert(0, _SavedSourceFinder(modules))
     for path, source in sources.items():
@@ -64,6 +69,8 @@ def import_from(sources: Mapping[str, bytes], modules: Mapping[str, str]) -> Non
 
 
 class _SavedSourceFinder:
+    """An import hook for the user's *modules*, which finds them even if their files are gone."""
+
     def __init__(self, modules: Mapping[str, str]) -> None:
         self._modules = modules
 
@@ -75,4 +82,4 @@ class _SavedSourceFinder:
 
 class _SavedSourceLoader(SourceFileLoader):
     def get_code(self, fullname: str) -> CodeType:
-        return compile_file(self.path)
+        return compile_file(self.path)  # this prefers `files.saved_sources` to the file

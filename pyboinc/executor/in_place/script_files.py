@@ -1,7 +1,7 @@
 """Lets a call see the files that the script has made before submitting it.
 
-An NFS client remembers for up to a minute that a name is missing from a directory.  It asks its
-server again once the directory is opened (nfs(5), "Directory entry caching").  So a job opens:
+An NFS client remembers for up to a minute that a name is missing from a directory.  Opening the
+directory *refreshes* that cache (nfs(5), "Directory entry caching").  So a job on a host opens:
 
 * the directories in which the script's Python code has recently made files;
 * the ancestors of each path among a call's arguments;
@@ -38,18 +38,19 @@ _refreshed: set[str] = set()  # once is enough: a job's calls were submitted bef
 
 @cache
 def start_watching() -> None:
-    file_events.add_hook(_note, OPEN, DATABASE, RENAME, REMOVE, MAKE_DIRECTORY)
+    file_events.add_hook(_note_change, OPEN, DATABASE, RENAME, REMOVE, MAKE_DIRECTORY)
 
 
-def _note(event: FileEvent) -> None:
+def _note_change(event: FileEvent) -> None:
     if event.operation == OPEN and not event.writes:
         return
     directory = os.path.dirname(event.target or event.path)
     if not is_in_state_directory(f"{directory}/"):
-        _changed_at.pop(directory, None)
+        _changed_at.pop(directory, None)  # so that it moves to the end
         _changed_at[directory] = time.monotonic()
         if len(_changed_at) > _MAX_REMEMBERED:
-            _changed_at.pop(next(iter(_changed_at.copy())), None)
+            oldest = next(iter(_changed_at.copy()))  # a copy, since other threads may add to it
+            _changed_at.pop(oldest, None)
 
 
 def changed_directories() -> list[str]:
@@ -68,8 +69,8 @@ def refresh_for_job(changed: Iterable[str]) -> None:
     for directory in islice(nearby, _MAX_NEARBY):  # the list grows meanwhile
         _refresh(directory)
         with suppress(OSError), os.scandir(directory) as entries:
-            visible = (each for each in entries if not each.name.startswith("."))
-            nearby += [each.path for each in islice(visible, _MAX_ENTRIES_READ) if each.is_dir()]
+            visible = (entry for entry in entries if not entry.name.startswith("."))
+            nearby += [entry.path for entry in islice(visible, _MAX_ENTRIES_READ) if entry.is_dir()]
 
 
 def refresh_named(values: Iterable[object], depth: int = 2) -> None:

@@ -7,6 +7,9 @@ that calls create there are reported to the program, which checks them in ``left
 
 Stand-ins are marked with the sticky bit.  All jobs of a run on one host share them, and the last
 job removes them.
+
+A *top* is the root of one stand-in: a temporary file, or a directory with all that is below it.  On
+the host, a job has a supervising process, its *task*, and a *worker* process that makes the calls.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ from pyboinc.system.inotify import Inotify, InotifyEvent, parse_events
 
 _DIRECTORY_MODE = 0o700 | stat.S_ISVTX
 _FILE_MODE = 0o600 | stat.S_ISVTX
+_COMPARED_MODE_BITS = 0o777 | stat.S_ISVTX | stat.S_ISUID  # a directory may inherit S_ISGID
 
 _REMOVALS = InotifyEvent.DELETE | InotifyEvent.MOVED_FROM
 _EVENTS = InotifyEvent.OPEN | InotifyEvent.CREATE | InotifyEvent.MOVED_TO | _REMOVALS
@@ -47,7 +51,7 @@ def _is_stand_in(path: str) -> bool:
     with suppress(OSError):
         status = os.lstat(path)
         mode = _DIRECTORY_MODE if stat.S_ISDIR(status.st_mode) else _FILE_MODE
-        return status.st_uid == os.getuid() and status.st_mode & 0o5777 == mode
+        return status.st_uid == os.getuid() and status.st_mode & _COMPARED_MODE_BITS == mode
     return False
 
 
@@ -63,10 +67,12 @@ def _remove(path: str) -> None:
     """Remove a stand-in, unless a call has left something in it."""
     with suppress(OSError):
         if _is_stand_in(path):
-            (os.rmdir if os.path.isdir(path) else os.unlink)(path)
+            remove = os.rmdir if os.path.isdir(path) else os.unlink
+            remove(path)
 
 
 def _create(path: str, size: int) -> None:
+    """Create a stand-in: a file of *size* zero bytes, or a directory if *size* is ``DIRECTORY``."""
     with suppress(FileExistsError):
         if size == DIRECTORY:
             os.mkdir(path, _DIRECTORY_MODE)
@@ -88,6 +94,7 @@ class _RunLock:
             self._descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
 
     def share(self) -> None:
+        """Take a shared lock, creating the lock file if necessary."""
         while True:
             self.open()
             fcntl.lockf(self._descriptor, fcntl.LOCK_SH)
@@ -155,12 +162,12 @@ class StandIns:
 
     def __init__(self, paths: Sequence[TemporaryPath], run: str) -> None:
         self._lock = _RunLock(run)
-        tops = {next(iter(path.sizes)): path for path in paths}
+        tops = {next(iter(path.sizes)): path for path in paths}  # the first entry is the top
         self._tops = {
             top: path for top, path in tops.items() if _is_stand_in(top) or not os.path.lexists(top)
         }
-        self._watched: dict[int, str] = {}
-        self._own: set[str] = set()  # top-level paths that calls create for themselves
+        self._watched: dict[int, str] = {}  # by inotify's watch descriptor
+        self._exempt_tops: set[str] = set()  # those that calls create for themselves
         self.warnings: list[str] = []
         """Each warning completes the sentence "calls of f() ..."."""
         if not all(path.is_complete for path in self._tops.values()):
@@ -190,6 +197,7 @@ class StandIns:
         )
 
     def _prepare(self) -> None:
+        """Create or update the stand-ins, and start watching them."""
         self._lock.open()  # the job's task holds it
         self._lock.record([top for top in self._tops if not os.path.lexists(top)])
         for top, (_, _, sizes) in self._tops.items():
@@ -207,9 +215,10 @@ class StandIns:
         """Exempt a directory with a fixed name if a call creates it: each host can have its own."""
         with suppress(OSError, TypeError):
             path = os.path.join(os.path.abspath(os.fsdecode(arguments[0])), "")
-            for top, each in self._tops.items():
-                if path.startswith(f"{top}/") and not (each.has_random_name or top in self._own):
-                    self._own.add(top)
+            for top, temporary in self._tops.items():
+                may_be_exempted = not temporary.has_random_name and top not in self._exempt_tops
+                if path.startswith(f"{top}/") and may_be_exempted:
+                    self._exempt_tops.add(top)
                     for file in filter(os.path.isfile, _entries(top)):
                         _remove(file)
 
@@ -222,12 +231,12 @@ class StandIns:
         if not self._tops:
             return None, {}
         opened, changed = self._read_events()
-        read = min(filter(self._is_scripts_file, opened), default=None)
+        needed = min(filter(self._is_scripts_file, opened), default=None)
         changes = {path: os.path.lexists(path) for path in changed}
-        return _error_for(read) if read else None, changes
+        return _error_for(needed) if needed else None, changes
 
     def _is_scripts_file(self, path: str) -> bool:
-        sizes = (each.sizes.get(path, DIRECTORY) for each in self._tops.values())
+        sizes = (temporary.sizes.get(path, DIRECTORY) for temporary in self._tops.values())
         return any(size != DIRECTORY for size in sizes)
 
     def _read_events(self) -> tuple[set[str], set[str]]:
@@ -248,6 +257,6 @@ class StandIns:
                         # Ignore the new stand-ins that another job creates.
                         if mask & InotifyEvent.MOVED_TO or not _is_stand_in(path):
                             changed.add(path)
-        own = tuple(f"{top}/" for top in self._own)
-        exempt = {path for path in opened | changed if path.startswith(own)}
+        exempt_prefixes = tuple(f"{top}/" for top in self._exempt_tops)
+        exempt = {path for path in opened | changed if path.startswith(exempt_prefixes)}
         return opened - exempt, changed - exempt

@@ -1,8 +1,9 @@
-"""Implements the BOINC task of a job that runs in place, on a host that shares the user's disk.
+"""Implements the BOINC task of a job that runs *in place*: on a host that shares the user's disk.
 
-The task checks the job's permit, takes its lease, and starts a worker process with a slot of its
-own.  It then relays the worker's progress to the BOINC client.  The user's code never runs in this
-process, so no call can keep it from renewing the lease.
+The task checks the job's *permit*, a signed file that shows that the pool wants the job.  It takes
+a *lease*, which keeps other attempts at the job from running.  It then starts a worker process with
+a scratch directory (a *slot*) of its own, and relays the worker's progress to the BOINC client.
+The user's code never runs in this process, so no call can keep it from renewing the lease.
 """
 
 from __future__ import annotations
@@ -56,6 +57,7 @@ class WorkerOrder(NamedTuple):
 
     slot: str
     instance: str
+    """The name of this attempt at the job: ``BATCH_SEQUENCE_NUMBER``."""
     permit: Permit
     environment: dict[str, str]
     program_variables: dict[str, str | None]
@@ -69,16 +71,19 @@ def run() -> None:
     task = job.task
     assert task is not None
     directory = Path(os.environ[host_variables.DIRECTORY_VARIABLE])
+    # The name of a BOINC task ends with the numbers of the batch, of the job and of the attempt.
     batch, sequence, number = map(int, task.init_data["result_name"].split("_")[-3:])
     job_input = Path(task.resolve(slave.INPUT)).read_bytes()
     permits = Permits(directory)
     permit = permits.find(sequence, job_input)
     if permit is None:
         _give_way(task)
+
     slot = Path(job.slot, STATE_DIRECTORY)  # files under this name are never recorded as reads
     shutil.rmtree(slot, ignore_errors=True)
     slot.mkdir()
     (slot / slave.INPUT).write_bytes(job_input)
+
     lease = leases.Lease(permits.path_of(sequence), number)
     supervisor = _Supervisor(task, slot, lease, StandInHolder(permit.run))
     task.before_exit = supervisor.end
@@ -90,6 +95,7 @@ def run() -> None:
         _give_way(task)
     finally:
         supervisor.end()
+
     if status:
         os.write(2, read_printed(str(slot)))
         _exit_like(status)
@@ -101,7 +107,7 @@ def run() -> None:
 
 
 def _give_way(task: Task) -> NoReturn:
-    """Exit without failing the job.  The server aborts the instance unless it is permitted anew."""
+    """Exit without failing the job.  BOINC restarts the task later, unless the server aborts it."""
     task.exit_temporarily(_RETRY_SECONDS, "the job directory has no permit for this instance")
 
 
@@ -116,18 +122,24 @@ def _exit_like(status: int) -> NoReturn:
 
 def _environment_for(program: dict[str, str]) -> dict[str, str]:
     """Return the worker's environment: the *program*'s variables, overridden by the host's."""
-    own = host_variables.of_host(os.environ)
-    own = {name: own[name] for name in own if not name.startswith(("PYBOINC_", "TMPDIR"))}
+    of_host = {
+        name: value
+        for name, value in host_variables.of_host(os.environ).items()
+        if not name.startswith(("PYBOINC_", "TMPDIR"))
+    }
     if temporary := os.environ.get(host_variables.TEMPORARY_VARIABLE):
-        own["TMPDIR"] = temporary
-    threads = variables_for(slave.pyboinc_cores())
+        of_host["TMPDIR"] = temporary
+    thread_counts = variables_for(slave.pyboinc_cores())
     assignments = shlex.split(os.environ.get(host_variables.SITE_VARIABLE, ""))
-    site = dict(assignment.split("=", 1) for assignment in assignments)
-    return host_variables.of_user(program) | site | own | threads
+    of_site = dict(assignment.split("=", 1) for assignment in assignments)
+    return host_variables.of_user(program) | of_site | of_host | thread_counts
 
 
 class _Supervisor:
-    """Runs a worker in *slot* for as long as the *lease* is valid."""
+    """Runs a worker in *slot* for as long as the *lease* is valid.
+
+    *stand_ins* keeps this host's imitations of the script's temporary files in existence meanwhile.
+    """
 
     def __init__(
         self, task: Task, slot: Path, lease: leases.Lease, stand_ins: StandInHolder
@@ -149,6 +161,8 @@ class _Supervisor:
         log = Path(call_logs.path_for(instance, worker.pid))
         # Any access to the shared disk may hang, so leave that to another thread.
         threading.Thread(target=self._keep_lease, args=(call_logs, log), daemon=True).start()
+
+        # Pause the calls while the lease is overdue, because another attempt may soon take over.
         is_paused = False
         while worker.poll() is None and not self._is_lost:
             if is_paused or self._lease.is_overdue:
@@ -156,14 +170,16 @@ class _Supervisor:
                 _signal_descendants(signal.SIGSTOP if is_paused else signal.SIGCONT)
             with suppress(subprocess.TimeoutExpired):
                 worker.wait(_WATCH_SECONDS)
+
         if self._has_ended.is_set():  # the client has told the task to quit, which takes a moment
-            threading.Event().wait()
+            threading.Event().wait()  # forever
         if worker.returncode is None:
             raise leases.LeaseLost
         self._pass_on_reports()
         return worker.returncode
 
     def _start_worker(self, permit: Permit, instance: str) -> subprocess.Popen[bytes]:
+        """Start ``worker.py`` with the program's interpreter, and send it its order."""
         launch = WorkerLaunch(*json.loads(Path(permit.launch).read_bytes()))
         if not os.path.isdir(launch.directory):
             sys.exit(f"{os.uname().nodename} lacks {launch.directory}; {LACKING_PATH_ADVICE}")
@@ -174,10 +190,11 @@ class _Supervisor:
         originals = {name: program.get(name) for name in differing}
         has_gpu = bool(self._task.init_data["gpu_type"])
         order = WorkerOrder(str(self._slot), instance, permit, environment, originals, has_gpu)
-        end = os.environ.get(host_variables.END_VARIABLE, "inf")
+
+        end_time = os.environ.get(host_variables.END_VARIABLE, "inf")
         lifetimes.become_subreaper()
         worker = subprocess.Popen(
-            [*launch.interpreter, "-P", "-m", f"{__package__}.worker", end],
+            [*launch.interpreter, "-P", "-m", f"{__package__}.worker", end_time],
             stdin=subprocess.PIPE,
             cwd=launch.directory,
             env=environment | {"PYTHONPATH": launch.python_path},
@@ -188,6 +205,7 @@ class _Supervisor:
         return worker
 
     def _keep_lease(self, call_logs: CallLogs, log: Path) -> None:
+        """Renew the lease, flush the worker's *log* of results, and relay reports until the end."""
         while not self._has_ended.wait(leases.RENEWAL_SECONDS):
             try:
                 self._lease.renew()
@@ -212,7 +230,7 @@ class _Supervisor:
             task.report_trickle_up()
         with suppress(FileNotFoundError):
             (self._slot / CHECKPOINTED_FILE).unlink()
-            task.checkpoint(lambda: None)
+            task.checkpoint(lambda: None)  # the worker has saved it; only tell the client
 
     def end(self) -> None:
         """Kill whatever the calls have started, and only then let another instance begin."""

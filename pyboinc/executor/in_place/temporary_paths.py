@@ -1,8 +1,8 @@
 """Lists the temporary files and directories that the script has made, which hosts may lack.
 
 The list has what ``tempfile`` has created, the directories created directly in a temporary
-directory, and the user's private entries there whose names occur in a job's data.  ``stand_ins.py``
-describes what a host does with it.
+directory, and any private entry there whose name occurs in a job's data.  A host that lacks one of
+these paths makes an imitation of it, a *stand-in*, to see whether calls need it (``stand_ins.py``).
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from pyboinc.file_events import is_within
 
 MAX_ENTRIES = 2_000
 _MAX_REMEMBERED = 10_000
-_FEW_PATHS = 10
-_RANDOM_LENGTH = 8
+_FEW_PATHS = 10  # up to this many are not worth sorting
+_RANDOM_LENGTH = 8  # of the random part of `tempfile`'s names
 
 DIRECTORY = -1
 """The size that marks a directory in a :class:`TemporaryPath`."""
@@ -45,6 +45,7 @@ class TemporaryPath(NamedTuple):
 
 
 def _note(event: str, arguments: tuple[Any, ...]) -> None:
+    """Remember the path that an audit *event* of ``tempfile`` or ``os.mkdir`` creates."""
     # The operation itself may be about to fail, and other threads may be here too.
     with suppress(OSError, TypeError, RuntimeError):
         path = os.path.abspath(os.fsdecode(arguments[0]))
@@ -77,6 +78,7 @@ def list_for_job(job_directory: str, is_named: Callable[[bytes], bool]) -> list[
     """
     made = _made.copy()
     made |= {path: name.startswith("tmp") for path, name in _unobserved(made, is_named)}
+
     # A host may share a directory, and yet have its own temporary directory inside it.
     roots = job_directory, *filter(None, _usual_directories())
     existing = {
@@ -85,9 +87,12 @@ def list_for_job(job_directory: str, is_named: Callable[[bytes], bool]) -> list[
         if os.path.lexists(path) and not is_within(path, job_directory)
         if not any(is_within(root, path) for root in roots)
     }
-    tops = [p for p in existing if existing.keys().isdisjoint(map(str, PurePath(p).parents))]
+    tops = [  # those that are not below another one
+        path for path in existing if existing.keys().isdisjoint(map(str, PurePath(path).parents))
+    ]
     if len(tops) > _FEW_PATHS:
         tops.sort(key=lambda path: not is_named(os.fsencode(os.path.basename(path))))
+
     listed = []
     room = MAX_ENTRIES
     for top in tops:
@@ -95,7 +100,7 @@ def list_for_job(job_directory: str, is_named: Callable[[bytes], bool]) -> list[
             break
         if sizes := dict(islice(_walk(top), room)):
             room -= len(sizes)
-            listed.append(TemporaryPath(made[top], room > 0, sizes))
+            listed.append(TemporaryPath(made[top], is_complete=room > 0, sizes=sizes))
     return listed
 
 
@@ -116,6 +121,7 @@ def _unobserved(
 
 
 def _is_private(entry: os.DirEntry[str]) -> bool:
+    """Whether *entry* belongs to this user, and nobody else has any permission for it."""
     with suppress(OSError):
         status = entry.stat(follow_symlinks=False)
         return status.st_uid == os.getuid() and not status.st_mode & 0o077
@@ -123,6 +129,7 @@ def _is_private(entry: os.DirEntry[str]) -> bool:
 
 
 def _walk(path: str) -> Iterator[tuple[str, int]]:
+    """Yield *path* and all that is below it, each with its size or with ``DIRECTORY``."""
     with suppress(OSError):  # the script has just removed it
         status = os.lstat(path)
         if status.st_mode & stat.S_ISVTX:  # it would be mistaken for a stand-in

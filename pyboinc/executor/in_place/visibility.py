@@ -44,14 +44,19 @@ def first_outdated(times: Mapping[str, int]) -> str | None:
 
 
 def first_left_on_host(times: Mapping[str, int], shared: Iterable[str]) -> str | None:
-    """Return a written path that is missing here, and is not on a network disk or in *shared*."""
+    """Return a written path that seems to exist only on its host, or None.
+
+    Such a path is missing here, and is neither on a network disk nor in a *shared* directory.
+    """
     prefixes = tuple(os.path.join(directory, "") for directory in shared)
-    others = (path for path in reversed(list(times)) if not f"{path}/".startswith(prefixes))
-    missing = filterfalse(os.path.lexists, others)
+    children_first = reversed(list(times))
+    unshared = (path for path in children_first if not f"{path}/".startswith(prefixes))
+    missing = filterfalse(os.path.lexists, unshared)
     return next(filterfalse(_is_on_network, missing), None)
 
 
 def _is_on_network(path: str) -> bool:
+    """Whether *path*, or its nearest existing ancestor, is on a network file system."""
     while not os.path.exists(path):
         path = os.path.dirname(path)
     with suppress(OSError):  # it has just been removed

@@ -1,7 +1,11 @@
-"""Runs the calls of one in-place job.  ``task.py`` starts this module as a process on the host.
+"""Runs the calls of one job *in place*: on a host that shares the user's disk.
 
-The process restores the program's saved state, as a spawned local worker does, and then executes
-the calls with a ``LocalRunner``.
+``task.py`` starts this module as a process on the host.  The process imports the script, restores
+the program's saved variables, and then executes the calls with a ``LocalRunner``.
+
+The job's *permit* says where those variables are saved.  *Stand-ins* imitate the script's temporary
+files if the host lacks them, to detect a call that needs one.  The *allocation* is the time for
+which a cluster's scheduler has lent the host.
 """
 
 from __future__ import annotations
@@ -50,7 +54,9 @@ class SavedProgram(NamedTuple):
     state: ProgramState
     runner: LocalRunner
     sources: Mapping[str, bytes]
+    """The source of each of the user's modules, by path."""
     modules: Mapping[str, str]
+    """The path of each of the user's modules, by name."""
     loggers: Mapping[str, Sequence[int]]
     package_files: Sequence[str]
     """The files of the other top-level modules that the program has imported."""
@@ -68,11 +74,12 @@ class _InPlaceRunner(LocalRunner):
     log_records: RecordCollector
     stand_ins: StandIns
     ends_at: float
+    """When the allocation ends, in seconds since the epoch."""
 
     logs_last_call = True  # the allocation may end before the client has uploaded the output
 
     _call: ResumableCall | None = None
-    _began_at: float
+    _began_at: float  # when the latest call began
 
     def remove_checkpoint(self) -> None:
         """Remove the checkpoint of the latest call, whose result is in the call log by now."""
@@ -80,7 +87,8 @@ class _InPlaceRunner(LocalRunner):
             self._call.remove_checkpoint()
 
     def _earlier_records(self, instance: str) -> list[CallRecord]:
-        # Those calls have written real files, and the program may have their results.
+        # The calls that an earlier attempt has finished must not run again: they have written real
+        # files, and the program may already have their results.
         return self._call_logs.records_of_job(instance)
 
     def _begin_call(self, job: slave.Instance, position: int, count: int, key: bytes) -> None:
@@ -98,30 +106,35 @@ class _InPlaceRunner(LocalRunner):
     def _end_call(
         self, recorder: CallRecorder, view: PrivateView | None, outcome: CallOutcome
     ) -> CallRecord:
-        records, dropped = self.log_records.take()
-        sys.stderr.write(records_left_out(dropped))
+        """Return the record of the call, with the details that only its host knows."""
+        log_records, dropped_count = self.log_records.take()
+        sys.stderr.write(records_left_out(dropped_count))
         ended_at = time.time_ns()
         with recorder.paused():
-            error, changes = self.stand_ins.end_call()
+            error, stand_in_changes = self.stand_ins.end_call()
         if error:
             outcome = CallOutcome.of_error(error)
         record = super()._end_call(recorder, view, outcome)
+
         root = os.path.dirname(self.state_directory)
         with recorder.paused():
             times = visibility.change_times(os.path.join(root, name) for name in record.writes)
-            lacking = self.lacking_file() if outcome.kind == "raised" else ""
+            lacking_file = self.lacking_file() if outcome.kind == "raised" else ""
+        host = os.uname().nodename
         return record._replace(
             warnings=(*record.warnings, *self.stand_ins.warnings),
-            on_host=HostDetails(os.uname().nodename, times, records, changes, ended_at, lacking),
+            on_host=HostDetails(host, times, log_records, stand_in_changes, ended_at, lacking_file),
         )
 
     def _must_stop(self, call_log: CallLogWriter) -> bool:
         """Whether the job was asked to stop, or another call would outlast the allocation."""
         now = time.time()
-        return now + (now - self._began_at) > self.ends_at or call_log.must_stop()
+        call_seconds = now - self._began_at
+        return now + call_seconds > self.ends_at or call_log.must_stop()
 
 
 def _restore(program: SavedProgram, updates: Sequence[str]) -> tuple[LocalRunner, RecordCollector]:
+    """Import the script and assign its saved variables; *updates* are the paths of further ones."""
     saved_sources.import_from(program.sources, program.modules)
     try:
         with refusing_programs():
@@ -137,38 +150,52 @@ def _restore(program: SavedProgram, updates: Sequence[str]) -> tuple[LocalRunner
     return importer.runner, RecordCollector(program.loggers, mark_paths=str)
 
 
-def main() -> int:
-    ends_at = float(sys.argv[1])
-    order = WorkerOrder(*json.load(sys.stdin))
-    slot, instance, permit_fields, environment, variables, has_gpu = order
-    permit = Permit(*permit_fields)
+def _prepare_process(order: WorkerOrder) -> None:
+    """Give this process the environment, the GPU and the name that the user's code should see."""
     processes.empty_stdin()
     os.environ.clear()
-    os.environ.update(environment)
-    os_hooks.program_variables.update(variables)
-    if has_gpu and (gpu := os.environ.get(DEVICES_VARIABLE)):
+    os.environ.update(order.environment)
+    os_hooks.program_variables.update(order.program_variables)
+    if order.has_gpu and (gpu := os.environ.get(DEVICES_VARIABLE)):
         pin_device(gpu)
     lifetimes.offer_to_oom_killer()
-    _, sequence, _ = instance.split("_")
+    _, sequence, _ = order.instance.split("_")  # as in "1_17_0": the batch, the job, the attempt
     name_as_worker(int(sequence) + 1)  # scripts name their scratch files after that number
-    job_server.redirect_output(slot)
+
+
+def main() -> int:
+    """Run the job in the ``WorkerOrder`` on stdin, and return the exit status.
+
+    The only command-line argument is the time at which the allocation ends.
+    """
+    ends_at = float(sys.argv[1])
+    order = WorkerOrder(*json.load(sys.stdin))
+    permit = Permit(*order.permit)  # JSON has made it a list
+
+    # The import runs the user's code, so the process and its view of the disk must be ready first.
+    _prepare_process(order)
+    job_server.redirect_output(order.slot)
     script_files.refresh_for_job(permit.changed_directories)
-    first, *updates = permit.states
-    with open(first, "rb") as file:
+    program_path, *update_paths = permit.states
+    with open(program_path, "rb") as file:
         program: SavedProgram = pickle.load(file)
-    restored, log_records = _restore(program, updates)
+    restored, log_records = _restore(program, update_paths)
+
     runner = _InPlaceRunner(
-        **{each.name: getattr(restored, each.name) for each in fields(restored)}
+        **{field.name: getattr(restored, field.name) for field in fields(restored)}
     )
     runner.permit = permit
     runner.lacking_file = cache(program.lacking_file)
     runner.log_records = log_records
     runner.ends_at = ends_at
-    job_server.redirect_output(slot)  # this discards what the import has printed
+    job_server.redirect_output(order.slot)  # this discards what the import has printed
     # Create the stand-ins after the import: a directory that the import creates needs none.
-    temporary_paths = [TemporaryPath(*each) for each in permit.temporary_paths]
+    temporary_paths = [TemporaryPath(*values) for values in permit.temporary_paths]
     runner.stand_ins = StandIns(temporary_paths, permit.run)
-    status = runner.run_job(job_server.begin_job(slot, permit.max_output), None, instance)
+
+    job = job_server.begin_job(order.slot, permit.max_output)
+    status = runner.run_job(job, view=None, instance=order.instance)  # with the real files
+
     runner.stand_ins.close()
     runner.remove_checkpoint()
     runner.end_process()
