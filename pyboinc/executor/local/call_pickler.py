@@ -3,10 +3,12 @@
 The key is a hash of the function and the arguments, under which later runs look up the result.
 ``function_snapshot.py`` creates one :class:`CallPickler` for each function.
 
-Local jobs are forked from the program copy, which was made at the function's first call and so
-already has the function.  A pickled call therefore consists of just the arguments.  The function is
-pickled too only if it differs from the one in the program copy.  The random generators of a closure
-are passed as an extra keyword argument, so that they are reseeded like those in arguments.
+Local jobs start from the *program copy*, an idle fork that was made at the function's first call
+and so already has the function.  A pickled call therefore consists of just the arguments.  The
+function is pickled too only if it differs from the one in the program copy.
+
+A random generator that several calls share is *reseeded* for each, so that they draw different
+numbers.  The generators of a closure are passed as an extra keyword argument for that purpose.
 
 A known limit: workers are not restarted for a function that is an argument, or that has the same
 code as an earlier one.  Such a function sees the globals that existed when the workers started, but
@@ -62,8 +64,9 @@ class _SavedFunction(NamedTuple):
 
 
 _INVALIDATION_SUFFIX = b" whole functions"
+"""Changes a call's key, so that a result from an old release is not reused."""
 
-_IN_COPY = _SavedFunction(None, "", b"")
+_IN_COPY = _SavedFunction(function=None, path="", digest=b"")
 """Used instead of a saved function when the program copy already has the function."""
 
 
@@ -89,7 +92,7 @@ class CallPickler:
     ) -> None:
         self._values = values
         self._package_hashes: dict[str, bytes] = {}
-        self._own_hash = b""
+        self._own_hash = b""  # the hash that stands for PyBOINC itself, once it is needed
         self._variables = VariableWatch(function, dependencies)
         self.has_shared_memory = False
         """Whether the function, or an argument of any call so far, contains shared memory."""
@@ -123,9 +126,9 @@ class CallPickler:
             return [_failed_call(error) for _ in arguments]
         shared = SharedArguments(saved.function, saved.path, self._values)
         calls = [self._pickle_call(saved, shared, *call) for call in arguments]
-        if saved is _IN_COPY and (bound := self._generators.share_bound()):
+        if saved is _IN_COPY and (bound_digests := self._generators.share_bound()):
             for call in calls:
-                call.reseeded = bound | call.reseeded if call.reseeded else bound
+                call.reseeded = bound_digests | call.reseeded if call.reseeded else bound_digests
         return calls
 
     def _save_unless_in_copy(self, function: Any, is_single_call: bool) -> _SavedFunction:
@@ -138,6 +141,8 @@ class CallPickler:
                     loads(dumps(self._generators.captured))
                     return _IN_COPY._replace(captured=self._generators.captured)
             return _IN_COPY
+
+        # The function is a method, a partial, a callable object, or another closure.
         _, bound_arguments, bound_keywords = split_callable(function)
         for value in *bound_arguments, *bound_keywords.values():
             self._values.refresh(value)
@@ -157,11 +162,13 @@ class CallPickler:
         return self._save(function, dependencies)
 
     def _save(self, function: Any, dependencies: Dependencies) -> _SavedFunction:
+        """Pickle *function* to a file, from which the workers load it."""
         pickled, _ = dumps_saving_arrays(function, self._values, LARGE_VALUE_BYTES)
         path = save_pickle(pickled, self._values.directory)
         identity = self._hash_dependencies(dependencies) + _invalidation_suffix(function)
         self.on_dependencies(dependencies)
-        captured = captured_generators(split_callable(function)[0])
+        plain_function, _, _ = split_callable(function)
+        captured = captured_generators(plain_function)
         return _SavedFunction(function, path, identity, bool(generators_in(function)), captured)
 
     def _pickle_call(
@@ -171,10 +178,12 @@ class CallPickler:
         arguments: tuple[Any, ...],
         keywords: dict[str, Any],
     ) -> PoolCall:
+        """Return one call of the *saved* function.  Plain arguments, such as numbers, stay bare."""
         self.constant_arguments.observe(arguments, keywords)
         are_plain = saved is _IN_COPY and not keywords and all(map(is_plain, arguments))
         if are_plain and not shared.repeats_long_text(arguments):
             return PoolCall(arguments, self._unique_key(text_of(arguments)))
+
         added_keywords = {CAPTURED_KEYWORD: saved.captured} if saved.captured else None
         keywords = keywords | added_keywords if added_keywords else keywords
         objects = shared.objects_of(arguments, keywords)
@@ -186,6 +195,7 @@ class CallPickler:
             content, file_sizes = shared.pickle_call(objects, arguments, keywords, states)
         except Exception as error:  # noqa: BLE001  # pickling the user's objects may raise anything
             return _failed_call(error)
+
         if are_plain:
             identity = text_of(arguments)
         else:
@@ -200,6 +210,7 @@ class CallPickler:
     def _hash_arguments(
         self, objects: CallObjects, arguments: tuple[Any, ...], keywords: dict[str, Any]
     ) -> bytes:
+        """Return a digest of a call's arguments, and of the code and variables they refer to."""
         dependencies = Dependencies(self._names_read)
         dependencies.searches_for_sets = objects.may_have_sets
         dependencies.add("call", (arguments, keywords))
@@ -218,7 +229,7 @@ class CallPickler:
             if not is_plain(value):
                 dependencies.add_by_attribute(argument_label(name), value)
         hashes = {name: key.hex() for name, key in dependencies.keys.items()}
-        return hashes or {"its arguments": ""}
+        return hashes or {"its arguments": ""}  # never empty, so that this is done only once
 
     def _unique_key(self, identity: bytes) -> bytes:
         """Return a key for the call with this *identity*; repeats of a call get distinct keys."""
@@ -270,6 +281,7 @@ def _invalidation_suffix(value: Any) -> bytes:
 
 
 def _weak_reference(function: Any) -> Callable[[], Any]:
+    """Return a weak reference to *function*, or a strong one if its type allows no other."""
     try:
         return WeakMethod(function) if type(function) is MethodType else ref(function)
     except TypeError:

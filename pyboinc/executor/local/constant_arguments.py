@@ -1,7 +1,8 @@
 """Finds the plain arguments that all calls of a function share, such as a temporary folder's name.
 
-If such an argument differs from run to run, no result is ever reused, so the user is told which one
-it is.  An argument that varies from call to call is not reported: other values are just new work.
+A *plain* argument is a number, a string or the like.  If a constant one differs from run to run, no
+cached result is ever reused, so the user is told which argument it is.  An argument that varies
+from call to call is not reported, because a new value there is simply a new call.
 """
 
 from __future__ import annotations
@@ -33,10 +34,11 @@ class ConstantArguments:
     def __init__(self) -> None:
         self.first_hashes: dict[str, str] = {}
         """The hashes of the first call's plain arguments, by label; empty if it had only one."""
-        self._values: dict[int | str, Any] = {}
+        self._values: dict[int | str, Any] = {}  # the constant ones, by position or keyword
         self._call_count = 0
 
     def observe(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:
+        """Take note of one call, and forget the arguments in which it differs from the first."""
         if not self._call_count and len(arguments) + len(keywords) > 1:
             self._begin(by_name(arguments, keywords))
         for name, first in self._values.items():
@@ -45,6 +47,7 @@ class ConstantArguments:
             else:
                 value = arguments[name - 1] if name <= len(arguments) else None
             if type(value) is not type(first) or value != first:
+                # Make a new dictionary, since this loop and another thread may be reading the old.
                 self._values = {key: kept for key, kept in self._values.items() if key != name}
         self._call_count += 1
 

@@ -1,8 +1,8 @@
 """Records hashes of the variables and settings that a function may depend on.
 
-Before a function is sent to volunteers, it runs in two trials: in a fork of the program, and in a
-sandbox that imitates a volunteer's computer.  Each trial writes these hashes to a file.  If the
-results of the trials differ, a setting whose hashes differ too is shown to the user as the likely
+Before a function is sent to volunteers, it has two test runs, or *trials*: in a fork of the
+program, and in a process that imitates a volunteer's computer.  Each trial writes these hashes to a
+file.  If their results differ, a setting whose hashes differ too is shown to the user as the likely
 cause.  For a variable, only its type is hashed, because a path in its value is meant to differ.
 The entries have readable names::
 
@@ -43,10 +43,10 @@ def find_dependencies(value: Any, name: str, names_read: Iterable[str] = ()) -> 
 
 
 def is_same_value(imported: object, original: object) -> bool:
-    """Whether the value that the import has created can be kept in place of the *original*.
+    """Whether a value that a worker has *imported* can be kept in place of the program's.
 
-    The two must have the same hash, and the hash must cover everything.  It does not cover the
-    state of a random generator, nor which queue or lock a value holds.
+    The two must have the same hash, and the hash must cover all of the *original*.  It omits the
+    state of a random generator, and which queue or lock a value holds.
     """
     if imported is original:
         return True
@@ -85,6 +85,7 @@ def read_dependency_hashes(directory: str) -> dict[str, str]:
 
 
 def hash_process_settings() -> dict[str, bytes]:
+    """Return a hash of each process-wide setting, such as the time zone, by a readable name."""
     values: dict[str, Any] = {
         "the time zone": time.tzname,
         "the recursion limit": sys.getrecursionlimit(),

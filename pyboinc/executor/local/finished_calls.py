@@ -2,17 +2,18 @@
 
 A job may hold many calls, and returns their results together.  So that a slow call does not hold
 up the others, the job's process also appends each call's record to a *call log*.  Call logs are
-files in ``.pyboinc/calls``, named ``INSTANCE.PID``, and have three readers:
+files in ``.pyboinc/calls``.  They are named ``INSTANCE.PID``, where an *instance* is one attempt at
+a job, such as ``1_17_0`` for the first attempt at job 17 of batch 1.  They have three readers:
 
 * The pool delivers the results while the job is still running.
-* If a worker process dies, the program copy makes the job's output from its log.
+* If a worker process dies, its parent makes the job's output from its log.
 * If the program is killed, its next run reuses the results.
 
 The pool can also take back the calls that a job has not begun, and give them to other workers.  For
 that it creates the file ``JOB.stop``, and *then* reads the log.  The job's process appends a
 record, and *then* looks for that file.  So if the log has N records, the job runs at most N + 1
-calls.  A network file system does not keep that order between computers.  So for a job that runs in
-place, a process on its host reads the log, and confirms N in the file ``JOB.last``.
+calls.  A network file system does not keep that order between computers.  So if the job runs on
+another host, a process there reads the log, and confirms N in the file ``JOB.last``.
 
 A call log is a series of pickles.  Each is the fields of a ``CallRecord`` as a tuple, or a ``bool``
 that says whether the worker's variables have changed since the previous one.  Only the user can
@@ -98,6 +99,7 @@ class CallLogWriter:
         return self._stop_path is not None and os.access(self._stop_path, os.F_OK)
 
     def _check_variables(self) -> bool:
+        """Return whether the variables have changed; if so, mark the calls not yet checked."""
         before = self._variables
         self._variables = self._take_fingerprint()
         has_changed = self._variables != before
@@ -139,7 +141,8 @@ class CallLogReader:
     def read_all(self) -> list[CallRecord]:
         """Return the records of a process that has died.
 
-        The calls since the last comparison count as changing variables if any earlier one did.
+        The calls after the last comparison of the variables were never checked.  They count as
+        having changed variables if any earlier call did.
         """
         records: list[CallRecord] = []
         checked_count = 0
@@ -147,7 +150,7 @@ class CallLogReader:
             if isinstance(entry, CallRecord):
                 records.append(entry)
                 continue
-            if entry:
+            if entry:  # the variables have changed since the previous comparison
                 _mark_changed_variables(records, checked_count)
             checked_count = len(records)
         if any(record.has_changed_variables for record in records):
@@ -225,12 +228,13 @@ class CallLogs:
         job = _job_of(str(log))
         with suppress(FileNotFoundError), log.open("rb") as file:
             names = os.listdir(self._directory)  # unlike a lookup, this bypasses NFS's name cache
-            stop, last = (os.path.basename(job) + end for end in (_STOP_SUFFIX, _LAST_SUFFIX))
-            must_confirm = stop in names and last not in names
+            stop_name = os.path.basename(job) + _STOP_SUFFIX
+            last_name = os.path.basename(job) + _LAST_SUFFIX
+            must_confirm = stop_name in names and last_name not in names
             count = len(CallLogReader(log).read_new()) if must_confirm else 0
             os.fsync(file.fileno())
             if must_confirm:
-                disk.publish(self._directory / last, b"%d" % count)
+                disk.publish(self._directory / last_name, b"%d" % count)
 
     def confirmed_last(self, log: Path) -> int | None:
         """Return the position of the last call that the job of *log* may make, once it is known."""

@@ -1,6 +1,9 @@
 """Creates the program copy in a new interpreter when forking the program is unsafe.
 
-There are two such cases, in which the pool starts an interpreter that runs this module:
+The *program copy* is an idle process that preserves the program's variables, and starts a pool's
+workers.  A *keeper* is a process that sends it jobs, and enforces their limits.
+
+The copy is normally a fork.  In two cases, it is an interpreter that runs this module instead:
 
 * The program uses a package that would hang in a fork, waiting for threads that are gone.  The new
   interpreter imports the script.  It has not started those threads yet, so it can fork.
@@ -28,6 +31,7 @@ from pyboinc.executor.local.spawning.program_state import ProgramState
 from pyboinc.executor.local.workers import WorkerOptions
 from pyboinc.worker.processes import environment, exit_after
 
+# The private parts of these modules have no type stubs.
 _tracker: Any = resource_tracker._resource_tracker
 _subprocess: Any = subprocess
 
@@ -42,8 +46,8 @@ def start_fresh_process(
     """Start a new interpreter that acts as the program copy; return its process ID.
 
     It runs a ``CopyServer``, the copy's main loop.  *archive* is the path that identifies the
-    function of *runner*.  *descriptors* are the socket on which the copy listens for keepers, and
-    its control connection to the program.
+    function of *runner*, and *state* has the program's pickled variables.  *descriptors* are the
+    socket on which the copy listens for keepers, and its control connection to the program.
     """
     # The workers must share the program's resource tracker.  One of their own would remove the
     # shared memory that they attach to.
@@ -57,6 +61,7 @@ def start_fresh_process(
         "authentication_key": bytes(multiprocessing.current_process().authkey),
         "environment": dict(os.environ),
     }
+
     interpreter = [sys.executable, *_subprocess._args_from_interpreter_flags(), "-P"]
     command = [*interpreter, "-m", __name__, *map(str, (*descriptors, os.getpid()))]
     inherited = *descriptors, *state.descriptors, tracker
@@ -80,15 +85,18 @@ def main() -> None:
     # open after this process has ended.
     os.set_inheritable(control.fileno(), False)
     program_pid = int(sys.argv[3])
+
     setup = pickle.load(sys.stdin.buffer)
     os.environ.clear()
     os.environ.update(setup["environment"])
     _tracker._fd = setup["tracker"]
     multiprocessing.current_process().authkey = setup["authentication_key"]
+
     runner: LocalRunner = setup["runner"]
     options: WorkerOptions = setup["options"]
     state: ProgramState | None = setup.pop("state")
     locks = []
+    # A copy that forks its workers imports the script itself.  Any other passes the state on.
     if options.forks and state is not None:
         runner = ProgramImporter(state, runner, is_worker=False).runner
         state = None

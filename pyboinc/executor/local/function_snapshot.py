@@ -2,12 +2,12 @@
 
 The program keeps running while its calls wait, so jobs can't rely on its current state.  Instead
 the pool creates a :class:`FunctionSnapshot`, which forks the program.  The processes that run
-local jobs start from that idle program copy.  Several functions share one copy and its worker
+local jobs start from that idle *program copy*.  Several functions share one copy and its worker
 processes, as long as nothing that they refer to has changed since the fork.
 
-A function's digest covers only the code and variables that it refers to, but its results may depend
-on other parts of the program.  So every job's archive stores a *version*, a text with which a later
-run can tell whether anything in the whole program has changed::
+A function's *digest* is a hash of only the code and variables that it refers to, but its results
+may depend on other parts of the program.  So the zip file that describes its jobs, their *archive*,
+stores a *version*: a text with which a later run can tell whether the whole program has changed::
 
     FUNCTION_DIGEST FUNCTION_NUMBER PROGRAM_DIGEST CLOCK_READINGS
     __main__.RATE 5f0c...
@@ -99,19 +99,20 @@ class LiveFunction:
         # data that its hash does not cover.  That data may come from anything that the program has
         # read so far, so the function depends on all of it.
         for name, state in self.files_read.items():
-            is_file = not name.startswith("$")
-            is_opaque = is_file and self.dependencies.special.has_opaque_objects
-            if is_opaque or self.dependencies.special.may_hold_file_data:
+            is_file = not name.startswith("$")  # the others are environment variables
+            may_be_in_opaque_object = is_file and self.dependencies.special.has_opaque_objects
+            if may_be_in_opaque_object or self.dependencies.special.may_hold_file_data:
                 self.dependencies.keys[name] = digest(state.encode())
+
         streams = Streams(self.dependencies.special.generators)
-        state = str(JobPaths(directory).state)
+        state_directory = str(JobPaths(directory).state)
         writable = writable_directories(directory)
-        self.runner = runner_class(function, initializer, streams, state, writable)
+        self.runner = runner_class(function, initializer, streams, state_directory, writable)
         if self.dependencies.special.has_database:
             self.runner.databases = list(PROGRAM_READS.databases.signatures)
 
     def keep_generators(self) -> None:
-        """Turn off the reseeding of random generators, and make results depend on their seeds."""
+        """Leave random generators as they are for each call, and make results depend on seeds."""
         runner = self.runner
         runner.kept_states = inherited_states()
         special = self.dependencies.special
@@ -153,14 +154,17 @@ class FunctionSnapshot:
         self.name = function_name(live.runner.function)
         self.state_directory = live.runner.state_directory
         self.has_initializer = live.runner.initializer is not None
-        self.has_bound_keywords = bool(split_callable(live.runner.function)[2])
+        _, _, bound_keywords = split_callable(live.runner.function)
+        self.has_bound_keywords = bool(bound_keywords)
         self.private_files = live.runner.private_files
         self.working_directory = os.getcwd()
         self.seeds = live.runner.random_streams.seeds
         """The seed of each random generator that the function uses, by name."""
         self.values = ValueStore(f"{self.state_directory}/{PARTS_DIRECTORY}")
         self.generators = SharedGenerators(
-            live.runner.function, live.runner.random_streams, live.runner.kept_states is not None
+            live.runner.function,
+            live.runner.random_streams,
+            keeps_generators=live.runner.kept_states is not None,
         )
         self.pickler = CallPickler(
             live.runner.function, live.dependencies, self.values, call_counts, self.generators
@@ -198,7 +202,7 @@ class FunctionSnapshot:
         self.pickler.on_dependencies = self.copy.prepare_for_arguments
 
     def announce_copy(self) -> None:
-        """Tell keepers where the program copy listens; the caller holds the master's lock."""
+        """Write the program copy's address into the job directory, whose lock must be held."""
         if self.copy is not None:
             with disk.wrap_os_errors("write to", self.state_directory):
                 copy_socket.announce(self._archive_directory, self.copy.address)
@@ -213,9 +217,9 @@ class FunctionSnapshot:
 
     def arguments_of(self, call: PoolCall) -> Any:
         """Return the arguments of *call*, or ``()`` if they are encoded for hosts."""
-        if isinstance(call.content, tuple):
+        if isinstance(call.content, tuple):  # plain arguments, which are not pickled
             return call.content
-        if type(call) is not PoolCall:
+        if type(call) is not PoolCall:  # calls for hosts are of a subclass
             return ()
         _, arguments, keywords, _ = loads(call.content)
         return arguments, keywords
@@ -306,7 +310,7 @@ def _open_input_files() -> list[str]:
 
 
 def _read_by_program(job_directory: str) -> dict[str, str]:
-    """Return the states of the files and ``$VARIABLES`` that the program has read, or has open.
+    """Return a hash of each file and ``$VARIABLE`` that the program has read, or has open.
 
     Files that it wrote are excluded, and so are databases, which calls may write to.
     """
@@ -317,10 +321,12 @@ def _read_by_program(job_directory: str) -> dict[str, str]:
     if history := history_database():  # IPython has opened it before recording began
         paths.difference_update(history + suffix for suffix in DATABASE_SUFFIXES)
     files = [path for path in paths if not path.startswith(STREAMS)]
+
     variables = sorted(PROGRAM_READS.names[ReadKind.ENVIRONMENT])
     names = [path.removeprefix(f"{job_directory}/") for path in files]
     found = {key_name_of_file(name): Dependency(ReadKind.PATH, name) for name in names}
     found |= {f"${name}": Dependency(ReadKind.ENVIRONMENT, name) for name in variables}
+
     state_directory = JobPaths(Path(job_directory)).state
     # Load the cached digests, so that unchanged files are not hashed again.
     load_digests(state_directory)

@@ -1,9 +1,10 @@
 """Runs each of a pool's local jobs in a fresh fork that has private files.
 
 With *private files*, a job's writes are hidden from other jobs until it ends.  Setting that up is
-slow, so it is done once, in a *job server*.  The job server is a fork of the program copy, and
-forks one job at a time.  It receives these jobs from a keeper, the process that enforces their
-limits.  Long-lived workers also use the functions here that start and end a job.
+slow, so it is done once, in a *job server*.  The job server is a fork of the pool's idle copy of
+the program, and forks one job at a time.  It receives these jobs from a *keeper*, the process that
+enforces their limits.  Each job has a scratch directory, its *slot*, for its input and output.
+Long-lived workers also use the functions here that start and end a job.
 
 A *lifeline* is a pipe whose closing kills a process group.  Two lifelines ensure that no
 process is left behind: one kills the job server when its keeper dies, and the other kills the
@@ -53,6 +54,7 @@ def serve_jobs(runner: LocalRunner, connection: socket, pipes: PipeEnds, lifelin
     First this process sends its ID and its memory use to the keeper, on *connection*.
     """
     _prepare_process(pipes, lifeline)
+
     state = runner.state_directory
     scratch = f"{state}/{SCRATCH_DIRECTORY}"
     # `view` is None if the system has no overlay file systems.  Jobs then use the real files, and
@@ -61,6 +63,7 @@ def serve_jobs(runner: LocalRunner, connection: socket, pipes: PipeEnds, lifelin
     view = create_private_view(directories, [STATE_DIRECTORY, state], scratch)
     if view is None and directories != runner.writable_directories:  # as on some network disks
         view = create_private_view(runner.writable_directories, [STATE_DIRECTORY, state], scratch)
+
     job_lifeline, job_lifeline_writer = os.pipe()
     connection.sendall(pack((os.getpid(), memory_used())))
     connection.close()
@@ -92,6 +95,7 @@ def serve_jobs(runner: LocalRunner, connection: socket, pipes: PipeEnds, lifelin
 
 
 def _prepare_process(pipes: PipeEnds, lifeline: int) -> None:
+    """Make this process a job server, which leads its own group and dies with its keeper."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
     os.setpgid(0, 0)
     lifetimes.kill_on_pipe_close(lifeline, os.getpid())
@@ -102,7 +106,7 @@ def _prepare_process(pipes: PipeEnds, lifeline: int) -> None:
 
 
 def run_request(runner: LocalRunner, request: RunRequest, view: PrivateView | None) -> int:
-    """Run a job in this process, with the faults that *request* asks for."""
+    """Run a job in this process, with any faults that *request* injects for testing."""
     job = begin_job(request.slot, request.max_output)
     run_job = partial(runner.run_job, job, view, request.name)
     restarts.kill_at(request.restart_point, request.slot)
@@ -131,9 +135,9 @@ def enter_job_process() -> None:
 
 
 def begin_job(slot: str, max_output: int) -> slave.Instance:
-    """Mark this process as running the job whose slot directory is *slot*; return that job."""
+    """Mark this process as running the job in *slot*; return that job."""
     enter_job_process()
-    # The codec needs no classes, because local jobs pickle their objects.
+    # The registry of allowed classes is empty, because local jobs pickle their objects.
     job = slave.Instance(slot, slave.ModuleRegistry(()), max_output)
     slave.set_current(job)
     return job

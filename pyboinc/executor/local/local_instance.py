@@ -1,4 +1,8 @@
-"""Implements checkpoints for a call that runs on this computer, in a local pool or a trial."""
+"""Implements checkpoints for a call that runs on this computer, in a local pool or a test run.
+
+A *checkpoint* is a value that a long call saves, to continue from it after an interruption.  It is
+encoded as on a host, so it may contain only the classes that a *registry* allows.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,8 @@ class LocalCallInstance(CallInstance):
     """A call whose checkpoints may contain the same classes as on a host."""
 
     def save_checkpoint(self, state: Any) -> None:
-        if self._total == 1:  # a local job of several calls is short, so it is simply rerun
+        is_only_call = self._total == 1
+        if is_only_call:  # a local job of several calls is short, so it is simply rerun
             super().save_checkpoint(state)
 
     def _checkpoint_classes(self) -> ModuleRegistry:

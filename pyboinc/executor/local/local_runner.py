@@ -1,7 +1,8 @@
-"""Executes the calls of one job on this computer, in a process that starts from the program copy.
+"""Executes the calls of one job on this computer, in a process that has the program's variables.
 
 That process is a long-lived worker process (``workers.py``), or a fresh fork if the job has
-*private files*, which means that its writes are hidden from other jobs (``job_server.py``).
+*private files*, which means that its writes are hidden from other jobs (``job_server.py``).  A
+*trial* is a job that only tests calls which are meant for other computers.
 
 Besides each call's result, the runner records what the call read, printed and wrote.  The program
 uses this ``CallRecord`` to reproduce the side effects, and to decide in later runs whether the
@@ -60,14 +61,14 @@ from pyboinc.worker.run_request import RunRequest
 MAX_TRIAL_SECONDS = 30
 """The time limit of a trial.  Only the calls that finish within it are compared."""
 
-_KILL_DELAY_SECONDS = 0.1  # so that the alarm comes first
+_KILL_DELAY_SECONDS = 0.1  # so that a trial's alarm comes before its subprocesses are killed
 
 _MAX_SHOWN_BYTES = 1 << 14
 """When an output is too large and is saved to a file, a preview of the results takes its place,
 for PyBOINC's commands to display.  This is the most that the preview uses for each call."""
 
 _NO_DETAILS = CallRecord("plain", None)[2:]
-"""The fields of a ``CallRecord`` after the value, for a call with no reads or side effects."""
+"""The fields of a ``CallRecord`` after *kind* and *value*, if the call has only computed."""
 
 
 class _Loader(Protocol):
@@ -160,10 +161,12 @@ class LocalRunner:
         records = self._earlier_records(instance) or self._execute_calls(job, view, instance)
         # Each call has installed its own "current job" for progress reports; restore the real one.
         slave.set_current(job)
+
         if job.alter_output is not None:  # fault injection asks for a wrong result
             alter = job.alter_output
             job.alter_output = None
             records = [_alter_result(record, alter) for record in records]
+
         file_changes = self._take_changes(view)
         if file_changes and not self.is_trial:
             records[-1] = self._without_reads_of_own_output(records[-1], file_changes)
@@ -197,9 +200,9 @@ class LocalRunner:
         }
         # If the call has found the file missing, it may act differently once the file exists.
         reads = {
-            name: state
-            for name, state in record.reads.items()
-            if name not in outputs or state.startswith(MISSING)
+            dependency: state
+            for dependency, state in record.reads.items()
+            if dependency not in outputs or state.startswith(MISSING)
         }
         return record._replace(dependencies=as_record(reads))
 
@@ -209,9 +212,12 @@ class LocalRunner:
         The signature proves to the program that the pickle is from a local job, and safe to load.
         """
         max_bytes = job.max_output * 3 // 4  # leaves room for the encoding
-        are_bare_values = all(each.kind == "plain" and each[2:] == _NO_DETAILS for each in records)
+        are_bare_values = all(
+            record.kind == "plain" and record[2:] == _NO_DETAILS for record in records
+        )
+        # The sizes are only estimates, here and in `summary`, so leave a wide margin.
         if are_bare_values and not changes and sum(map(_size_of, records)) < max_bytes // 4:
-            job.return_output(([record.value for record in records], {}))
+            job.return_output(([record.value for record in records], {}))  # and no exceptions
             return
 
         def summary(name: str) -> list[CallRecord]:
@@ -264,13 +270,13 @@ class LocalRunner:
         # generators again in this process, unless there are only the libraries' global ones.  A
         # generator that the program does not have counts as this process's own.
         if digests.keys() - Streams({}).digests.keys():
-            local_ids = {id(adapter.generator) for adapter, _ in self.process.generators}
-            reached = function_dependencies(function, self.initializer)
-            for name, generator in reached.special.generators.items():
+            own_ids = {id(adapter.generator) for adapter, _ in self.process.generators}
+            dependencies = function_dependencies(function, self.initializer)
+            for name, generator in dependencies.special.generators.items():
                 program_name = name.replace("__mp_main__", "__main__")
-                if id(generator) not in local_ids and program_name in digests:
+                if id(generator) not in own_ids and program_name in digests:
                     program_generators[program_name] = generator
-                elif id(generator) not in local_ids:
+                elif id(generator) not in own_ids:
                     self.process.generators.append((adapt(generator), state_digest(generator)))
         streams = Streams(program_generators)
         streams.digests.update({name: digests[name] for name in digests.keys() & streams.digests})
@@ -300,7 +306,7 @@ class LocalRunner:
         """Call the initializer in a worker that has no job yet, and perhaps no function."""
         streams = Streams({})
         streams.local_generators = self.process.generators
-        self.process.recorder = replace(self, random_streams=streams)._begin_process(None)
+        self.process.recorder = replace(self, random_streams=streams)._begin_process(view=None)
 
     def end_process(self) -> None:
         """Let the exit handlers of a worker write to the program's open files."""
@@ -313,6 +319,7 @@ class LocalRunner:
 
     @cached_property
     def _copy_function(self) -> Callable[[], Any]:
+        """A callable that returns the function for one call: a copy, unless the job is a fork."""
         if self.private_files:
             return lambda: self.function
         return copier(self.function, self.state_directory)
@@ -334,11 +341,13 @@ class LocalRunner:
         """
         keys, job_input = job.get_input()
         calls, attachments = calls_and_attachments(job_input)
-        is_shared = self.private_files or SHARED_FUNCTION in attachments
-        load = lru_cache(maxsize=None if is_shared else 0)(self._load_function)
+        # The cache is disabled if each call needs its own copy of the function.
+        shares_function = self.private_files or SHARED_FUNCTION in attachments
+        load = lru_cache(maxsize=None if shares_function else 0)(self._load_function)
         self.random_streams.local_generators = self.process.generators
         recorder = self.process.recorder = self.process.recorder or self._begin_process(view)
         call_log = self._open_call_log(instance, len(calls))
+
         output_bytes = 0
         for position, (key, content) in enumerate(zip(split_keys(keys), calls, strict=True)):
             self._begin_call(job, position, len(calls), key)
@@ -350,6 +359,7 @@ class LocalRunner:
                 self.process.turns.end_call()
             if len(calls) > 1:
                 job.fraction_done((position + 1) / len(calls))
+
             output_bytes += _size_of(record)
             # Changes to private files are collected per job.  If the job ends at the first call
             # that writes, they are known to belong to that call, its last one.
@@ -361,7 +371,7 @@ class LocalRunner:
             call_log.append(record)
             if self._must_stop(call_log):
                 break
-        return call_log.finish(None)
+        return call_log.finish(last_record=None)
 
     def _begin_call(self, job: slave.Instance, position: int, count: int, key: bytes) -> None:
         slave.set_current(LocalCallInstance(job, position, count))
@@ -382,21 +392,22 @@ class LocalRunner:
         if self.process.differs_from_program and not self.is_trial:
             reads[Dependency(ReadKind.UNKNOWN, "what the workers imported")] = UNKNOWN
         return CallRecord(
-            outcome.kind,
-            outcome.value,
-            as_record(reads),
-            seeds,
-            printed,
-            logged,
-            effect,
-            recorder.has_initializer_written,
-            outcome.unhandled_lock,
-            view.hook.lock_warning if view else "",
-            tuple(warnings),
-            uncertain_writes,
+            kind=outcome.kind,
+            value=outcome.value,
+            dependencies=as_record(reads),
+            seeds_drawn=seeds,
+            printed=printed,
+            logged=logged,
+            effect=effect,
+            has_initializer_written=recorder.has_initializer_written,
+            unhandled_lock=outcome.unhandled_lock,
+            lock_warning=view.hook.lock_warning if view else "",
+            warnings=tuple(warnings),
+            uncertain_writes=uncertain_writes,
         )
 
     def _open_call_log(self, instance: str, call_count: int) -> CallLogWriter:
+        """Return the log through which the program gets results before the job has ended."""
         is_logged = self.logs_calls and (call_count > 1 or self.logs_last_call)
         path = self._call_logs.path_for(instance, os.getpid()) if is_logged else None
         if self.private_files:  # the process ends with the job, and so do its variables
@@ -414,7 +425,7 @@ class LocalRunner:
             if type(content) is bytes:
                 function, arguments, keywords = self._unpickle_call(content, key, load)
             else:
-                function = load("")
+                function = load("")  # the runner's own function
                 arguments = content
                 keywords = {}
             recorder.begin_call(self.databases)
@@ -434,16 +445,20 @@ class LocalRunner:
     def _unpickle_call(self, content: bytes, key: bytes, load: _Loader) -> tuple[Any, Any, Any]:
         """Return a call's function, arguments and keywords, with shared generators reseeded."""
         parts = loads(content)
-        # A very large call is saved in a file, and the content only has the path of that file.
+        # A very large call is saved in a file.  The content then has only three items, of which the
+        # first is the path of that file.
         if len(parts) == 3:
             parts = load_saved_pickle(parts[0])
         function_path, arguments, keywords, digests = parts
-        if function_path and "" in digests:  # an earlier call may have drawn from that generator
+        # An empty digest marks a generator that is not reseeded.  An earlier call may have drawn
+        # from it, so load the function afresh.
+        if function_path and "" in digests:
             load.cache_clear()
         function = load(function_path)
         # The generators of the runner's own function are among its `random_streams`.
         reseed_arguments((function if function_path else None, arguments, keywords), digests, key)
-        move_into_closure(split_callable(function)[0], keywords)
+        plain_function, _, _ = split_callable(function)
+        move_into_closure(plain_function, keywords)
         return function, arguments, keywords
 
     def _on_error(self, error: BaseException) -> None:
@@ -466,12 +481,14 @@ class TrialRunner(LocalRunner):
         return TrialOptions.load(self.state_directory).directories
 
     def run_job(self, job: slave.Instance, view: PrivateView | None, instance: str) -> int:
+        """Run the job under the trial's time limit, and undo its writes to the user's files."""
         _, seconds, awaited_symptom = TrialOptions.load(self.state_directory)
         self._symptoms = TrialSymptoms(job.slot, awaited_symptom)
         signal.signal(signal.SIGALRM, self._interrupt)
         signal.alarm(seconds)
         if seconds:
             start_new_thread(_kill_subprocesses_after, (seconds + _KILL_DELAY_SECONDS,))
+
         if view:
             view.hook.copy_limit = MAX_COPIED_BYTES
         plain_function, _, _ = split_callable(self.function)

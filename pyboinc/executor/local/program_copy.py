@@ -4,9 +4,9 @@ The program keeps running and changing its variables while its calls wait.  The 
 program's state at a function's first call, and runs none of the program's code itself.  It is a
 fork of the program where that is safe, and otherwise a new interpreter.
 
-Keepers connect to the copy's Unix socket to have jobs run.  What happens next depends on whether
-the jobs use the real files or have private ones, which hide a job's writes from other jobs until it
-ends::
+A *keeper* is a process that enforces the limits of one job at a time.  Keepers connect to the
+copy's Unix socket to have jobs run.  What happens next depends on whether the jobs use the real
+files or have private ones, which hide a job's writes from other jobs until it ends::
 
     program --fork--> copy --multiprocessing--> worker processes    real files
                            --fork--> job server --fork--> job       private files
@@ -61,7 +61,7 @@ _CHECK_SECONDS = 0.5
 
 
 class CopiedFunction(NamedTuple):
-    """A function for a program copy: its *runner*, and the path of its *archive*."""
+    """A function for a program copy: its *runner*, and the *archive* path that identifies it."""
 
     archive: str
     runner: LocalRunner
@@ -94,15 +94,16 @@ class ProgramCopy:
         self.workers_import_script = options.has_gpu or not (system.CAN_FORK or asks_for_fork)
         if self.workers_import_script:
             options = options._replace(context=multiprocessing.get_context("spawn"))
-            if runner.private_files:  # a trial, which must begin in the program's state
+            if runner.private_files:  # a test run, whose jobs each need the program's variables
                 options = options._replace(max_jobs_per_worker=1)
-        self._sender = None
+        self._sender = None  # pickles the program's variables, if the copy is not a fork
         if self.workers_import_script or (options.forks and _is_fork_unsafe(options.cores)):
             self._sender = StateSender(runner, dependencies, keys)
         self._program_pid = os.getpid()
         self._has_workers = not _has_job_servers(runner, options)
         self._lock = threading.RLock()
         self._update_numbers = count()
+
         self._control, control = multiprocessing.Pipe()
         with control, copy_socket.listen() as listener:
             self.address: str = listener.getsockname()
@@ -143,9 +144,10 @@ class ProgramCopy:
         if self._sender and self.workers_import_script:
             with self._lock, suppress(OSError, EOFError):  # a dead copy makes the call fail
                 if pickled := self._sender.update_for_arguments(dependencies):
-                    self._send(f"update {next(self._update_numbers)}", pickled, b"")
+                    self._send(f"update {next(self._update_numbers)}", pickled, key=b"")
 
     def _send(self, archive: str, pickled: bytes, key: bytes) -> bool:
+        """Send the copy a function or an update; return whether it has accepted that."""
         self._control.send((archive, pickled, key))
         return bool(self._control.recv() == archive)
 
@@ -164,6 +166,7 @@ class ProgramCopy:
                     if self._has_workers:
                         self._control.send(signal_number)
                         is_killed = signal_number == signal.SIGKILL
+                        # This returns when the copy exits, and so closes the connection.
                         self._control.poll(_KILL_TIMEOUT_SECONDS if is_killed else None)
             finally:
                 pid = self._pid
@@ -233,7 +236,7 @@ class CopyServer:
             command = self._control.recv()
         except (EOFError, OSError):  # the program has died
             command = signal.SIGKILL
-        if not isinstance(command, tuple):
+        if not isinstance(command, tuple):  # from `stop`: a signal's number, or None
             self._workers.stop(command)
             self._is_stopped = True
             return
@@ -288,6 +291,7 @@ def _has_job_servers(runner: LocalRunner, options: WorkerOptions) -> bool:
 
 
 def _is_fork_unsafe(cores: int) -> bool:
+    """Whether a library that the program has loaded would hang or crash in a fork."""
     if cores > 1 and not thread_counts.stop_openmp_threads():
         return True
     # These errors mean that numba is not imported, or has started no threads.

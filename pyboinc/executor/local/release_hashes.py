@@ -1,8 +1,9 @@
 """Keeps cache keys stable across releases, for functions that refer to PyBOINC itself.
 
 A function that saves checkpoints refers to the package ``pyboinc``.  Earlier releases put the hash
-of their own installation into its key, as for any other package.  A job directory keeps using that
-hash, so that its results and checkpoints are still found.  A new one uses ``OWN_HASH``.
+of their own installation into its cache key, as for any other package.  A job directory from such a
+release keeps using that hash, so that its results and checkpoints are still found.  A new directory
+uses the constant ``OWN_HASH``.  ``OWN_PART`` is the name of this hash among a function's others.
 """
 
 from __future__ import annotations
@@ -28,7 +29,9 @@ def release_hash(state_directory: Path, dependencies: Dependencies) -> bytes:
     """Return the hash that stands for PyBOINC among the *dependencies* of a function or a call.
 
     Several releases may have stored results here.  So try the hash of each, and take the one that
-    reproduces the digest of a stored function.  Otherwise use the directory's default hash.
+    reproduces the digest of a stored function.  Otherwise use the directory's default hash, which
+    is chosen once and saved.  The caller must store the answer in ``dependencies.keys``, where this
+    function leaves the last hash that it tried.
     """
     stored = _stored_hashes(state_directory)
     for candidate in dict.fromkeys(stored.values()):
@@ -45,13 +48,13 @@ def release_hash(state_directory: Path, dependencies: Dependencies) -> bytes:
 
 @cache  # the archives that this process adds have no further hashes
 def _stored_hashes(state_directory: Path) -> dict[str, bytes]:
-    """Map the digest of each stored function that uses PyBOINC to that hash, newest first."""
+    """Map the digest of each stored function that uses PyBOINC to PyBOINC's hash, newest first."""
     hashes: dict[str, bytes] = {}
     for path in _newest_first(state_directory / ARCHIVES_DIRECTORY, "*.zip"):
         with suppress(OSError, KeyError, BadZipFile), ZipFile(path) as archive:
             version = archive.read(FUNCTION_VERSION_FILE).decode()
-            own = bytes.fromhex(dependencies_in(version)[OWN_PART])
-            hashes.setdefault(VersionHeader.of(version).function_digest, own)
+            own_hash = bytes.fromhex(dependencies_in(version)[OWN_PART])
+            hashes.setdefault(VersionHeader.of(version).function_digest, own_hash)
     return hashes
 
 
@@ -62,8 +65,10 @@ def _unclaimed_hash(parts: Path) -> bytes | None:
     Picking another package's hash by mistake does no harm.
     """
     saved = _newest_first(parts, f"{PACKAGE_FILE_PREFIX}*")
-    others = filter(is_installed_package, list(sys.modules)) if saved else ()
-    claimed = {PACKAGE_FILE_PREFIX + hash_of_package(name, portable=True).hex() for name in others}
+    other_packages = filter(is_installed_package, list(sys.modules)) if saved else ()
+    claimed = {
+        PACKAGE_FILE_PREFIX + hash_of_package(name, portable=True).hex() for name in other_packages
+    }
     return next((path.read_bytes() for path in saved if path.name not in claimed), None)
 
 

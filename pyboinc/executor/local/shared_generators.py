@@ -1,12 +1,16 @@
 """Decides which of the random generators in a call's arguments are reseeded, wherever it runs.
 
 Each call gets a copy of its arguments, so calls that share a generator would all draw the same
-numbers.  A generator is therefore reseeded once it is known to be shared: an earlier call has
-received the same object, or it is bound to a function that is first submitted for several calls.
-Separate generators with equal seeds still draw equal numbers, as they would in a loop.
+numbers.  A generator is therefore *reseeded*, or given a new state for each call, once it is known
+to be shared: an earlier call has received the same object, or it is bound to a function that is
+first submitted for several calls.  Separate generators with equal seeds still draw equal numbers,
+as they would in a loop.
 
 *Bound* generators are those in the object of a method, the arguments of a partial, or a closure.
 All calls share the generators in global variables, which ``slave/random_streams.py`` reseeds.
+
+The *program copy* is the idle fork from which workers start.  A generator's *digest* identifies its
+state, and shows the seed if the program has chosen one.
 """
 
 from __future__ import annotations
@@ -37,7 +41,8 @@ class SharedGenerators:
 
     def __init__(self, function: Any, streams: Streams, keeps_generators: bool) -> None:
         self._keeps_generators = keeps_generators
-        self.captured = captured_generators(split_callable(function)[0])
+        plain_function, _, _ = split_callable(function)
+        self.captured = captured_generators(plain_function)
         """The bound generators that are in the closure of the program copy's function."""
         # The generators are stored, so that their ids cannot be reused.
         self._bound = {id(item): item for item in generators_in(function) + self.captured}
@@ -50,7 +55,8 @@ class SharedGenerators:
     def can_use_program_copy(self, function: Any, is_single_call: bool) -> bool:
         """Whether calls of *function* may use its bound generators as the program copy has them.
 
-        Those are reseeded for each call.  If not, they must be pickled with the calls instead.
+        The copy's generators are reseeded for each call.  If this returns False, the generators
+        must be pickled with the calls instead.
         """
         is_only_call = is_single_call and self._is_first_submission
         self._is_first_submission = False
@@ -60,9 +66,11 @@ class SharedGenerators:
         # The program may have given the object another generator since the copy was made.
         if not self._bound.keys() >= set(map(id, bound)):
             return False
+        # A single call shares them with no other, so it should get the seed that the user chose.
         return not (is_only_call and any(map(self._is_seeded_by_user, bound)))
 
     def _is_seeded_by_user(self, generator: Any) -> bool:
+        """Whether the program has seeded *generator*, and it is not a library's global one."""
         is_seeded = bool(chosen_seed(self._bound_digests.get(id(generator), "")))
         return is_seeded and module_of_generator(generator) is None
 
@@ -82,7 +90,8 @@ class SharedGenerators:
         self._note_reseeded(shared.values())
         seeds = list(map(chosen_seed, states.values()))
         identity = f"{seeds} {bool(shared)}"
-        # Earlier releases also reseeded such a call's own generators, so their results are wrong.
+        # If only some of a call's generators are shared, earlier releases reseeded the seeded
+        # others too.  Change the key, so that their wrong results are not reused.
         if shared and any(chosen_seed(states[key]) for key in states.keys() - shared.keys()):
             identity += str([key in shared for key in states])
         return Reseeding(shared, identity.encode())

@@ -44,6 +44,7 @@ def stop_openmp_threads() -> bool:
 
 
 def _loaded_libraries() -> Any:
+    """Return a ``ThreadpoolController`` for the numerical libraries that are loaded now."""
     variables = set(os.environ)
     # Importing threadpoolctl sets an environment variable, which the user's code must not see.
     import threadpoolctl
@@ -51,6 +52,6 @@ def _loaded_libraries() -> Any:
     for name in os.environ.keys() - variables:
         del os.environ[name]
     # threadpoolctl may warn about the program's combination of libraries.  It also resolves the
-    # path of each one, which no observer needs to see.
+    # path of each one, which must not be recorded as a use of files.
     with warnings.catch_warnings(action="ignore"), UNOBSERVED:
         return threadpoolctl.ThreadpoolController()

@@ -1,10 +1,12 @@
-"""Records the symptoms of a local trial's calls, for comparison with those that a host reported.
+"""Records the symptoms of calls in a local test run, to compare them with those on a host.
 
 A *symptom* is a sign that a call may have gone wrong, such as an exception or a failed command; see
-``slave/calls/observers/symptoms.py``.  They are written to the trial's slot, to survive a kill.
+``slave/calls/observers/symptoms.py``.  The test run is called a *trial*.  It writes its symptoms to
+its scratch directory (the *slot*), so that they survive a kill.
 
-A host reports each symptom with the innermost line of the user's code.  But it may take a frame for
-library code that is the user's here, so each symptom is recorded with every line of its stack.
+A symptom's *identity* includes the innermost line of the user's code, which is its *place*.  A host
+may mistake the user's code for a library's, and so name another line.  Each symptom is therefore
+recorded here once for every line of its stack.
 """
 
 from __future__ import annotations
@@ -38,14 +40,15 @@ class TrialSymptoms:
         """Whether the trial was interrupted.  The symptoms that this causes are ignored."""
 
     def _add(self, symptom: Symptom, stack: Stack) -> None:
-        places = "", *(place_of(frame, line) for frame, line in stack)
+        places = "", *(place_of(frame, line) for frame, line in stack)  # "" for no line at all
         new = {symptom._replace(place=place).identity for place in places} - self._recorded
         if new and not self.is_stopped:
             self._recorded |= new
             with suppress(OSError):  # the call has closed all descriptors
-                os.write(self._descriptor, os.fsencode("".join(f"{each}\0" for each in new)))
+                text = "".join(f"{identity}\0" for identity in new)
+                os.write(self._descriptor, os.fsencode(text))
             if self._awaited in new and symptom.kind != RAISED:
-                os.kill(self._pid, signal.SIGALRM)
+                os.kill(self._pid, signal.SIGALRM)  # acts like the trial's time limit
 
 
 def read_symptoms(slot: str) -> set[str]:

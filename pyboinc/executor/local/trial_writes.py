@@ -1,10 +1,11 @@
 """Undoes a local trial's writes to those of the user's files that no overlay protects.
 
-A trial is a test run, and must leave the user's files as they were.  Overlay file systems ensure
-that only in the directories that the program names, and some systems have none.  Elsewhere, this
-module notes what Python code is about to overwrite, remove or create, and restores it when the
-trial ends.  An append to an existing file goes to a copy instead, because the program may append to
-it meanwhile.  Writes by C code or a subprocess cannot be seen in time, and are not undone.
+A *trial* is a test run, and must leave the user's files as they were.  An *overlay* file system
+ensures that by diverting writes, but only in the directories that the program names, and some
+systems have none.  Elsewhere, this module notes what Python code is about to overwrite, remove or
+create, and restores it when the trial ends.  An append to an existing file goes to a copy instead,
+because the program may append to it meanwhile.  Writes by C code or a subprocess cannot be seen in
+time, and are not undone.
 
 If the trial has moved or removed a file that has no backup, nothing is restored: one of the new
 files may hold the only remaining copy of that data.
@@ -41,6 +42,7 @@ class _Original(NamedTuple):
 
     backup: str | None
     basis: Basis
+    """What the trial knew about the file before changing it, such as its content."""
 
 
 class TrialWrites:
@@ -57,7 +59,7 @@ class TrialWrites:
         self._append_copies: dict[str, tuple[str, int]] = {}  # each with its original size
         self._read: set[str] = set()
         self._inodes: dict[str, int] = {}  # of the user's files that the trial has used
-        self._own_work = process_hooks.ThreadPause()
+        self._own_work = process_hooks.ThreadPause()  # entered while this object uses files
         self._is_active = True
         self._began_at = time.time_ns()
         self._open = builtins.open
@@ -91,12 +93,16 @@ class TrialWrites:
         return not is_special and overlays.locate(path) is None
 
     def _file_to_open(self, file: Any, mode: str) -> Any:
+        """Return what ``open`` should really open: *file*, or the copy that takes its appends."""
         path = None if isinstance(file, int) else file_events.path_of(file)
         if path is None or not self._is_active or self._own_work.depth:
             return file
         if "a" in mode and path not in self._append_copies and path not in self._originals:
             self._run_unobserved(self._copy_for_appends, path)
-        return self._append_copies.get(path, (file,))[0]
+        if path in self._append_copies:
+            copy, _ = self._append_copies[path]
+            return copy
+        return file
 
     def _copy_for_appends(self, path: str) -> None:
         if not (os.path.isfile(path) and self._is_exposed(path)):
@@ -105,7 +111,7 @@ class TrialWrites:
         size = os.path.getsize(path)
         if size < MAX_COPIED_BYTES:
             shutil.copyfile(path, copy)
-        else:
+        else:  # too large to copy; a file of zeros at least has the same size
             with self._open(copy, "wb") as file:
                 file.truncate(size)
         self._append_copies[path] = copy, os.path.getsize(copy)
@@ -155,7 +161,7 @@ class TrialWrites:
         if path in self._originals or not self._is_exposed(path):
             return
         if not os.path.lexists(path):
-            self._originals[path] = _Original(None, "none")
+            self._originals[path] = _Original(backup=None, basis="none")
         elif os.path.getsize(path) < MAX_COPIED_BYTES:
             backup = shutil.copy2(path, self._new_scratch_path())
             self._originals[path] = _Original(backup, "read" if path in self._read else "none")
@@ -188,9 +194,11 @@ class TrialWrites:
                 yield Change("file", ANYWHERE, path.lstrip("/"), offset=size, content=file.read())
 
     def _restore(self, path: str, original: _Original) -> list[Change]:
+        """Put the *original* back at *path*, and return the trial's change to it, if any."""
         name = path.lstrip("/")
         digest = _digest_of(path)
-        is_same = digest == (original.backup and _digest_of(original.backup))
+        original_digest = original.backup and _digest_of(original.backup)
+        is_same = digest == original_digest
         if is_same and (digest is None or original.basis == "read"):
             return []
         if original.backup is None:
@@ -200,6 +208,7 @@ class TrialWrites:
             shutil.copy2(original.backup, path)
         if digest is None:
             return [Change("removed", ANYWHERE, name)]
+        # Only the content's digest is needed.  It is given as the name of a file with the content.
         return [Change("file", ANYWHERE, name, content=f"{digest}-trial", basis=original.basis)]
 
 

@@ -6,7 +6,7 @@ behave alike, but refuse lambdas and nested functions, with which this is an eas
     for temperature in (100, 200):
         pool.map(lambda x: energy(x, temperature), positions)  # always sees 100
 
-Each ``CallPickler`` has a :class:`VariableWatch`.
+Such functions are called *local* here.  Each ``CallPickler`` has a :class:`VariableWatch`.
 
 The watch may miss a change inside an object, and does not check the variables of other functions
 that the watched one calls.
@@ -43,7 +43,7 @@ class VariableWatch:
         self._own_variables: dict[str, _Binding] = {}  # those of *function*
         self._own_global_names: frozenset[str] = frozenset()
         if is_local_function(function):
-            self._own_global_names = names_used(function.__code__)[0]
+            self._own_global_names, _ = names_used(function.__code__)
             variables = self._variables_of(function)
             self._own_variables = {name: _Binding(value) for name, value in variables.items()}
             self.check_globals(dependencies)
@@ -65,20 +65,22 @@ class VariableWatch:
         for function in filter(is_local_function, dependencies.functions):
             namespace = function.__globals__
             module = str(namespace.get("__name__"))
-            names = names_used(function.__code__)[0] & namespace.keys()
+            global_names, _ = names_used(function.__code__)
+            names = global_names & namespace.keys()
             for name in sorted(names - self._reported):
                 known_hash = dependencies.keys.get(f"{module}.{name}")
                 if known_hash and self._has_changed((module, name), namespace[name], known_hash):
                     self._warn_once(name, function)
 
     def _has_changed(self, variable: tuple[str, str], value: Any, known_hash: bytes) -> bool:
+        """Whether a global *variable*, which now has *value* and *known_hash*, has changed."""
         if variable not in self._globals:
             self._globals[variable] = _Binding(value)
             self._first_hashes[variable] = known_hash
         if self._globals[variable].update(value):
             return True
         # A different hash reveals a change inside the object.  Trust that only for simple values:
-        # the hash of a function or a clock reading also depends on what was hashed with it.
+        # the hash of a function or a timestamp also depends on what was hashed with it.
         is_different = known_hash != self._first_hashes[variable]
         return is_different and _is_simple(value)
 
@@ -113,6 +115,7 @@ class _Binding:
         return previous_key is None or previous_key != self._key
 
     def _bind(self, value: Any) -> None:
+        # Equal values have the same `_key`.  It is None if they cannot be compared cheaply.
         self._key: object = key_of(value) if _is_simple(value) else None
         if type(value) is FunctionType and not (value.__closure__ or value.__defaults__):
             self._key = value.__code__

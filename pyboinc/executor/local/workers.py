@@ -1,13 +1,13 @@
 """Runs a pool's local jobs in long-lived ``multiprocessing`` processes, which use the real files.
 
-In this module, a *worker* is such a process.  The program copy starts the workers, and passes them
-the *orders* of keepers.  An order is a request to run one job.  Each keeper has four pipes: it
-writes to ``orders``, and reads the ID of the job's process from ``pids``, its exit from
-``statuses``, and error messages from ``stderr``.
+In this module, a *worker* is such a process.  The *program copy*, an idle duplicate of the program,
+starts the workers and passes them the *orders* of keepers.  An order is a request to run one job.
+Each keeper has four pipes: it writes to ``orders``, and reads the ID of the job's process from
+``pids``, its exit from ``statuses``, and error messages from ``stderr``.
 
-A keeper enforces the limits of one job at a time, and exits when the pool is idle.  The workers
-belong to the pool, not to a keeper: any worker runs any of the pool's functions for any keeper.
-Each function is identified by the path of its archive.
+A *keeper* is a process that enforces the limits of one job at a time, and exits when the pool is
+idle.  The workers belong to the pool, not to a keeper: any worker runs any of the pool's functions
+for any keeper.  Each function is identified by the path of its *archive*, which describes its jobs.
 
 If the program copy is not a fork, it has the program's *state* instead: its pickled variables and
 settings.  Each worker then imports the script, and receives that state and every update of it, in
@@ -87,7 +87,7 @@ class _InheritedDescriptor(NamedTuple):
     number: int
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return id, (DupFd(self.number),)
+        return id, (DupFd(self.number),)  # only pickling `DupFd` matters; the value is not used
 
 
 class _Order(NamedTuple):
@@ -120,6 +120,7 @@ class _WorkerProcess:
         """The archives whose functions the worker has."""
         self.order: _Order | None = None
         self.jobs_left = options.max_jobs_per_worker or sys.maxsize
+
         # A worker that is not forked gets the function later, through the pipe.  But the runner
         # must be passed here: it holds the arguments of the pool's initializer, and multiprocessing
         # pickles locks and queues among them only as arguments of a Process.
@@ -238,6 +239,7 @@ class Workers:
                 worker.send_signal(signal.SIGKILL)
 
     def _start_job(self, order: _Order) -> None:
+        """Send *order* to an idle or new worker, with the functions that the worker lacks."""
         idle_workers = (worker for worker in self._workers if worker.jobs_left and not worker.order)
         gpu = order.request.gpu if self._has_gpu else None
         worker = next((worker for worker in idle_workers if worker.gpu == gpu), None)
@@ -247,7 +249,9 @@ class Workers:
         while self._spare_workers:
             self._spare_workers -= 1
             self._workers.append(self._start_worker(is_spare=True))
+
         archive = order.request.program_directory
+        # Updates of the state build on each other, so a worker needs all of them.
         needed = self.functions if self._has_state else [archive]
         functions = {
             name: self.functions.get(name) or self._runner.pickle_function()
@@ -264,6 +268,7 @@ class Workers:
                 slave_faults.suspend(worker.process.pid)
 
     def _read_reply(self, worker: _WorkerProcess) -> None:
+        """Pass the end of a worker's job on to its keeper."""
         try:
             job_exit: SlaveExit = worker.connection.recv()
         except (EOFError, OSError):  # the process is ending
@@ -284,6 +289,7 @@ class Workers:
             job_server.report_end(order.keeper, order.request.slot, job_exit)
 
     def _remove(self, worker: _WorkerProcess) -> None:
+        """Clean up after a worker that has exited, and report the job that it was running."""
         self._workers.remove(worker)
         code = worker.process.exitcode
         pid = worker.process.pid
@@ -306,7 +312,7 @@ class Workers:
 def _reap_children_except(pids: set[int]) -> None:
     """Reap the child processes that have exited, except those with these *pids*.
 
-    They are job servers, or orphans that the program copy has adopted.
+    They are the processes that serve jobs with private files, or orphans that the copy has adopted.
     """
     while (child := process_table.find_exited_child()) and child not in pids:
         os.waitpid(child, 0)
@@ -326,6 +332,7 @@ def _worker_main(
     A spare worker, which has no job yet, calls the pool's initializer immediately.  Other workers
     call it as part of their first job.
     """
+    # Set the process up, so that it dies with the program copy.
     os.setpgid(0, 0)
     copy = multiprocessing.parent_process()
     assert copy is not None
@@ -342,6 +349,8 @@ def _worker_main(
     stdout = os.dup(1)
     stderr = os.dup(2)
     cpu_seconds_before = _cpu_seconds()  # so that the first job accounts for the initializer
+
+    # Restore the program, if this process is not a fork of it.
     load_function: Callable[[bytes], LocalRunner] = first_runner.with_function
     error = None
     try:
@@ -355,6 +364,7 @@ def _worker_main(
             first_runner.initialize()
     except BaseException as caught:  # noqa: BLE001  # raised again in the first job
         error = caught
+
     runners = {first_archive: first_runner}
     peak_meter = PeakMeter()
     while message := connection.recv():
@@ -366,14 +376,14 @@ def _worker_main(
         runners |= {archive: load_function(pickled) for archive, pickled in functions.items()}
         job_server.run_request(runners[request.program_directory], request, view=None)
         flush_streams()
-        # Point stdout and stderr away from the slot.  Threads and exit handlers may still print,
-        # and another job will reuse the slot.
+        # Point stdout and stderr away from the job's scratch directory.  Threads and exit handlers
+        # may still print, and another job will reuse that directory.
         os.dup2(stdout, 1)
         os.dup2(stderr, 2)
         max_rss = peak_meter.take()
-        # 0 tells the keeper that the CPU time is unknown.
+        # A subprocess that is still running has used an unknown amount of CPU time, reported as 0.
         cpu_seconds = 0.0 if _has_subprocess() else _cpu_seconds() - cpu_seconds_before
-        connection.send(SlaveExit(0, max_rss, cpu_seconds))
+        connection.send(SlaveExit(0, max_rss, cpu_seconds))  # 0 is the status of success
         cpu_seconds_before = _cpu_seconds()
     first_runner.end_process()
 

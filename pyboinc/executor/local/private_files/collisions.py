@@ -65,6 +65,7 @@ class PathLocks:
                 fcntl.lockf(self.descriptor, fcntl.LOCK_UN)
 
     def _set_lock(self, path: bytes, operation: int) -> None:
+        # Seven bytes keep the offset below the largest one that a file can have.
         offset = int.from_bytes(content_hash(path).digest()[:7])
         fcntl.lockf(self.descriptor, operation, 1, offset)
 

@@ -17,8 +17,8 @@ change's *basis*, which says what the job knew about the file before it wrote:
   appended to the file, or filled one that the program had prepared.
 
 Appends of concurrent jobs do not conflict, unless a job also read the file, before or after it
-appended.  A job that only found the file missing may never read it.  That job is redone without
-stopping the others, which shows what it does when the file has content.
+appended.  A job that found the file missing could not read it, but might have done so otherwise.
+Such a job is redone while the others keep running, which shows what it does with an existing file.
 
 A job *claims* a directory if it creates it with a ``mkdir`` that would fail if the directory
 existed.  It is a conflict if another job has created that directory first.
@@ -27,7 +27,7 @@ These conflicts are not detected:
 
 * A call only reads a file that another changes, or chooses a name from a listing without a lock.
 * A call appends to a file after reading it empty through the same "a+" handle.
-* A call that uses shared files appends to a file that it found missing.
+* A call that writes to a real file, such as a database, also appends to one that it found missing.
 """
 
 from __future__ import annotations
@@ -62,6 +62,7 @@ class FileHistory:
         self._modified_in_place: set[str] = set()
 
     def find_conflict(self, path: str, change: Change) -> Conflict | None:
+        """Return the conflict that applying *change* to *path* would cause, or None."""
         if not change.may_need_old_content or self._changed_at.get(path, 0) <= change.began_at:
             return None
         if change.kind == "folder" or change.is_first_append:

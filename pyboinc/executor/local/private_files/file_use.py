@@ -1,9 +1,10 @@
 """Observes whether a job with private files read the old content of the files that it changes.
 
-That distinguishes a scratch file, which calls may overwrite in any order, from a table that they
-read and update.  The job's first use of a file decides.  The answer is stored as the *basis* of the
-change, which decides whether it conflicts with another job's.  ``conflicts.py`` lists the possible
-values.
+A job with *private files* writes to its own *view* of the directories, which other jobs do not see.
+What it has read distinguishes a scratch file, which calls may overwrite in any order, from a table
+that they read and update.  The job's first use of a file decides.  The answer is stored as the
+*basis* of the change, which decides whether it conflicts with another job's.  The basis is "none",
+"read", "existence" (the job only tested for the file), or "unobserved" (other code wrote it).
 
 For a file that the job appends to, a later read counts too: it shows the old content as well.
 
@@ -90,6 +91,7 @@ class FileUses:
         """Record that Python code opens a file with the ``os.open`` *flags*."""
         path = paths.visible
         if not flags & (os.O_TRUNC | os.O_EXCL) and is_called_by_recorder():
+            # PyBOINC is only hashing the file.  Ignore its events until it is closed again.
             self.read_events()
             if os.path.exists(path):
                 self._being_hashed.add(path)
@@ -102,6 +104,7 @@ class FileUses:
             self._on_first_open(path, flags)
 
     def _on_first_open(self, path: str, flags: int) -> None:
+        """Decide the basis of *path* from the *flags* with which the job first opens it."""
         if flags & os.O_EXCL:
             self.lookups[path] += 1
         if flags & (os.O_TRUNC | os.O_EXCL):
@@ -134,6 +137,7 @@ class FileUses:
         self._basis_by_path.setdefault(path, basis)
 
     def read_events(self) -> None:
+        """Record the uses that inotify has reported since the last call."""
         for path, event in self.watcher.read_raw_events(of_directories=True):
             if event == InotifyEvent.CREATE | InotifyEvent.ISDIR:
                 self._new_directories.append(f"{path}/")
@@ -158,7 +162,8 @@ class FileUses:
             path = f"{overlay.path}/{change.name}"
             basis = self._basis_by_path.get(path)
             if change.kind == "removed":
-                removed_directories += (f"{change.name}/",) if os.path.isdir(path) else ()
+                if os.path.isdir(path):
+                    removed_directories += (f"{change.name}/",)
             elif change.kind == "folder" and not f"{change.name}/".startswith(removed_directories):
                 basis = "existence" if path in self.claims else None
             elif change.kind != "file" or change.name.startswith(removed_directories):
@@ -169,8 +174,8 @@ class FileUses:
                 basis = "read" if is_real and not path.startswith(new_directories) else "unobserved"
             elif basis == "none" and path in self.lookups:
                 basis = "existence"
-            if basis and change.is_append and (known := self._basis_of_append(path)):
-                yield change._replace(basis=known, is_dependent_append=True)
+            if basis and change.is_append and (append_basis := self._basis_of_append(path)):
+                yield change._replace(basis=append_basis, is_dependent_append=True)
             else:
                 yield change._replace(basis=basis or "none")
 

@@ -1,6 +1,6 @@
 """Applies the file changes of finished jobs to the user's directories, exactly once per job.
 
-Jobs with private files write to a private view of the directories, and return a list of changes.
+A job with *private files* writes to its own view of the directories, and returns a list of changes.
 Whenever the pool uses a job's result, whether new or cached, it passes the changes to a
 :class:`ChangeApplier`.  They are applied unless the *write journal*, a log that this module keeps,
 shows that the files still contain them.  The files are therefore correct after a kill.  They are
@@ -62,8 +62,11 @@ class ChangeApplier:
         conflicts = []
         dependent_changes = [change for change in changes if change.may_need_old_content]
         if any(change.kind == "shared" for change in changes):
-            # Do not redo the job for a mere first append, as that would repeat its shared writes.
-            dependent_changes = [each for each in dependent_changes if not each.is_first_append]
+            # The job has also written to a real file, and redoing it would repeat that.  So accept
+            # its appends to files that it found missing.
+            dependent_changes = [
+                change for change in dependent_changes if not change.is_first_append
+            ]
         for write in self._plan(job, dependent_changes):
             if not is_reused:
                 conflicts.append(self._history.find_conflict(write.path, write.change))
@@ -106,11 +109,13 @@ class ChangeApplier:
         return True
 
     def _apply(self, job: str, writes: Sequence[_Write]) -> None:
+        """Log the *writes* of *job* in the journal, and then perform them."""
         for write in writes:
             is_from_job = bool(self._journal.jobs_present(write.file_id, write.path))
             self._history.before_change(write.path, write.change, is_from_job)
             if write.change.kind == "removed":
                 disk.remove_tree(Path(write.path))
+
         self._record(job, writes)
         for write in writes:
             planned_offset = write.offset
@@ -119,6 +124,7 @@ class ChangeApplier:
             self._history.after_change(write.path)
             if write.offset != planned_offset:  # the program itself appended to the file just now
                 self._record(job, [write])
+
         for write in reversed(writes):  # restrict directories last, once their files are written
             mode = write.change.mode
             if write.change.kind == "folder" and (mode & stat.S_IRWXU) != stat.S_IRWXU:
@@ -148,10 +154,10 @@ class _Write:
     def __init__(self, change: Change, path: str) -> None:
         self.change = change
         self.path = path
-        self.file_id = f"{change.root}/{change.name}"
+        self.file_id = f"{change.root}/{change.name}"  # its name in the journal
         self.offset = 0
         """Where an append goes in the real file, which may have grown since the job saw it."""
-        self._bytes_done = 0
+        self._bytes_done = 0  # how much of an append a killed run has already written
 
     def choose_offset(self, interrupted_at: int | None) -> None:
         """Decide where an append goes: at the end of the file, or where a killed run began it.
@@ -181,7 +187,7 @@ class _Write:
             return change.offset > 0  # the file that the job appended to is gone
         if change.base_digest:
             return hash_start(self.path, change.offset) != change.base_digest
-        if change.offset > 0:
+        if change.offset > 0:  # an ordinary append, which fits after any other
             return False
         # Two jobs each created the file.  If both began with the same line, it is likely a header,
         # which the job would omit from an existing file.

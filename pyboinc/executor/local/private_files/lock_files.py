@@ -1,13 +1,14 @@
 """Makes lock files work between jobs that have private files.
 
 Some code takes a lock by creating a file, a directory or a link with an operation that fails if the
-name exists, such as ``mkdir``.  In a private view that operation always succeeds.  So if the name
-looks like that of a lock, the job also takes a real lock for it, and the operation fails while
-another job holds that.  Other names are scratch files, which concurrent jobs must be able to
-create.  No job ever waits here, so this adds no deadlock.
+name exists, such as ``mkdir``.  A job with *private files* has its own view of the directory, in
+which that operation always succeeds.  So if the name looks like that of a lock, the job also takes
+a real lock for it, and the operation fails while another job holds that.  Other names are scratch
+files, which concurrent jobs must be able to create.  No job ever waits here, so this adds no
+deadlock.
 
-A call that fails at its first refusal may have used the name for a scratch file after all.  So it
-is made again, and its function's jobs then run one at a time.
+A call that raises as soon as it is first refused a lock may have meant the name as a scratch file
+after all.  So it is made again, and its function's jobs then run one at a time.
 
 Such a lock has these limits:
 
@@ -25,6 +26,7 @@ import re
 from pyboinc.executor.local.private_files.collisions import PathLocks
 
 _LOCK_NAME_PATTERN = re.compile(r"(?<![a-z])(lock|lck|mutex)[._-]?(file|dir|d)?$", re.IGNORECASE)
+"""Matches the end of names such as ``db.lock``, ``lockfile`` or ``mutex.d``, but not ``block``."""
 
 
 def is_named_like_lock(path: str) -> bool:

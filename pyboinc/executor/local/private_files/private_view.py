@@ -100,7 +100,7 @@ class PrivateView:
     ) -> None:
         self._watcher = watcher
         self._uses = uses
-        self._instance = ""
+        self._instance = ""  # the name of the current attempt at a job
         self._began_at = 0
         self._working_directory = os.getcwd()
         self._scratch = f"{os.path.realpath(scratch)}/{secrets.token_hex(8)}"

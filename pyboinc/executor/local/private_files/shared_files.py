@@ -1,8 +1,11 @@
 """Lets a job with private files use some of the real files, such as databases and locked files.
 
-To *share* a file, a symbolic link to the real one (the overlay's *lower* layer) is put into the
-job's view (its *upper* layer).  Mounting the real file there would also share it, but the job could
-then not replace it.
+Such a job has its own *view* of the directories, which hides its writes from other jobs.  To
+*share* a file, a symbolic link to the real one is put into the view.  Mounting the real file there
+would also share it, but the job could then not replace it.
+
+A file's ``LayerPaths`` are the path that the job uses (*visible*), that of the real file (*lower*),
+and that of the job's private entry (*upper*).
 
 Most operations follow the link.  This module handles those that would act on the link itself: a
 rename, a removal, and an ``os.open`` that refuses links.
@@ -50,6 +53,7 @@ def _link(path: str, target: str) -> None:
 
 
 def is_shared(paths: LayerPaths | None) -> bool:
+    """Whether the job's private entry is a link to the real file."""
     if paths is None or not os.path.islink(paths.upper):
         return False
     return overlays.is_in_lower_layer(os.readlink(paths.upper))
@@ -57,14 +61,14 @@ def is_shared(paths: LayerPaths | None) -> bool:
 
 def share_open_file(paths: LayerPaths) -> None:
     """Share a file, and make this process's descriptors of it refer to the real file."""
-    of_file = [
+    open_descriptors = [
         file.descriptor
         for file in list_open_files(os.O_RDONLY, os.O_WRONLY, os.O_RDWR)
         if path_of_descriptor(file.descriptor) == paths.visible
     ]
     share(paths)
-    for descriptor in of_file:
-        reopen(descriptor, paths.lower, os.O_CREAT)
+    for descriptor in open_descriptors:
+        reopen(descriptor, paths.lower, extra_flags=os.O_CREAT)
 
 
 def path_of_descriptor(descriptor: int) -> str:
@@ -81,7 +85,7 @@ def reopen(descriptor: int, real_path: str, extra_flags: int = 0) -> None:
     flags = fcntl.fcntl(descriptor, fcntl.F_GETFL) & _KEPT_FLAGS
     position = os.lseek(descriptor, 0, os.SEEK_CUR)
     real = os.open(real_path, flags | extra_flags, status.st_mode)
-    if flags & os.O_APPEND and position == status.st_size:
+    if flags & os.O_APPEND and position == status.st_size:  # at the end, so stay at the end
         position = os.fstat(real).st_size
     os.lseek(real, position, os.SEEK_SET)
     replace_descriptor(descriptor, real)
@@ -141,6 +145,7 @@ def _open_through_link(
     *,
     dir_fd: int | None = None,
 ) -> int:
+    """Call ``os.open``; if it refuses the link to a shared file, open the real file instead."""
     try:
         return real_open(path, flags, mode, dir_fd=dir_fd)
     except OSError as error:

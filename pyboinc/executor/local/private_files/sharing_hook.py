@@ -1,7 +1,9 @@
 """Decides, as a job uses its files, which of them stay private and which are the real ones.
 
-For example, concurrent jobs need their own ``input.dat``, but the same SQLite database.  An audit
-hook in each job tells the two apart, and also reports what the job reads and which locks it takes.
+A *private* file is in the job's own *view* of the directories, which other jobs do not see.  A
+*shared* file is the real one.  For example, concurrent jobs need their own ``input.dat``, but the
+same SQLite database.  An audit hook in each job tells the two apart, and also reports what the job
+reads and which locks it takes.
 
 ``fcntl.flock`` and ``fcntl.lockf`` lock the real file.  From its first lock on, a call shares each
 file that it opens and has not written yet.  While it holds a lock, it also renames and removes the
@@ -93,7 +95,7 @@ class SharingHook:
         self._locked_descriptors: set[int] = set()
         self._truncated_by_last_open: set[str] = set()
         self._written_between_locks: set[overlays.LayerPaths] = set()
-        self._really_removed: set[str] = set()
+        self._really_removed: set[str] = set()  # paths whose real file is gone
         # The private files before the job started a subprocess under its lock; None if it has not.
         self._files_before_subprocess: set[tuple[str, int]] | None = None
         self._file_handlers: dict[str, Callable[[FileEvent], None]] = {
@@ -144,14 +146,14 @@ class SharingHook:
     def is_private(self, paths: overlays.LayerPaths) -> bool:
         """Whether the view has its own entry for a file, which hides the real one."""
         if paths.visible in self._really_removed and not os.path.lexists(paths.visible):
-            return False  # the upper layer has only a whiteout, left by removing its link
+            return False  # the upper layer has only the overlay's marker for the removed link
         return os.path.lexists(paths.upper)
 
     def _may_share(self, paths: overlays.LayerPaths) -> bool:
         return not (self.is_private(paths) or self._is_never_shared(paths))
 
     def _is_never_shared(self, paths: overlays.LayerPaths) -> bool:
-        """Whether ``copy_limit`` applies to a file.  Trials set it, to protect the user's files."""
+        """Whether ``copy_limit`` applies to a file.  Test runs set it, to protect real files."""
         if not self.copy_limit:
             return False
         if not os.path.lexists(paths.lower):
@@ -187,6 +189,7 @@ class SharingHook:
         self._uses.watch(path)
 
     def _on_link(self, _source: Any, link: Any, *directories: int) -> None:
+        """Handle the creation of a *link*; the last of the *directories* is its ``dir_fd``."""
         self._on_exclusive_creation(file_events.path_of(link, directories[-1]) or "")
 
     def _on_exclusive_creation(self, name: str) -> None:
@@ -206,6 +209,7 @@ class SharingHook:
                 self._lock_files.acquire(paths.visible)
 
     def _on_subprocess(self, event: str, *arguments: Any) -> None:
+        """Watch a subprocess's directory; under a lock, note the private files before it runs."""
         if not (start := process_events.decode(event, arguments)):
             return
         self._uses.on_subprocess(os.path.realpath(start.directory or os.curdir))
@@ -231,18 +235,23 @@ class SharingHook:
             self._warn_of_private_outputs(event)
 
     def _share_or_keep_private(self, paths: overlays.LayerPaths, event: FileEvent) -> None:
+        """Apply the table in the class's docstring to a file that is about to be opened."""
         flags = event.flags
         is_private = self.is_private(paths)
         is_real = os.path.lexists(paths.lower)
         may_share = self._may_share(paths)
-        is_in_place = may_share and not flags & (os.O_TRUNC | os.O_APPEND)
-        # Even between locks, the job must see what others wrote under theirs.  A file that it
-        # overwrites then depends on none of that, and may be a scratch file.
+        modifies_in_place = may_share and not flags & (os.O_TRUNC | os.O_APPEND)
+        # A job that has used a lock must see what others wrote under theirs, even while it holds
+        # none.  The exception is a file that it overwrites then, which may be a scratch file.
         is_guarded = self._holds_lock() if flags & os.O_TRUNC else self.has_locked
         if is_guarded:
             if may_share and (is_real or event.writes) and not os.path.isdir(paths.lower):
                 shared_files.share(paths)
-        elif is_real and not is_private and (is_in_place or not overlays.can_copy_up(paths.lower)):
+        elif (
+            is_real
+            and not is_private
+            and (modifies_in_place or not overlays.can_copy_up(paths.lower))
+        ):
             shared_files.share(paths)
         elif self.has_locked and not self._is_never_shared(paths):
             self._written_between_locks.add(paths)
@@ -289,8 +298,9 @@ class SharingHook:
         # locked file must be the real one.
         self._logs.restore(descriptor)
         self._locked_descriptors.add(descriptor)
+
         if stat.S_ISDIR(os.fstat(descriptor).st_mode):
-            if inside := overlays.locate(f"{path}/any"):
+            if inside := overlays.locate(f"{path}/any"):  # a file of any name in the directory
                 shared_files.reopen(descriptor, os.path.dirname(inside.lower))
         elif (paths := overlays.locate_entry(path)) and not self._must_stay_private(paths):
             was_private = not shared_files.is_shared(paths)

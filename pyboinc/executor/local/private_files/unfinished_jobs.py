@@ -33,7 +33,7 @@ appends to."""
 
 
 class UnfinishedJob(NamedTuple):
-    """One attempt at the job *sequence*, whose files are in *directory*.
+    """One attempt at the job with the number *sequence*, whose files are in *directory*.
 
     *roots* has the number of each overlay, and the user's directory that it covers.
     *append_offsets* has the original size of each file that the job appended to.
@@ -65,11 +65,13 @@ class UnfinishedJob(NamedTuple):
 
 
 def record_start(instance: str, overlays: Sequence[Overlay]) -> None:
+    """In a job: describe the attempt named *instance*, so that its files are found if it dies."""
     roots = [(overlay.position, overlay.path) for overlay in overlays]
     _write_line([instance, time.time_ns(), roots], "w")
 
 
 def record_append(path: str, size: int) -> None:
+    """In a job: note that it appends to *path*, which has *size* bytes so far."""
     _write_line([path, size], "a")
 
 
@@ -105,7 +107,7 @@ def find_unfinished(scratch: Path, includes_running: bool) -> list[UnfinishedJob
     files += scratch.glob(f"*/{_JOB_FILE}") if includes_running else ()
     jobs = []
     for file in files:
-        # The suppressed errors skip a trial, which is not named like an instance, and a job that
+        # The suppressed errors skip a test run, which is not named like an instance, and a job that
         # was killed before it had written the first line of this file.
         with suppress(OSError, ValueError):
             lines = file.read_text("ascii").split("\n")[:-1]

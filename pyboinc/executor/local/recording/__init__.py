@@ -13,6 +13,7 @@ watched (``inotify_watcher.py``), or else listed after each call (``polling_watc
 A job with private files sees the user's directories through an *overlay*, and returns what it wrote
 with its result.  Any other job writes to the real files, and logs that in the *file journal*.
 
-The list of what is recorded is closed: ``ReadKind`` and the effects.  If a result turns out to be
-stale, make the cache recompute more, but do not add another detector.
+The list of what is recorded is closed: the kinds in ``ReadKind``, and the effects in
+``effects.py``.  If a result turns out to be stale, make the cache recompute more, but do not add
+another detector.
 """

@@ -1,4 +1,9 @@
-"""Receives what Python reports about the running call: its files, sockets and subprocesses."""
+"""Receives what Python reports about the running call: its files, sockets and subprocesses.
+
+What the call reads becomes its *dependencies*.  Each has a *state*, usually a hash, with which a
+later run checks whether the cached result is still valid.  In a *trial*, a local test run, the
+reads decide which files are sent to hosts instead.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,11 @@ _SHELL_SEPARATOR_PATTERN = re.compile(r"[\s'\"=<>|;&()]+")
 
 
 class CallEvents(Recorder):
-    """Sorts Python's events into the running call's ``reads``, ``writes`` and ``removals``."""
+    """Sorts Python's events into the running call's ``reads``, ``writes`` and ``removals``.
+
+    *overlay* is the job's private view of the files, or None if it uses the real ones.  *journal*
+    is the log of all workers' writes, and *native* finds the files of C code and subprocesses.
+    """
 
     def __init__(
         self,
@@ -77,9 +86,11 @@ class CallEvents(Recorder):
         self.writes.by_python = self.written
 
     def is_quiet(self) -> bool:
+        """Whether the call has read nothing, written nothing, and has no socket or file open."""
         return not (self.reads.states or self.written or self.channels.effect())
 
     def on_read(self, kind: ReadKind, name: str) -> None:
+        """Record that the call reads *name*: a path, a glob pattern or a variable, by *kind*."""
         overlay = self._overlay
         if overlay is not None and kind in (ReadKind.MATCHES, ReadKind.METADATA):
             overlay.on_lookup(unescape(name))
@@ -89,7 +100,7 @@ class CallEvents(Recorder):
             if overlay is None or not overlay.is_shared(name):
                 self.reads.add(name, kind)
         elif self._is_trial and (path := _file_examined(kind, name)):
-            # Hashing would open the file, as if C code had read it.  Packing adds its state.
+            # Hashing would open the file, as if C code had read it.  So that is left until later.
             self.reads.states.setdefault(self.reads.dependency_on(path), call_reads.EXAMINED)
         elif kind is ReadKind.MATCHES:
             self.reads.add_pattern(name)
@@ -109,6 +120,7 @@ class CallEvents(Recorder):
         self.writes.inspected.add(path)
 
     def on_relative_path(self, path: str) -> None:
+        """Make the call depend on the working directory, if it has used that to find data."""
         if may_be_data(path):
             self.reads.states.setdefault(call_reads.WORKING_DIRECTORY, self._initial_directory)
 
@@ -193,10 +205,12 @@ class CallEvents(Recorder):
         for word in start.arguments:
             words |= {word, *_SHELL_SEPARATOR_PATTERN.split(word)}  # it may be a shell command
         words = set(map(expand_home, words))
+
         self._native.watch_command(os.path.join(directory, word) for word in words)
         search_path = os.get_exec_path(environment) if environment else os.get_exec_path()
         for word in words:
             self._add_program(word, directory, search_path)
+
         if start.directory is None:  # the subprocess inherits the working directory
             self.on_relative_path(os.getcwd())
         # Unless it gets its own environment, the subprocess inherits all variables.
@@ -256,6 +270,7 @@ class OpenChannels:
                 del self._by_descriptor[descriptor]
 
     def effect(self) -> str:
+        """Return the side effect that the open channels imply, or "" if there are none."""
         if not self._by_descriptor:
             return ""
         found = {channel.effect for channel in self._by_descriptor.values()}

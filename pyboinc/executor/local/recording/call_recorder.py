@@ -2,6 +2,9 @@
 
 ``CallEvents`` collects what Python reports during a call, and ``NativeFileUse`` what C code and
 subprocesses have done.  :class:`CallRecorder` combines both when the call ends.
+
+The *reads* of a call are its dependencies, each with a hash or another string that changes with it.
+An *effect* is a side effect that a cached result cannot reproduce, such as the use of a socket.
 """
 
 from __future__ import annotations
@@ -65,7 +68,7 @@ class CallRecorder:
         self._modules = set(sys.modules)
         self._leftover_threads = LeftoverThreads()
         self.has_initializer_written = False
-        """Whether the pool's initializer wrote a file, as it would again for a spot check."""
+        """Whether the pool's initializer wrote a file, as it would again in a new worker."""
         sys.argv = _ReportingArgv(sys.argv, lambda: self.events.reads.add("", ReadKind.ARGUMENTS))
         self._listener = Listener(self.events)
         self._listener.install()
@@ -115,7 +118,7 @@ class CallRecorder:
         effect = effects.RUNNING_THREAD if self._leftover_threads.outlast_grace_period() else ""
         with self.paused():
             if self._memory is not None and self._has_only_computed():
-                return RecordedCall(self._memory.end_call({}), effect)
+                return RecordedCall(self._memory.end_call(reads={}), effect)
             self._collect_unreported()
             effect_on_files = self._record_files()
             if self._memory is not None:
@@ -153,6 +156,7 @@ class CallRecorder:
         self._journal.append("scratch", (path for path in scratch if path.startswith(reads.root)))
         has_removed_file = removals.forget_scratch(reads)
         reads.add_entries(writes.by_python.union(writes.changed))
+
         if has_updated_shared_file:
             return effects.LOCKED_UPDATE
         if has_removed_file:
@@ -180,6 +184,7 @@ class CallRecorder:
 
 
 def _watch_real_files(job_directory: str, journal: FileJournal) -> FileWatcher:
+    """Return the best watcher that this system has for the files that native code opens."""
     directories = dict.fromkeys([job_directory, os.getcwd()])
     watcher: FileWatcher
     if system.CAN_WATCH_FILES:

@@ -59,7 +59,10 @@ _journals_recording_opens: set[tuple[int, str]] = set()
 
 
 class LoggedWrite(NamedTuple):
-    """The *state* in which a call left the file *name*.  *tag* is set if the writer is unsure."""
+    """The *state* in which a call left the file *name*.
+
+    *tag* identifies the call if another one may have been the real writer; otherwise it is empty.
+    """
 
     name: str
     state: str
@@ -72,12 +75,13 @@ class FileJournal:
     def __init__(self, job_directory: str) -> None:
         self._root = os.path.join(job_directory, "")
         self._path = self._root + _FILE_NAME
-        self._expected: dict[tuple[str, str], str] = {}
+        self._expected: dict[tuple[str, str], str] = {}  # each STATE, by NAME and WRITE
         self._outputs: set[str] = set()
         self._scratch: set[str] = set()
-        self._offset = 0
+        self._offset = 0  # how far `new_entries` has read
 
     def append(self, kind: str, paths: Iterable[str], *fields: str) -> None:
+        """Append a line of this *kind* for each of the *paths*, with the same further *fields*."""
         lines = [json.dumps([kind, path.removeprefix(self._root), *fields]) for path in paths]
         if lines:
             with suppress(FileNotFoundError), self._open_for_append() as file:
@@ -172,7 +176,7 @@ class FileJournal:
         with open(self._path, "rb") as file:
             file.seek(self._offset)
             data = file.read().rpartition(b"\n")[0]
-        self._offset += len(data) + bool(data)
+        self._offset += len(data) + 1 if data else 0  # 1 for the last newline
         return [[kind, os.path.join(self._root, name), *rest] for kind, name, *rest in _parse(data)]
 
     def load(self) -> None:
@@ -187,14 +191,16 @@ class FileJournal:
 
         for kind, name, *fields in _parse(data):
             if kind == "expect":
-                self._expected[name, fields[0]] = fields[1]
+                write, state = fields[:2]
+                self._expected[name, write] = state
             elif kind == "output":
                 self._outputs.add(name)
             elif kind == "scratch":
                 self._scratch.add(name)
             elif kind == "left":
-                last_states[name] = fields[0]
-                writes[name].append(fields[1])
+                state, write = fields[:2]
+                last_states[name] = state
+                writes[name].append(write)
             elif kind in ("replaced", "used") and name in writes:
                 # A write that was overwritten unread has no effect, so any state is fine.
                 expect_state(name, ANY_STATE if kind == "replaced" else last_states[name])
@@ -217,8 +223,8 @@ class FileJournal:
     def is_false_dependency(self, dependency: Dependency) -> bool:
         """Whether *dependency* was recorded as a precaution, and has proved unnecessary.
 
-        That is so for one of the program's own outputs that an argument merely named, and for a
-        file in the scratch directory of another call that was running at the same time.
+        There are two such cases.  An argument named one of the program's own outputs, which the
+        call never opened.  Or the file was in the scratch directory of a concurrent call.
         """
         kind, name = dependency
         if kind is ReadKind.OPENED:

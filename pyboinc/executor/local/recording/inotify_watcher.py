@@ -67,6 +67,7 @@ class InotifyWatcher:
         events = list(self._watcher.read_raw_events(of_directories=True))
         if not events and self._is_complete():
             return {}
+
         opens: Counter[str] = Counter()
         written = set()
         for path, event in events:
@@ -79,6 +80,7 @@ class InotifyWatcher:
                 for file in self._watcher.watch_tree(path, _EVENTS):
                     opens[file] += 1
                     written.add(file)
+
         is_complete = self._is_complete()
         # An open is announced before it happens.  So its announcement may be read before its event,
         # but never after it.  Announcements without an event are therefore kept for the next time.

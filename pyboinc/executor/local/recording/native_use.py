@@ -6,6 +6,9 @@ Python does not report those.  There are two clues instead:
 * A file that is *named* in the call's arguments or in a command line, or that is an SQLite
   database, may be anywhere.  Its *stamp*, the size and date, shows afterwards whether it was
   written.  Otherwise it counts as read.
+
+An *overlay* is a job's private view of the files, which hides its writes from other jobs.  A
+*trial* is a local test run, whose reads decide which files are sent to hosts.
 """
 
 from __future__ import annotations
@@ -42,7 +45,7 @@ FileWatcher = PrivateView | InotifyWatcher | PollingWatcher
 class NativeFileUse:
     """Finds the files that native code uses, for one call of this process after another.
 
-    *is_trial* means that the reads will decide which files are sent to hosts.
+    *journal* is the log in which all workers record their uses of files.
     """
 
     def __init__(self, watcher: FileWatcher, journal: FileJournal, is_trial: bool) -> None:
@@ -116,10 +119,12 @@ class NativeFileUse:
         """Add the unobserved reads and writes of the call that has just ended."""
         opened = self._take_opened()
         self._ever_opened.update(self._reads.files, opened)
+
         for path in filter(os.path.isfile, self._missing_paths):
             is_outside = not path.startswith(self._reads.root)
             if is_outside and may_be_data(path) and path not in self._writes.by_python:
                 self._writes.changed[path] = None
+
         database_files = self._collect_databases()
         for path, stamp in self.named_files.items():
             if path in database_files:
@@ -132,6 +137,7 @@ class NativeFileUse:
                 self._add_named_file(path, exists=stamp is not None)
             elif path not in self._reads:
                 self._writes.changed[path] = None
+
         for path, was_written in opened.items():
             if path not in database_files and not _is_beside_database(path, opened):
                 self._add_opened_file(path, was_written)
@@ -163,6 +169,7 @@ class NativeFileUse:
         return {path + suffix for path in self._databases for suffix in DATABASE_SUFFIXES}
 
     def _add_named_file(self, path: str, exists: bool) -> None:
+        """Record a named file as read.  If nothing has opened it, note that it may be unneeded."""
         is_unopened = exists and path not in self._reads and self._was_never_opened(path)
         if exists:
             self._reads.files.add(path)
@@ -195,6 +202,7 @@ class NativeFileUse:
             self._reads.add(path, ReadKind.OPENED)
 
     def _add_write(self, path: str) -> None:
+        """Record a write that the watcher has seen, although another call may have made it."""
         dependency = self._reads.dependency_on(path)
         if path not in self._writes.changed and path not in self.named_files:
             self.uncertain_writes.append(dependency.name)

@@ -5,8 +5,9 @@ library or a subprocess, nobody can know which files its calls opened.  So they 
 have read every file that was in the program's folders when they were submitted, and to have written
 every file that changed while they ran, unless Python code writes it.
 
-The program lists its folders in the file journal (:class:`FolderListing`), and each worker looks at
-them again after each call (:class:`PollingWatcher`).
+The program lists its folders in the *file journal*, a log that it shares with its workers
+(:class:`FolderListing`).  Each worker looks at the folders again after each call
+(:class:`PollingWatcher`).  A file's *state* is a string, usually a hash, that changes with it.
 
 Files elsewhere, in hidden directories or behind a link to a directory are not checked.  So a
 deleted output there is written again only if it is an argument of the call.  Python files count
@@ -66,7 +67,7 @@ class FolderListing:
                 self._listed.remove(file.path)
                 with suppress(OSError):
                     self._journal.append("present", [file.path], _state_so_far(file.path))
-        self._journal.append("present", inputs, "")
+        self._journal.append("present", inputs, "")  # no state: workers take it when they need it
         self._journal.append("changed", [path for path in new_files if path not in inputs])
 
 
@@ -122,6 +123,7 @@ class PollingWatcher:
             self._seconds_spent += time.monotonic() - began_at
 
     def _find_writes(self) -> dict[str, bool] | None:
+        """List the folders, and return the files that have changed since the call began."""
         self._read_journal()
         if not self._is_listing_complete:
             return None
@@ -139,12 +141,13 @@ class PollingWatcher:
         return written
 
     def _read_journal(self) -> None:
+        """Take note of the lines that the program and other workers have added to the journal."""
         for kind, name, *fields in self._journal.new_entries():
             if kind == "changed":
                 self._written_in_python.add(_resolve(name))
             elif kind == "unlisted":
                 self._is_listing_complete = False
-            elif kind == "present" and fields[0]:
+            elif kind == "present" and fields[0]:  # the program has logged its state too
                 self._new_reads[self._dependency_on(_resolve(name))] = fields[0]
             elif kind == "present":
                 self._inputs.setdefault(_resolve(name), None)
@@ -161,8 +164,8 @@ class PollingWatcher:
             if changed_at == seen_at or path in outputs or (is_script and not counts_scripts):
                 continue
             self._inputs[path] = changed_at
-            is_settled = changed_at < self._call_began_at
-            state = (quick_state(path) or MISSING) if is_settled else UNKNOWN
+            is_older_than_call = changed_at < self._call_began_at
+            state = (quick_state(path) or MISSING) if is_older_than_call else UNKNOWN
             reads[self._dependency_on(path)] = state
         return reads
 
@@ -177,6 +180,7 @@ def _state_so_far(path: str) -> str:
 
 
 def _resolve(path: str) -> str:
+    """Resolve the links in the directory of *path*, but not the file's own."""
     directory, name = os.path.split(path)
     return os.path.join(os.path.realpath(directory), name)
 

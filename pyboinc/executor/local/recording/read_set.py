@@ -1,4 +1,8 @@
-"""Collects the dependencies of the running call, each in the state that it had when first read."""
+"""Collects the dependencies of the running call, such as the files that it reads.
+
+Each is recorded with its *state* at the first read: a string, usually a hash, that changes whenever
+the dependency does.  A later run reuses the call's result only if all states are the same.
+"""
 
 from __future__ import annotations
 
@@ -40,6 +44,7 @@ class ReadSet:
     def add(self, name: str, kind: ReadKind = ReadKind.PATH) -> None:
         """Record a dependency with its current state, unless it has been recorded before."""
         dependency = self.dependency_on(name, kind)
+        # EXAMINED is only a placeholder, for a file whose content had not been read yet.
         if self.states.get(dependency, EXAMINED) == EXAMINED:
             self.states[dependency] = state_of(dependency, self.root)
 
@@ -74,6 +79,7 @@ class ReadSet:
             self.add(path)
 
     def note_listing(self, directory: str) -> None:
+        """Remember the entries of *directory* as they are at the call's first listing."""
         if directory not in self.listings:
             self.listings[directory] = StateReader(self.root, {}).entries(directory)
 
@@ -85,5 +91,6 @@ class ReadSet:
                 below = (path[len(prefix) :] for path in changed_paths if path.startswith(prefix))
                 outputs = sorted({name.partition(os.sep)[0] for name in below})
                 for kind in ReadKind.SIZES, ReadKind.DATES:
+                    # The dependency's name lists the entries to ignore, after the directory.
                     dependency = self.dependency_on("\0".join([directory, *outputs]), kind)
                     self.states[dependency] = hash_of_entries(kind, entries, outputs)

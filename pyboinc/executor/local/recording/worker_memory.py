@@ -35,7 +35,7 @@ class WorkerMemory:
     def __init__(self, job_directory: str) -> None:
         self._job_directory = job_directory
         self._known: set[tuple[Dependency, str]] = set()
-        self._unsaved: list[Reads] = []
+        self._unsaved: list[Reads] = []  # what goes into the next link
         self._last_link = ""  # empty until the first link is saved
 
     def keep(self, reads: Reads) -> None:
@@ -45,7 +45,10 @@ class WorkerMemory:
             self._unsaved.append(new_reads)
 
     def end_call(self, reads: Reads) -> Reads:
-        """Return a call's dependency on earlier reads, and keep its own *reads* for later calls."""
+        """Return the one dependency that stands for all reads before this call.
+
+        The call's own *reads* are kept for later calls.
+        """
         if not (reads or self._known):
             return {}
         if self._unsaved:
@@ -74,7 +77,7 @@ def load_link(job_directory: str, name: str) -> tuple[str, list[Reads]]:
     except (OSError, ValueError):
         return "", [{Dependency(ReadKind.UNKNOWN, "what a worker had read"): UNKNOWN}]
     # Earlier releases stored pairs of a name and a state.
-    records = [each if isinstance(each, dict) else dict([each]) for each in records]
+    records = [record if isinstance(record, dict) else dict([record]) for record in records]
     return previous, list(map(reads_in, records))
 
 

@@ -22,6 +22,7 @@ from pyboinc.slave.random_generators import is_generator
 from pyboinc.utils.introspection.lazy_imports import is_lazy_import
 
 _MAX_OBJECTS = 5000
+"""About how many objects are examined for one fingerprint."""
 _MAX_CONTAINER_ITEMS = 200
 """The longest container whose items are compared.  For a longer one, only its length is."""
 _MAX_ARRAY_BYTES = 1 << 16
@@ -72,24 +73,24 @@ def _fingerprint(roots: list[Any], namespaces: list[dict[str, Any]]) -> int:
     """Hash the objects that are reachable from *roots*, breadth first."""
     objects = [*roots]
     seen = {id(vars(sys.modules["builtins"])), *map(id, namespaces)}
-    marks: list[object] = []
+    parts: list[object] = []
     for item in objects:  # the list grows meanwhile
         cls = type(item)
         # A plain value is compared by value, since a new number may get the id of the old one.
         if cls in PLAIN_TYPES:
-            marks.append(item)
+            parts.append(item)
             continue
-        marks.append(id(item))
+        parts.append(id(item))
         if id(item) in seen or issubclass(cls, ModuleType | CodeType):
             continue
         seen.add(id(item))
         if (size := _size_of_container(item)) > _MAX_CONTAINER_ITEMS:
-            marks.append(size)
+            parts.append(size)
         elif cls.__name__ in _ARRAY_TYPE_NAMES:
-            marks.append(_checksum(item))
+            parts.append(_checksum(item))
         elif len(objects) <= _MAX_OBJECTS:
             objects += _referents(item)
-    return hash(tuple(marks))
+    return hash(tuple(parts))
 
 
 def _variables_in(namespace: Any) -> list[Any]:
@@ -110,6 +111,7 @@ def _size_of_container(item: Any) -> int:
 
 
 def _checksum(array: Any) -> int:
+    """Return a checksum of a small array's content, or the size of a large one."""
     with suppress(TypeError, ValueError, BufferError), memoryview(array) as view:
         return zlib.crc32(view.tobytes()) if view.nbytes <= _MAX_ARRAY_BYTES else view.nbytes
     return 0  # the buffer protocol does not support its items, such as dates

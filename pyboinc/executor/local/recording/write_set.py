@@ -2,6 +2,10 @@
 
 A cached result is valid only while the files that its call has left are intact.  What the call has
 created and removed again is *scratch*, and nothing depends on it.
+
+Each dependency has a *state*, usually a hash, with which a later run checks it.  An *overlay* is a
+job's private view of the files; the job returns what it wrote there with its result.  Writes to the
+real files are logged in the *journal*, because later calls may change the same files again.
 """
 
 from __future__ import annotations
@@ -47,6 +51,7 @@ class WriteSet:
         """The files that a subprocess or C library wrote, and that Python code may have removed."""
         self.new_directories: set[str] = set()
         self.released_locks: set[str] = set()
+        """The lock files that the call has created and then removed."""
         self._sizes_before_append: dict[str, int] = {}
 
     def is_recent(self, path: str) -> bool:
@@ -107,6 +112,7 @@ class WriteSet:
                 self._record(path, self._journal.record_write(path))
 
     def _record(self, path: str, state: str) -> None:
+        """Record that the call has left *path* in *state*, in place of any read of it."""
         self._reads.discard(path)
         self._reads.states[self._reads.dependency_on(path, ReadKind.WRITTEN)] = state
 
@@ -154,8 +160,10 @@ class Removals:
         self.new_directories: set[str] = set()
         """The directories that the call itself had made."""
         self.has_link = False
+        """Whether the call has removed a symbolic link."""
 
     def scratch_directories(self) -> set[str]:
+        """Return the directories that the call has made and removed again."""
         return _gone(self.new_directories)
 
     def forget_scratch(self, reads: ReadSet) -> bool:
@@ -166,15 +174,16 @@ class Removals:
         """
         directories = self.scratch_directories()
         scratch = directories | _gone(self.new_files)
-        doubtful = _gone(self.older_paths)  # a file that was created again is an ordinary output
+        # These may have held data.  A file that was created again is an ordinary output instead.
+        maybe_lost = _gone(self.older_paths)
         if scratch and not self.has_link:
             for dependency in list(reads.states):
                 path = os.path.join(reads.root, dependency.name)
                 is_scratch = dependency.kind in _PATH_KINDS and is_in_any(path, scratch)
                 if is_scratch and not reads.is_current(dependency):
                     del reads.states[dependency]
-                    doubtful.add(path)
-        return not all(is_in_any(path, directories) for path in doubtful)
+                    maybe_lost.add(path)
+        return not all(is_in_any(path, directories) for path in maybe_lost)
 
 
 def _gone(paths: Set[str]) -> set[str]:

@@ -35,8 +35,8 @@ class Links:
 
     def __init__(self, variables: Mapping[VariableName, Any]) -> None:
         group_of = {name: {name} for name in variables}
-        first_holders: dict[int, VariableName] = {}
-        arrays: dict[int, set[int]] = defaultdict(set)  # by the array that owns their data
+        first_holders: dict[int, VariableName] = {}  # by the id of an object
+        arrays: dict[int, set[int]] = defaultdict(set)  # ids, by that of the array with their data
         views: dict[VariableName, set[object]] = defaultdict(set)
         for name, value in variables.items():
             for item in _mutable_objects(value):
@@ -48,6 +48,7 @@ class Links:
                 if group_of[other] is not group_of[name]:
                     merged = group_of[other] | group_of[name]
                     group_of |= dict.fromkeys(merged, merged)
+
         self.groups = frozenset(frozenset(group) for group in group_of.values() if len(group) > 1)
         """The sets of variables that are linked, directly or through others."""
         self.layouts: dict[VariableName, VariableLayout] = {
@@ -69,8 +70,9 @@ def owner_of_data(array: Any) -> Any:
 
 def offset_in_owner(array: Any) -> int:
     """Return the number of bytes between the start of the owner's data and that of *array*."""
-    owner = owner_of_data(array)
-    return int(array.__array_interface__["data"][0] - owner.__array_interface__["data"][0])
+    address, _ = array.__array_interface__["data"]
+    owner_address, _ = owner_of_data(array).__array_interface__["data"]
+    return int(address - owner_address)
 
 
 def is_array(item: Any) -> bool:
@@ -86,7 +88,7 @@ def _mutable_objects(value: Any) -> Iterator[Any]:
         item = pending.pop()
         cls = type(item)
         if cls is FunctionType and "<" in item.__qualname__ and id(item) not in seen:
-            # A lambda or a local function is pickled with the values that it holds.
+            # This is a `<lambda>`, or is in `<locals>`.  It is pickled with the values it holds.
             seen.add(id(item))
             pending += [item.__closure__, item.__defaults__, item.__kwdefaults__]
         # pandas shares the data of tables only until one of them is changed.

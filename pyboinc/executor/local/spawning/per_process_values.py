@@ -30,6 +30,7 @@ def assigned_only_by_imports(names: Iterable[str]) -> set[str]:
 
 
 def _assigned_later(module: ast.Module) -> Iterator[str]:
+    """Yield the names that *module* may assign after its import has ended."""
     for statement in module.body:
         is_main_block = isinstance(statement, ast.If) and "__name__" in ast.unparse(statement.test)
         for node in ast.walk(statement):

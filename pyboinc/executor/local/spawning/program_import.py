@@ -3,6 +3,10 @@
 The interpreter imports the user's script, as Python's own pools do with the "spawn" method, and
 receives the program's variables.  It then compares its code with the program's.  If they differ, as
 when the main block has replaced a function, the user is warned.
+
+The variables arrive as *updates*, one for each function or for a call that needs more.  Two
+variables are *linked* if they share a mutable object.  A *trial* is a local test run of calls that
+are meant for other computers.
 """
 
 from __future__ import annotations
@@ -47,14 +51,15 @@ class ProgramImporter:
     """Imports the script, and restores the program's *state* in this process.
 
     *runner* is the program's runner without its functions.  Afterwards, the attribute ``runner``
-    has the pool's first function and its initializer.  *is_worker* is false for a program copy on
-    Linux, whose import is neither restricted nor checked.
+    has the pool's first function and its initializer.  *is_worker* is false for a process that only
+    forks the workers, whose import is neither restricted nor checked.
     """
 
     def __init__(self, state: ProgramState, runner: LocalRunner, is_worker: bool) -> None:
         sys.path[:] = state.import_path
         sys.argv[:] = state.arguments
         imported = import_script_again(state, protects_files=is_worker)
+
         self._process = runner.process
         self._is_worker = is_worker
         if is_worker:
@@ -66,18 +71,21 @@ class ProgramImporter:
         # Only a script that imports to its end can have been written for spawned workers, which
         # keep the values that their own import gives.
         self._may_expect_own_values = is_worker and imported.is_whole and not runner.is_trial
-        # The updates that seemed to differ from the program, each with its function.
+        # The updates that seemed to differ from the program, each with its function and the names
+        # that differed.  They are checked again after the initializer has run.
         self._suspects: list[tuple[Any, StateUpdate, set[str]]] = []
         self._replaced: set[VariableName] = set()  # variables that were given the program's value
         self._imported_caches = imported.filled_caches if is_worker else []
         self._imported_variables: dict[str, dict[str, Any]] = {}  # by module
         # The first argument is the directory for relative paths.  Here, all are absolute.
         self._reader = VariableReader(os.sep, is_same=is_same_value)
+
         function, initializer = self._load(state.first_update)
         _apply_settings(state)
         restore_states(runner.kept_states or {})
         self.runner = replace(runner, initializer=initializer)
         self.runner = self._runner_for(function, state.first_update)
+
         if imported.changed_files:
             self._warn("import the script, which changes {} again; {}", imported.changed_files)
         if imported.protected_files:
@@ -88,7 +96,7 @@ class ProgramImporter:
             )
 
     def _warn(self, text: str, names: Sequence[str], advice: str = _USE_MAIN_BLOCK) -> None:
-        """Add a warning, whose *text* has places for the *names* and the *advice*."""
+        """Add a warning.  The first ``{}`` in *text* stands for *names*, the second for advice."""
         shown = shorten_list(names)
         self._warnings.append(f"run in processes that {text.format(shown, advice)}")
 
@@ -105,7 +113,8 @@ class ProgramImporter:
         add_late_imports(update.imports)
         for module in sorted(update.modules):
             import_module(module)
-        before = {name: _value_of(name) for name in update.single_values - assigned}
+        values_before = {name: _value_of(name) for name in update.single_values - assigned}
+
         try:
             functions, variables = self._reader.load(update.pickled)
         except AttributeError as error:
@@ -113,6 +122,7 @@ class ProgramImporter:
                 raise
             failed = "; ".join(skipped_statements)
             raise AttributeError(f"a worker's import failed at {failed}; then: {error}") from None
+
         for module, name in sorted(assigned & variables.keys()):
             imported_value = self._imported_variables[module].get(name, UNSET)
             if not is_same_value(imported_value, variables.pop((module, name))):
@@ -125,9 +135,12 @@ class ProgramImporter:
             is_split = not group <= variables.keys() and not group.isdisjoint(variables)
             if is_split and not group.isdisjoint(self._replaced):
                 self._report_differences(sorted(map(".".join, group)))
+
         self._clear_outdated_caches()
         if self._may_expect_own_values:
-            self._check_replaced_values(before)
+            self._check_replaced_values(values_before)
+
+        # Remember the values, so that a later update can tell which ones calls have assigned.
         for name in filter(is_users_module, list(sys.modules)):
             imported = self._imported_variables.setdefault(name, {})
             current = vars(sys.modules[name]).items()
@@ -146,9 +159,9 @@ class ProgramImporter:
     def _check_replaced_values(self, before: Mapping[VariableName, Any]) -> None:
         """Warn if variables that only the import assigns had other values *before* the update."""
         replaced = [
-            name[1]
-            for name, value in before.items()
-            if value is not UNSET and value is not _value_of(name)
+            name
+            for (module, name), value in before.items()
+            if value is not UNSET and value is not _value_of((module, name))
         ]
         if names := sorted(assigned_only_by_imports(replaced)):
             advice = "if each worker needs its own, set that in the pool's initializer"
@@ -166,6 +179,7 @@ class ProgramImporter:
         }
 
     def _runner_for(self, function: Any, update: StateUpdate) -> LocalRunner:
+        """Return a runner for *function*, and note how this process differs from the program."""
         if self._is_worker and self._is_trial:
             _assign_package_variables(update)
         if self._is_worker and (differences := self._find_differences(function, update)):
@@ -173,6 +187,7 @@ class ProgramImporter:
         if update.unshared:
             advice = "pass the shared memory itself to the pool's initializer, and view it there"
             self._warn("do not share {} with the program; {}", update.unshared, advice)
+
         digests = update.generator_digests
         generators = self._reader.generators
         streams = Streams({name: generators[name] for name in generators.keys() & digests})
@@ -185,14 +200,17 @@ class ProgramImporter:
         dependencies = self._dependencies_of(function, update)
         self._uses_logging |= "logging" in dependencies.modules
         keys = dependencies.keys
-        parts = {name for name in keys if update.expected_keys.get(name, keys[name]) != keys[name]}
-        if parts:  # some values, such as a database connection, never have the same hash twice
+        differing = {
+            name for name in keys if update.expected_keys.get(name, keys[name]) != keys[name]
+        }
+        if differing:  # some values, such as a database connection, never have the same hash twice
             keys_again = self._dependencies_of(function, update).keys
-            parts = {name for name in parts if keys_again.get(name) == keys[name]}
-        parts.update(map(".".join, update.unsent - dependencies.variables.keys()))
-        return parts | _differing_package_variables(update)
+            differing = {name for name in differing if keys_again.get(name) == keys[name]}
+        differing.update(map(".".join, update.unsent - dependencies.variables.keys()))
+        return differing | _differing_package_variables(update)
 
     def _dependencies_of(self, function: Any, update: StateUpdate) -> Dependencies:
+        """Hash what *function* refers to here; without one, use the definitions in *update*."""
         if function is not None:
             return function_dependencies(function, self.runner.initializer)
         return find_dependencies([imported_attribute(*name) for name in update.definitions], "")
@@ -210,15 +228,16 @@ class ProgramImporter:
         """Report those of the *suspected* differences that the initializer has not resolved."""
         # A value that is not sent is fine if this process has made its own.
         unsent = {*update.unsent, *update.package_variables}
-        own = {".".join(name) for name in self._assigned_variables() & unsent}
+        assigned_here = {".".join(name) for name in self._assigned_variables() & unsent}
         differences = [
             name
             for name in sorted(suspected & self._find_differences(function, update))
-            if own.isdisjoint((name, name.rpartition(".")[0]))
+            if assigned_here.isdisjoint((name, name.rpartition(".")[0]))
         ]
         self._report_differences(differences)
 
     def _report_differences(self, differences: Sequence[str]) -> None:
+        """Warn of the named *differences*, and keep this process's results from being reused."""
         if differences:
             self._process.differs_from_program = True
             self._warn(
@@ -267,6 +286,7 @@ def _assign_package_variables(update: StateUpdate) -> None:
 
 
 def _differing_package_variables(update: StateUpdate) -> set[str]:
+    """Return the names of the package settings whose values here are not the program's."""
     return {
         f"{module}.{name}"
         for (module, name), value in update.package_variables.items()
@@ -277,6 +297,7 @@ def _differing_package_variables(update: StateUpdate) -> set[str]:
 
 
 def _apply_settings(state: ProgramState) -> None:
+    """Give this process the program's process-wide settings, such as its warning filters."""
     for name, variable in settings_as_variables().items():
         if variable.value is not UNSET and name in state.settings:  # its module is imported here
             with suppress(Exception):  # the comparison with the program then reports it

@@ -6,6 +6,9 @@ the precision of ``decimal``.
 
 The first :class:`StateUpdate` has the pool's first function and its initializer.  Later ones add
 further functions, or the variables that the functions among a call's arguments use.
+
+A function's *dependencies* are the code, variables and packages that it refers to.  Their *keys*
+are their hashes, by name.
 """
 
 from __future__ import annotations
@@ -71,7 +74,7 @@ class StateUpdate(NamedTuple):
     expected_keys: Mapping[str, bytes] = {}
     """The hashes of what is not sent, such as code.  The import should give the same."""
     package_variables: Mapping[VariableName, Any] = {}
-    """The settings of the packages that the function uses, and its ``unnamed_settings``."""
+    """The settings of the packages that the function uses, and those that only a string names."""
     links: Mapping[VariableName, VariableLayout] = {}
     """The variables that share an object with others."""
     single_values: frozenset[VariableName] = frozenset()
@@ -79,7 +82,7 @@ class StateUpdate(NamedTuple):
     unsent: frozenset[VariableName] = frozenset()
     """The variables that cannot be pickled, and that the import has to create."""
     unshared: tuple[str, ...] = ()
-    """The variables whose memory the program shares, but a new interpreter cannot."""
+    """The variables that are in shared memory, but which a new interpreter cannot attach to."""
 
 
 class LoggerSetup(NamedTuple):
@@ -121,7 +124,7 @@ class StateSender:
         self._sent_variables: set[VariableName] = set()
         self._sent_keys: dict[str, bytes] = {}
         # A semaphore loses its name with its last reference, and later workers could not open it.
-        self._shared_objects: list[object] = []
+        self._kept_alive: list[object] = []
         with _spawning() as descriptors:
             try:
                 update = self._update_for(runner, runner.initializer, dependencies, keys)
@@ -131,6 +134,7 @@ class StateSender:
                     f"to a new process ({type(error).__name__}: {error}); pass what it is made "
                     "from, and create it in the initializer or in the call"
                 ) from error
+
         main = sys.modules["__main__"]
         settings = {name: _pickle(item.value) for name, item in settings_as_variables().items()}
         self._state: ProgramState | None = ProgramState(
@@ -162,41 +166,49 @@ class StateSender:
         New processes are needed if the function uses something that has changed since it was sent,
         that shares an object with what was sent, or that can only be inherited, such as a queue.
         """
-        if any(self._sent_keys.get(name, key) != key for name, key in _shared(runner, keys)):
+        if any(self._sent_keys.get(name, key) != key for name, key in _common_keys(runner, keys)):
             return None
         new_variables = self._new_variables(dependencies)
         for group in Links(dependencies.variables).groups:
             if not group.isdisjoint(new_variables) and not group.isdisjoint(self._sent_variables):
                 return None
         try:
-            pickler = _SameComputerPickler(SimpleNamespace(write=len), dependencies, (), [])
+            discarding_file = SimpleNamespace(write=len)
+            pickler = _SameComputerPickler(discarding_file, dependencies, views=(), kept=[])
             pickler.dump((runner.function, new_variables))
         except Exception:  # noqa: BLE001  # pickling the user's objects may raise anything
             return None
-        return pickle.dumps(self._update_for(runner, None, dependencies, keys))
+        update = self._update_for(runner, initializer=None, dependencies=dependencies, keys=keys)
+        return pickle.dumps(update)
 
     def update_for_arguments(self, dependencies: Dependencies) -> bytes | None:
         """Return the pickled update that a call with these *dependencies* needs, if any."""
         if not dependencies.definitions:
             return None
         variables = self._new_variables(dependencies)
-        # The call's pickler has named the call's own objects, and replaced the packages' hashes.
+        # These keys cannot be compared: two are those of the call's own objects, and the packages'
+        # hashes have been replaced by stable ones.
         left_out = {"call", "function", *(f"package {name}" for name in dependencies.packages)}
         keys = {name: key for name, key in dependencies.keys.items() if name not in left_out}
         if not variables and keys.keys() <= self._sent_keys.keys():
             return None
-        named = {
+
+        importable = {
             (item.__module__, item.__qualname__): item
             for item in dependencies.definitions
             if imported_attribute(item.__module__, item.__qualname__) is item
         }
-        # The call names its functions and classes, which the script may define in its main block.
-        for name, item in named.items():
-            if name[0] == "__main__" and "." not in name[1] and name not in self._sent_variables:
-                variables[name] = item
-        dependencies.special.generators = {}  # their states are sent, as a fork would inherit them
-        update = self._update((None, None), dependencies, variables, keys)
-        return pickle.dumps(update._replace(definitions=tuple(named)))
+        # The call refers to its functions and classes by name.  The script may define them in its
+        # main block, which an import does not run, so send them as variables.
+        for (module, name), item in importable.items():
+            is_global_of_script = module == "__main__" and "." not in name
+            if is_global_of_script and (module, name) not in self._sent_variables:
+                variables[module, name] = item
+        # A random generator without a name here is sent with its state, as a fork would inherit it.
+        dependencies.special.generators = {}
+        no_functions = None, None
+        update = self._update(no_functions, dependencies, variables, keys)
+        return pickle.dumps(update._replace(definitions=tuple(importable)))
 
     def _new_variables(self, dependencies: Dependencies) -> dict[VariableName, Any]:
         variables = dependencies.variables
@@ -209,9 +221,11 @@ class StateSender:
         dependencies: Dependencies,
         keys: Mapping[str, bytes],
     ) -> StateUpdate:
+        """Return the update with the function of *runner*, and with *initializer* unless None."""
         functions = runner.function, initializer
         variables = self._new_variables(dependencies)
-        update = self._update(functions, dependencies, variables, dict(_shared(runner, keys)))
+        common_keys = dict(_common_keys(runner, keys))
+        update = self._update(functions, dependencies, variables, common_keys)
         digests = runner.random_streams.digests
         return update._replace(generator_digests=digests, databases=tuple(runner.databases))
 
@@ -222,17 +236,22 @@ class StateSender:
         variables: Mapping[VariableName, Any],
         keys: Mapping[str, bytes],
     ) -> StateUpdate:
+        """Pickle the pair *functions* (function and initializer) and the *variables*.
+
+        From now on, these variables and *keys* count as sent.
+        """
         links = Links(dependencies.variables)
         new_pickler = partial(
             _SameComputerPickler,
             dependencies=dependencies,
             views=links.overlapping_arrays,
-            kept=self._shared_objects,
+            kept=self._kept_alive,
         )
         pickled, unsent = pickle_what_is_possible(functions, variables, new_pickler)
         new_keys = {name: key for name, key in keys.items() if name not in self._sent_keys}
         self._sent_keys |= new_keys
         self._sent_variables.update(variables)
+
         sent = {name: value for name, value in variables.items() if name not in unsent}
         unshared = [
             name
@@ -243,7 +262,7 @@ class StateSender:
             pickled,
             modules=frozenset(module for module, _ in sent),
             imports=origins_of_imports(dependencies.names_read),
-            expected_keys=_without_values(new_keys, sent),
+            expected_keys=_comparable_keys(new_keys, sent),
             package_variables=_package_settings(dependencies) | unnamed_settings(dependencies),
             links=links.layouts,
             single_values=frozenset(name for name in sent if _is_single_value(sent[name])),
@@ -283,7 +302,7 @@ def _is_single_value(value: Any) -> bool:
     return is_single and not is_clock_reading(value)
 
 
-def _shared(runner: LocalRunner, keys: Mapping[str, bytes]) -> Iterator[tuple[str, bytes]]:
+def _common_keys(runner: LocalRunner, keys: Mapping[str, bytes]) -> Iterator[tuple[str, bytes]]:
     """Yield the *keys* that other functions may have too, leaving out the function's own."""
     own_name = function_name(runner.function)
     for name, key in keys.items():
@@ -291,41 +310,43 @@ def _shared(runner: LocalRunner, keys: Mapping[str, bytes]) -> Iterator[tuple[st
             yield name, key
 
 
-def _without_values(
+def _comparable_keys(
     keys: Mapping[str, bytes], sent: Mapping[VariableName, Any]
 ) -> dict[str, bytes]:
-    """Return *keys* without those of *sent* values, whose copies may have other hashes.
+    """Return the *keys* that must be the same in a worker as in the program.
 
-    Functions and classes stay, because most of them are sent only as a name.
+    Hashes that differ between any two processes are left out.  So are those of the *sent* values,
+    whose copies may have other hashes.  Functions and classes stay, because most of them are sent
+    only as a name.
     """
-    names = {
+    sent_names = {
         f"{module}{separator}{name}"
         for (module, name), value in sent.items()
         if not isinstance(value, FunctionType | type)
-        for separator in ".:"  # a class attribute has the second
+        for separator in ".:"  # the key of a class attribute has ":" after the module's name
     }
     return {
         name: key
         for name, key in keys.items()
-        if key != CLOCK_READING_KEY
+        if key != CLOCK_READING_KEY  # a variable such as `started = time.time()`
         and "__hash__" not in name  # each process has its own hash seed
         and not name.endswith("._handle")  # the address at which a library is loaded
-        and not key.startswith(b"pyboinc.")  # the name of a pool's class; an import gets a stub
-        and names.isdisjoint((name, name.rpartition(".")[0]))
+        and not key.startswith(b"pyboinc.")  # a pool's class, for which a worker has a stub
+        and sent_names.isdisjoint((name, name.rpartition(".")[0]))  # a value, or its attribute
     }
 
 
 def _configured_loggers() -> list[LoggerSetup]:
-    """Describe the loggers with handlers, except those that installed packages have."""
+    """Return the setup of each logger that has handlers, except those of installed packages."""
     loggers = {"": logging.root, **logging.root.manager.loggerDict}
-    described = []
+    setups = []
     for name, logger in loggers.items():
         if isinstance(logger, logging.Logger) and not _is_installed(name.partition(".")[0]):
             kinds = {type(handler) for handler in logger.handlers} - {logging.NullHandler}
             if kinds:
                 are_streams = kinds == {logging.StreamHandler}
-                described.append(LoggerSetup(name, logger.getEffectiveLevel(), are_streams))
-    return described
+                setups.append(LoggerSetup(name, logger.getEffectiveLevel(), are_streams))
+    return setups
 
 
 def _is_installed(name: str) -> bool:
@@ -393,19 +414,21 @@ def _new_attribute_dict(cls: Any) -> Any:
 
 
 def _is_restorable_view(array: Any) -> bool:
+    """Whether *array* is a view that can be rebuilt from the contiguous data of its owner."""
     owner = owner_of_data(array)
     return owner is not array and not owner.dtype.hasobject and owner.flags.forc
 
 
 def _reduce_view(array: Any) -> Any:
-    place = owner_of_data(array), offset_in_owner(array), array.strides
-    return type(array), (array.shape, array.dtype, *place)
+    owner = owner_of_data(array)
+    return type(array), (array.shape, array.dtype, owner, offset_in_owner(array), array.strides)
 
 
 def _reduce_swapped_array(array: Any) -> Any:
     """Reduce an array with a non-native byte order, which NumPy's own pickles would not keep."""
     order = "F" if array.flags.f_contiguous else "C"
-    return type(array), (array.shape, array.dtype, bytearray(array.tobytes(order)), 0, None, order)
+    data = bytearray(array.tobytes(order))
+    return type(array), (array.shape, array.dtype, data, 0, None, order)  # no offset, no strides
 
 
 def _reduce_memory_map(array: Any) -> Any:
@@ -418,7 +441,7 @@ def _reduce_memory_map(array: Any) -> Any:
 
 
 class _DescriptorCollector:
-    """A stand-in for the ``Popen`` of ``multiprocessing/popen_spawn_posix.py``.
+    """Takes the place of the ``Popen`` of ``multiprocessing/popen_spawn_posix.py``.
 
     It collects the descriptors that pickled queues and connections need a child to inherit.
     """

@@ -56,11 +56,14 @@ def import_script_again(state: ProgramState, protects_files: bool) -> ImportOutc
     with _without_stdout():
         is_whole = import_script(state.script, state.package)
     changed_files = changes.end()
+
     # The program has run these statements too, and may have undone their effects since.
     os.chdir(directory)
     os.environ.clear()
     os.environ.update(environment)
-    # Rename the module of all definitions, even those that no variable holds, as with decorators.
+
+    # The import ran as `__mp_main__`, but pickles refer to `__main__`.  So rename the module of all
+    # definitions, even those that no variable holds.  The same pass finds the filled caches.
     caches = []
     for item in gc.get_objects():
         if issubclass(type(item), FunctionType | type) and item.__module__ == "__mp_main__":
@@ -83,6 +86,7 @@ def refusing_programs() -> Iterator[None]:
 
     def on_event(event: str, _: object) -> None:
         if is_active and not _is_in_import_of_module():
+            # Find the code that has asked for the subprocess.
             frame: Any = sys._getframe().f_back
             while frame.f_globals.get("__name__") in (process_hooks.__name__, "subprocess", "os"):
                 frame = frame.f_back
@@ -111,7 +115,11 @@ def _without_stdout() -> Iterator[None]:
 
 
 class _FileChanges:
-    """Watches what this process does to the user's existing files, until :meth:`end`."""
+    """Watches what this process does to the user's existing files, until :meth:`end`.
+
+    With *protects_files*, it refuses such changes, except opening one of the program's *open_files*
+    without truncating it.
+    """
 
     def __init__(self, protects_files: bool, open_files: Container[str]) -> None:
         self._open_files = open_files
@@ -144,6 +152,7 @@ class _FileChanges:
                 self._stamps_before_update.setdefault(path, Stamp.of(path, follow_symlinks=True))
 
     def _is_users_existing_file(self, path: str) -> bool:
+        """Whether *path* is data that is older than the import.  A missing path is noted as new."""
         if not os.path.lexists(path):
             self._created.add(path)
         is_own = any(f"{path}/".startswith(f"{created}/") for created in self._created)

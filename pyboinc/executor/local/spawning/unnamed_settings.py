@@ -1,8 +1,9 @@
 """Finds the user's settings that a call may read through ``eval`` or a late import.
 
-The search for a function's dependencies cannot follow such code.  A fork has its variables anyway.
-But a spawned worker has only what its own import gives them, so it compares these settings with the
-program's, and warns if they differ.
+A *setting* here is a module's variable with a simple value, and a *late import* is one inside a
+function.  The search for a function's dependencies cannot follow such code.  That does not matter
+for a fork, which has all variables.  But a spawned worker has only the values that its own import
+creates, so it compares these settings with the program's, and warns if they differ.
 """
 
 from __future__ import annotations
@@ -44,6 +45,7 @@ def unnamed_settings(dependencies: Dependencies) -> dict[VariableName, Any]:
 
 
 def _is_users_module_file(name: str) -> bool:
+    """Whether importing the module *name* would load a file of the user's."""
     spec = None if name in vars(builtins) else PathFinder.find_spec(name.partition(".")[0])
     return bool(spec and spec.origin and is_users_file(os.path.abspath(spec.origin)))
 
