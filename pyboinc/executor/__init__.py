@@ -11,8 +11,8 @@ a program that is run again computes only the calls that are new or whose inputs
     with ProcessPoolExecutor() as pool:
         print(list(pool.map(square, range(4))))  # [0, 1, 4, 9]
 
-The pools are a layer above the core, which runs their jobs like any others.  Beneath the public
-classes are five packages, each of which imports only those listed after it:
+The pools are a layer above PyBOINC's masters and backends, which run their jobs like any others.
+Beneath the public classes are five packages, each of which imports only those listed after it:
 
 * ``dispatch`` turns calls into jobs, and completes their futures.  Start reading there.
 * ``in_place`` runs calls on hosts that share the disk.

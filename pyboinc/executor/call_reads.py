@@ -11,9 +11,10 @@ flat, which makes it easy to filter and to merge:
 True
 
 Paths in the job directory are relative to it.  A state such as ``"9f86|6030"`` accepts either of
-two contents, as for a private file that the call has read and then changed.
+two contents: if a call has read a file and then changed it, the old and the new content both fit.
 
-These dependencies are not recorded, so only a spot check can notice their change:
+These dependencies are not recorded.  Their change is noticed only by a *spot check*, which computes
+one cached call again and compares the results:
 
 * An unnamed file that only C code or a subprocess uses, if it is outside the job and working
   directories, or in a hidden or linked directory.
@@ -52,12 +53,13 @@ Reads = dict[Dependency, str]
 ARGUMENTS = Dependency(ReadKind.ARGUMENTS)
 WORKING_DIRECTORY = Dependency(ReadKind.WORKING_DIRECTORY)
 EARLIER_READS = Dependency(ReadKind.EARLIER_READS)
+"""Stands for all that the call's worker had read before.  The cache checks it separately."""
 UNWATCHED = Dependency(ReadKind.UNKNOWN)
 """Stands for any file that C code has opened, when the directories could not be watched."""
 
 # States that are not digests.
 MISSING = "missing"
-EXAMINED = "examined"  # in a trial, a file whose existence or status is all that the call has read
+EXAMINED = "examined"  # in a local test run, the call has read only the file's existence or status
 ANY_STATE = "overwritten"  # a later call overwrote this scratch file, so any content is accepted
 SERVER_REPLY = "?"  # marks the use of a socket in the results of earlier releases
 UNKNOWN = "changed while the call may have read it"  # never counts as unchanged
@@ -86,6 +88,7 @@ _RELEASED_PREFIXES = {
 
 
 def as_record(reads: Reads) -> dict[str, dict[str, str]]:
+    """Return *reads* in the stored format: the states by kind, and then by name."""
     record: dict[str, dict[str, str]] = {}
     for (kind, name), state in reads.items():
         record.setdefault(kind.value, {})[name] = state
@@ -96,7 +99,7 @@ def reads_in(record: Mapping[str, Any]) -> Reads:
     """Return the dependencies in a *record* that this release or an earlier one has stored."""
     reads = {}
     for key, value in record.items():
-        if isinstance(value, str):
+        if isinstance(value, str):  # the flat format of earlier releases
             prefix = next(filter(key.startswith, _RELEASED_PREFIXES))
             reads[Dependency(_RELEASED_PREFIXES[prefix], key.removeprefix(prefix))] = value
         else:
@@ -106,7 +109,10 @@ def reads_in(record: Mapping[str, Any]) -> Reads:
 
 
 def key_name_of_file(name: str) -> str:
-    """Return a file's *name* in the flat format of earlier releases, which cache keys still use."""
+    """Return a file's *name* in the flat format of earlier releases, which cache keys still use.
+
+    A name that starts like one of that format's prefixes gets "./" in front.
+    """
     is_ambiguous = name.startswith(tuple(filter(None, _RELEASED_PREFIXES)))
     return f"./{name}" if is_ambiguous else name
 
@@ -126,6 +132,7 @@ def with_kind(kind: ReadKind, states: Mapping[str, str]) -> Reads:
 
 
 def state_of(dependency: Dependency, job_directory: str) -> str:
+    """Return the current state of *dependency*."""
     return StateReader(job_directory or os.sep, {}).state(*dependency) or MISSING
 
 
@@ -136,9 +143,10 @@ def appended_state(path: str, old_size: int, was_read: bool = False) -> str:
     the call added.
     """
     size = os.path.getsize(path)
-    end, added = (hash_of_end(path, start, size) or MISSING for start in (0, old_size))
+    end_hash = hash_of_end(path, 0, size) or MISSING
+    added_hash = hash_of_end(path, old_size, size) or MISSING
     mark = READ_AND_APPENDED_MARK if was_read else APPENDED_MARK
-    return f"{mark}{size} {end} {added}"
+    return f"{mark}{size} {end_hash} {added_hash}"
 
 
 def reads_of_modules(names: Iterable[str], job_directory: str) -> Reads:
@@ -177,8 +185,9 @@ def first_change(reads: Reads, job_directory: str, known: Reads) -> Dependency |
             return True
         # More may have been appended since, so only check the file up to its size at that time.
         if state.startswith(APPENDED_MARK):
-            *_, size, end, _ = state.split()
-            return state_now(Dependency(ReadKind.BEGINNING, f"{size} {dependency.name}")) == end
+            *_, size, end_hash, _ = state.split()  # as written by `appended_state`
+            beginning = Dependency(ReadKind.BEGINNING, f"{size} {dependency.name}")
+            return state_now(beginning) == end_hash
         accepted = state.split("|")
         # EXISTS is the state of a directory whose content does not matter.
         if EXISTS in accepted and os.path.isdir(os.path.join(job_directory, dependency.name)):

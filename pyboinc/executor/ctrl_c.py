@@ -15,9 +15,11 @@ from contextlib import suppress
 
 
 class _CtrlC:
+    """Remembers whether SIGINT has arrived, which Python reports by writing to a pipe."""
+
     def __init__(self) -> None:
         self._was_pressed = False
-        self._pipe: tuple[int, int] | None = None
+        self._pipe: tuple[int, int] | None = None  # the read end and the write end
         self._lock = threading.RLock()  # reentrant, because a signal handler may end a pool
         os.register_at_fork(after_in_child=self._stop_watching)
 
@@ -28,8 +30,9 @@ class _CtrlC:
         self._pipe = os.pipe()
         for descriptor in self._pipe:
             os.set_blocking(descriptor, False)
-        previous = signal.set_wakeup_fd(self._pipe[1], warn_on_full_buffer=False)
-        if previous != -1:
+        _, write_end = self._pipe
+        previous = signal.set_wakeup_fd(write_end, warn_on_full_buffer=False)
+        if previous != -1:  # it was in use
             signal.set_wakeup_fd(previous)
 
     def _stop_watching(self) -> None:
@@ -37,14 +40,15 @@ class _CtrlC:
         self._lock = threading.RLock()
         if self._pipe:
             current = signal.set_wakeup_fd(-1)
-            if current != self._pipe[1]:
+            _, write_end = self._pipe
+            if current != write_end:  # it belongs to the program
                 signal.set_wakeup_fd(current)
             for descriptor in self._pipe:
                 os.close(descriptor)
             self._pipe = None
 
     def forget(self) -> None:
-        """Clear the flag when the main thread calls this: the program has recovered from Ctrl-C."""
+        """Forget an earlier Ctrl-C if the main thread calls this, since the program went on."""
         if _is_main_thread():
             self._read_signals()
             self._was_pressed = False
@@ -69,6 +73,7 @@ CTRL_C = _CtrlC()
 
 
 def is_caused_by_interrupt(error: BaseException | None) -> bool:
+    """Whether *error* is a ``KeyboardInterrupt``, or was raised while one was being handled."""
     while error is not None and not isinstance(error, KeyboardInterrupt):
         error = error.__context__
     return error is not None

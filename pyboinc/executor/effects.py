@@ -21,13 +21,16 @@ OPEN_FILE = "open file"
 """The worker kept a file open for writing, so it is unknown which calls wrote what to it."""
 
 LOCKED_UPDATE = "locked update"
-"""A call with private files read and rewrote a real file, which its result cannot restore."""
+"""The call rewrote a real file under a lock, although its other writes were kept private."""
 
 UPDATE = "update"
 """The call read or tested for a file, and then wrote it.  This alone does not make it run again."""
 
 REMOVAL = "removal"
+"""The call removed a file that it may not have created itself."""
+
 CHANGED_VARIABLES = "variables"
+"""The call changed variables of its worker process, which later calls may have seen."""
 
 RUNNING_THREAD = "thread"
 """A thread was still running when the call returned.  What it did later was not recorded."""

@@ -65,6 +65,7 @@ def decode_exception(fields: tuple[Any, ...], decode: Callable[[bytes], Any]) ->
 
 
 def _decode_objects(fields: tuple[Any, ...], decode: Callable[[bytes], Any]) -> tuple[Any, ...]:
+    """Return *fields* with the arguments and attributes decoded, also those of inner exceptions."""
     encoded = _EncodedException(*fields)
     arguments = encoded.arguments
     attributes = encoded.attributes

@@ -60,10 +60,12 @@ def reduce_function(
         names = sorted(function.__globals__.keys() & names_in(function.__code__))
         variables = {name: function.__globals__[name] for name in names}
     code = function.__code__
+    shares_globals = module is not None
     arguments: tuple[Any, ...]
-    arguments = code, module or function.__module__, function.__qualname__, module is not None
+    arguments = code, module or function.__module__, function.__qualname__, shares_globals
 
     attributes = {name: value for name, value in vars(function).items() if name not in left_out}
+    # Pickle only the metadata that the new function would not get anyway.
     blank = by_value.make_function(*arguments)
     for name in _METADATA:
         if getattr(function, name) != getattr(blank, name):
@@ -80,6 +82,7 @@ def reduce_function(
         variables,
         closure_of(function),
     )
+    # The two Nones are the items of a list and of a dict; the last value is the state's setter.
     return by_value.make_function, arguments, state, None, None, by_value.fill_function
 
 
@@ -100,16 +103,16 @@ def reduce_identity(value: Any) -> Any:
         # The cell starts out empty.  Each function that has it in its closure sets its value.
         return by_value.make_cell, ()
     if is_sentinel(value) and (variables := variables_holding(value)):
-        return by_value.find_sentinel, (type(value), _places_of(variables))
+        return by_value.find_sentinel, (type(value), _locations_of(variables))
     return reduce_method(value)
 
 
-def _places_of(variables: list[NamedVariable]) -> list[tuple[Any, str]]:
+def _locations_of(variables: list[NamedVariable]) -> list[tuple[Any, str]]:
     """Return where the loading process should look for a sentinel that these *variables* hold.
 
-    Each place is a module or class, and a name in it.  Only the variables in the same module as the
-    first one, or in the main script, are used.  Unpickling the other places would import modules
-    that merely use the sentinel.
+    Each location is a module or class, and a name in it.  Only the variables in the same module as
+    the first one, or in the main script, are used.  Unpickling the other locations would import
+    modules that merely use the sentinel.
     """
     first, *aliases = variables
     modules = (first.module, sys.modules["__main__"])

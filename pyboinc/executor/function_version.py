@@ -1,7 +1,8 @@
 """Parses the *version* of a pool's function: the hashes that tell whether it has been edited.
 
-The version is a text that is stored in each of the function's archives.  The first line has the
-fields of :class:`VersionHeader`.  Each further line has the name of a dependency and its hash.
+The version is a text that is stored with the function's jobs, in their archive.  The first line has
+the fields of :class:`VersionHeader`.  Each further line has the name and the hash of a
+*dependency*: a variable, function or package that the function refers to.
 """
 
 from __future__ import annotations
@@ -12,7 +13,9 @@ from typing import NamedTuple
 class VersionHeader(NamedTuple):
     """The first line of a version.
 
-    *number* distinguishes functions with the same name.  Earlier releases wrote fewer fields.
+    *function_digest* covers the function's dependencies, and *program_digest* the whole program.
+    *number* distinguishes functions with the same name.  *clock_readings* has the values of
+    variables such as ``started = time.time()``.  Earlier releases wrote fewer fields.
 
     >>> VersionHeader.of("9f 0 c4 2\\nmodel 7a\\n").program_digest
     'c4'

@@ -59,6 +59,7 @@ class LogCapture:
         self._originals: dict[int, int] = {}  # by descriptor: a duplicate that keeps the real file
 
     def start(self) -> None:
+        """Replace each write-only file by a buffer, which has the same descriptor and position."""
         for file in list(list_open_files(os.O_WRONLY)):
             offset = os.lseek(file.descriptor, 0, os.SEEK_CUR)
             if fcntl.fcntl(file.descriptor, fcntl.F_GETFL) & os.O_APPEND:
@@ -114,6 +115,7 @@ def write_logs(
         matches = [other for other in open_files if other.path == file.path]
         if not matches and is_of_earlier_run(file.path):
             alike = [other for other in open_files if _strip_digits(other) == _strip_digits(file)]
+            # Prefer the file that has the same descriptor as in the earlier run.
             matches = sorted(alike, key=lambda other: other.descriptor != file.descriptor)
         if matches:
             with open(matches[0].descriptor, "wb", closefd=False) as log:

@@ -1,11 +1,11 @@
 """Validates and decodes the output of a pool's job, which has the results of one or more calls.
 
-The pool's master uses this module for new outputs and for cached ones.  The raw output is a pair
+New outputs and cached ones are read in the same way.  The raw output is a pair
 ``(results, exceptions)``, where *exceptions* maps a call's position in the job to its exception.
 *results* has one of three forms:
 
 * a list of plain values, such as numbers and strings;
-* bytes from a volunteer, which are a list that the codec has encoded;
+* bytes from a volunteer, which are a list that ``pyboinc.codec`` has encoded;
 * bytes from a local job, which are a *sealed* (signed) pickle with a ``CallRecord`` for each call.
 
 The output of a volunteer has a third item if its calls have returned files, and a fourth if they
@@ -85,7 +85,8 @@ class JobOutput(NamedTuple):
         for _, name, content in self.returned_files.get(position, ()):
             digests[f"file {name}"] = key_of(content)
         for name, state in self.real_writes(position).items():
-            # If the call appended to the file, use only the hash of the part that it added.
+            # If the call appended to the file, use only the last word of the state, which is the
+            # hash of the part that it added.
             own_part = state.rpartition(" ")[2] if state.startswith(APPENDED_MARK) else state
             digests[f"written {name}"] = own_part.encode()
         if result is None and not digests and self.records:
@@ -117,9 +118,10 @@ class JobOutput(NamedTuple):
         return frozenset(found - {""})
 
     def can_be_verified(self, position: int) -> bool:
-        """Whether a local call suits a spot check: it has a result, and writes no real file.
+        """Whether a local call may be repeated to test the cache.
 
-        The private files of a repeated call are discarded, so they do not count as writes.
+        It must have a result to compare, and must write no real file.  The private files of a
+        repeated call are discarded, so they do not count as writes.
         """
         if self.records and self.records[position].has_initializer_written:
             return False
@@ -148,7 +150,11 @@ def unpack_output(
 ) -> JobOutput:
     """Validate and decode an untrusted *raw_output*; *decode* turns bytes into objects."""
     types = tuple(map(type, raw_output)) if type(raw_output) is tuple else ()
-    if not (2 <= len(types) <= 4 and types[0] in (list, bytes, dict) and set(types[1:]) == {dict}):
+    # `results` is a dict if the host has returned some of them as pickles.
+    is_well_formed = (
+        2 <= len(types) <= 4 and types[0] in (list, bytes, dict) and set(types[1:]) == {dict}
+    )
+    if not is_well_formed:
         raise RejectedResult("it is not the output of an Executor's job")
     results, exceptions, *others = raw_output
     results, pickles = split_pickles(results)
@@ -157,8 +163,10 @@ def unpack_output(
     for position, item in exceptions.items():
         if type(position) is not int or not is_encoded_exception(item):
             raise RejectedResult("it contains a malformed exception")
+
     if type(results) is bytes and results.startswith(PICKLE_MARK):
         return unseal_output(str(directory.state), results)
+
     if type(results) is bytes:
         results = decode(results, results_budget(directory.run_record.max_output))
     if type(results) is not list or not results:
@@ -175,6 +183,7 @@ def unpack_output(
 
 
 def _checked_reports(reports: dict[Any, Any], max_output: int) -> dict[int, CallReport]:
+    """Decode the untrusted *reports* of a job's calls, or raise ``RejectedResult``."""
     if not all(type(position) is int and type(reports[position]) is bytes for position in reports):
         raise RejectedResult("a call's messages are malformed")
     # A pickle can refer to one report many times, so the output's size does not bound this sum.
@@ -188,13 +197,15 @@ def _checked_files(files_by_call: dict[Any, Any]) -> dict[int, list[ReturnedFile
     if not are_files_by_call(files_by_call):
         raise RejectedResult("its list of files is malformed")
     for files in files_by_call.values():
-        names_by_base = defaultdict(list)  # by the directory that they are relative to
+        # Names can clash only if they are relative to the same directory, so check them in groups.
+        # Each kind below WRITTEN, which earlier releases used, has a base directory of its own.
+        names_by_base = defaultdict(list)
         for kind, name, _ in files:
-            levels, rest = split_parents(name) if kind >= WRITTEN else (0, name)
-            names_by_base[min(kind, WRITTEN), levels].append(rest)
-        # Hidden names pass here, but such a file is saved only if a trial has written one like it.
-        for (root, _), names in names_by_base.items():
-            check_names(names, allows_hidden=root == WRITTEN)
+            levels_up, rest = split_parents(name) if kind >= WRITTEN else (0, name)
+            names_by_base[min(kind, WRITTEN), levels_up].append(rest)
+        # Hidden names pass here, but such a file is saved only if a local run wrote one like it.
+        for (base_kind, _), names in names_by_base.items():
+            check_names(names, allows_hidden=base_kind == WRITTEN)
     if sum(map(len, files_by_call.values())) > MAX_FILES:
         raise RejectedResult(f"it has more than {MAX_FILES:,} files")
     return files_by_call

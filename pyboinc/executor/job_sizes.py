@@ -1,11 +1,15 @@
 """Decides how many of a pool's calls go into one job, and which resource limits the job gets.
 
 Starting a job takes time, so the ``CallGrouper`` groups short calls.  How many fit into a job
-follows from their measured duration.
+follows from their duration, which is measured in finished jobs or in a *trial*: a test run on this
+computer before the function is sent to hosts.
 
 A remote computer gets minutes of work at a time, or less if other hosts would otherwise be idle.  A
 *local* job, which the emulator runs on this computer, gets just enough work to make its startup
 cost negligible.
+
+A job's *delay bound* is the time that a host has to return it.  A *quorum* above 1 means that
+several hosts run each job, and that their results are compared.
 """
 
 from __future__ import annotations
@@ -28,6 +32,8 @@ _CLOCK_RESOLUTION = 1e-6
 
 _MAX_STARTUP_SECONDS = 20.0
 """A job that took less than this may have spent most of its time starting up."""
+
+_MIN_CALLS_TO_EXCLUDE_STARTUP = 4
 
 
 class CallTime:
@@ -111,11 +117,12 @@ class CallTime:
         """Return how many calls fit into *job_seconds*; 1 if nothing has been measured."""
         if (seconds := self.seconds) is None:
             return 1
-        # A single short measurement may be mostly startup time.  So use at least four calls:
-        # comparing that job with the one-call job reveals the true time per call.
+        # A single short measurement may be mostly startup time.  So use several calls: comparing
+        # that job with the one-call job reveals the true time per call.
         may_be_startup = not self.is_reliable and seconds < _MAX_STARTUP_SECONDS
+        min_calls = _MIN_CALLS_TO_EXCLUDE_STARTUP if may_be_startup else 1
         fitting = job_seconds / max(seconds, _CLOCK_RESOLUTION)
-        return int(min(max(fitting, 4 if may_be_startup else 1), _MAX_CALLS))
+        return int(min(max(fitting, min_calls), _MAX_CALLS))
 
 
 class JobSizes:
@@ -136,8 +143,8 @@ class JobSizes:
     _JOBS_PER_DEADLINE = 10
     _MIN_CALLS_FOR_TIMING = 100
     _MIN_JOB_SECONDS = 1.0  # less work is not worth starting a job for
-    # Halving a core's share gains at most half of it, and each job costs a BOINC client about a
-    # second.  So a share of up to this length is not split.
+    # Splitting a core's work into two jobs saves at most half of its time, and each job costs a
+    # BOINC client about a second.  So work of up to this length stays in one job.
     _UNSPLIT_SECONDS = 10.0
     # A client notices the end of only one job each second.  So the more cores it has, the longer
     # its jobs must be.
@@ -171,7 +178,7 @@ class JobSizes:
         return max(self._MIN_GAIN, self._host_cores())
 
     def _estimates_work(self) -> bool:
-        """Whether calls are timed to estimate a job's ``fpops``."""
+        """Whether calls are timed to estimate a job's floating-point operations (``fpops``)."""
         return not self._hosts().are_simulated
 
     def seconds_until_split(self, pending_jobs: int) -> float:
@@ -194,9 +201,9 @@ class JobSizes:
         """Return how many of the *waiting* calls go into the next job.
 
         Jobs are made in rounds of one for each core, and a round takes half of the waiting calls.
-        So jobs shrink as the queue empties, and the hosts finish at about the same time.  A round
-        of a few seconds takes all: 120 calls of one second make jobs of 30, 30, 15, 15, 8, 8, 7
-        and 7 for two cores.
+        So jobs shrink as the queue empties, and the hosts finish at about the same time.  If the
+        calls would take only a few seconds, one round takes them all.  For two cores, 120 calls of
+        one second make jobs of 30, 30, 15, 15, 8, 8, 7 and 7 calls.
         """
         hosts = self._hosts()
         if hosts.are_simulated:
@@ -204,32 +211,37 @@ class JobSizes:
             # from a restart file, so the simulator could not test that otherwise.
             jobs_left = max(1, JOBS_OF_A_POOL - 1 - pending_jobs)
             return min(max(1, math.ceil((waiting - 1) / jobs_left)), _MAX_CALLS)
-        target = self._LAB_JOB_SECONDS if hosts.are_managed else self._VOLUNTEER_JOB_SECONDS
-        longest = self._settings.delay_bound / self._JOBS_PER_DEADLINE
-        shortest = self._SECONDS_PER_HOST_CORE * self._host_cores() if hosts.are_private else 0.0
-        max_calls = call_time.calls_within(min(max(target, shortest), longest))
-        seconds = call_time.expected_seconds
+
+        # Find the most calls that a job of a suitable duration can hold.
+        target_seconds = self._LAB_JOB_SECONDS if hosts.are_managed else self._VOLUNTEER_JOB_SECONDS
+        max_seconds = self._settings.delay_bound / self._JOBS_PER_DEADLINE
+        min_seconds = self._SECONDS_PER_HOST_CORE * self._host_cores() if hosts.are_private else 0.0
+        max_calls = call_time.calls_within(min(max(target_seconds, min_seconds), max_seconds))
+        call_seconds = call_time.expected_seconds
         if call_time.seconds is None and self._may_guess(call_time, pending_jobs):
-            max_calls = max(1, int(shortest / seconds))
-        if max_calls == 1 or seconds < self._MIN_CALL_SECONDS:
+            max_calls = max(1, int(min_seconds / call_seconds))
+        if max_calls == 1 or call_seconds < self._MIN_CALL_SECONDS:
             return max_calls
+
+        # Divide the waiting calls among the cores that have no job of this round yet.
         cores = self._expected_cores()
-        made = self._count_jobs_in_round(waiting, cores)
-        share = math.ceil(waiting / (cores - made))
-        if share * seconds > max(self._UNSPLIT_SECONDS, shortest):
-            share = math.ceil(waiting / (2 * cores - made))
-        if made == 0 and call_time.has_finished_jobs and hosts.are_private:
-            self._min_calls_in_round = self._min_calls(waiting / cores, seconds)
+        jobs_made = self._count_jobs_in_round(waiting, cores)
+        share = math.ceil(waiting / (cores - jobs_made))
+        if share * call_seconds > max(self._UNSPLIT_SECONDS, min_seconds):
+            share = math.ceil(waiting / (2 * cores - jobs_made))
+        if jobs_made == 0 and call_time.has_finished_jobs and hosts.are_private:
+            self._min_calls_in_round = self._min_calls(waiting / cores, call_seconds)
         min_calls = self._min_calls_in_round if call_time.has_finished_jobs else 1
-        size = min(max_calls, max(share, min_calls, int(self._MIN_JOB_SECONDS / seconds)))
-        return self._add_to_round(size, waiting, made)
+        size = min(max_calls, max(share, min_calls, int(self._MIN_JOB_SECONDS / call_seconds)))
+        return self._add_to_round(size, waiting, jobs_made)
 
     def _min_calls(self, calls_per_core: float, seconds: float) -> int:
-        """Return the size of the smallest jobs that do not hold up a program's next round.
+        """Return the fewest calls that a job should have, if each call takes *seconds*.
 
-        A client frees the core of only one ended job each second.  So a round should have no more
-        jobs than seconds: ``jobs <= _REQUEST_SECONDS + work / jobs``.  On a host with 64 cores,
-        64 calls of a second then make 11 jobs of 6.
+        A client frees the core of only one ended job each second, so many small jobs would delay
+        the next round.  A round should therefore have no more jobs than it lasts in seconds.  This
+        solves ``jobs = _REQUEST_SECONDS + work / jobs``.  On a host with 64 cores, 64 calls of a
+        second then make 11 jobs of 6.
         """
         calls = calls_per_core * self._host_cores()
         half = self._REQUEST_SECONDS / 2
@@ -247,14 +259,17 @@ class JobSizes:
         return may_split and is_guess_plausible and pending_jobs < self._count_cores()
 
     def _count_jobs_in_round(self, waiting: int, cores: int) -> int:
+        """Return how many jobs the current round has.  Newly submitted calls begin a new round."""
         return self._jobs_in_round % cores if waiting == self._calls_left else 0
 
-    def _add_to_round(self, size: int, waiting: int, made: int) -> int:
-        self._jobs_in_round = made + 1
+    def _add_to_round(self, size: int, waiting: int, jobs_made: int) -> int:
+        """Count a job that takes *size* of the *waiting* calls, and return *size*."""
+        self._jobs_in_round = jobs_made + 1
         self._calls_left = waiting - size
         return size
 
     def _expected_cores(self) -> int:
+        """Return the number of cores to plan for, which includes hosts that may yet attach."""
         settings = self._settings
         cores = self._count_cores() or self._CORES_IF_UNKNOWN
         has_only_own_clients = settings.boinc_clients and settings.serve is None
@@ -274,7 +289,7 @@ class JobSizes:
 
 
 class InPlaceJobSizes(JobSizes):
-    """The sizes and limits of jobs that run in place, on hosts that share the user's disk.
+    """The sizes and limits of jobs that run *in place*: on hosts that share the user's disk.
 
     No trial has timed their calls.  But such a job reports each result at once, and its unstarted
     calls can be taken back.  So each core gets an equal share, which is split if a core is idle.
@@ -290,13 +305,13 @@ class InPlaceJobSizes(JobSizes):
 
     def calls_in_job(self, call_time: CallTime, waiting: int, pending_jobs: int) -> int:
         cores = self._expected_cores()
-        made = self._count_jobs_in_round(waiting, cores)
-        size = min(math.ceil(waiting / (cores - made)), _MAX_CALLS)
+        jobs_made = self._count_jobs_in_round(waiting, cores)
+        size = min(math.ceil(waiting / (cores - jobs_made)), _MAX_CALLS)
         if call_time.seconds is not None:
             longest = min(self._JOB_SECONDS, self._settings.delay_bound / self._JOBS_PER_DEADLINE)
             worthwhile = int(self._MIN_JOB_SECONDS / max(call_time.seconds, _CLOCK_RESOLUTION))
             size = min(max(size, worthwhile), call_time.calls_within(longest))
-        return self._add_to_round(size, waiting, made)
+        return self._add_to_round(size, waiting, jobs_made)
 
     def seconds_until_split(self, pending_jobs: int) -> float:
         has_idle_core = pending_jobs < self._expected_cores()
@@ -304,7 +319,7 @@ class InPlaceJobSizes(JobSizes):
 
     def limits(self, call_time: CallTime, call_count: int) -> dict[str, float]:
         """Return the limits for a single call, because an in-place job may end after any call."""
-        return super().limits(call_time, 1)
+        return super().limits(call_time, call_count=1)
 
 
 class LocalJobSizes(JobSizes):
@@ -360,7 +375,7 @@ class LocalJobSizes(JobSizes):
         """
         settings = self._settings
         memory = float(physical_memory())
-        # A slot holds only the job's output, which must fit into memory anyway.
+        # The disk limit covers only the job's output, which must fit into memory anyway.
         defaults = {"memory": memory, "disk": memory}
         if not settings.failure_rate and not settings.fault:  # no faults are injected
             defaults["max_errors"] = self._MAX_ERRORS

@@ -1,8 +1,8 @@
 """Collects the directories outside the job directory that a function's data refers to.
 
-A path in a variable or an argument suggests that calls will use that directory.  So a trial watches
-it and keeps its writes private, as for the job directory.  If a call misses a file on a host, the
-host also reports what it looked for in these directories.
+A path in a variable or an argument suggests that calls will use that directory.  So the *trial*, a
+test run on this computer, watches it and hides its writes there, as in the job directory.  If a
+call misses a file on a host, the host also reports what it looked for in these directories.
 """
 
 from __future__ import annotations
@@ -21,11 +21,13 @@ _MAX_DIRECTORIES = 8
 
 
 class NamedDirectories:
+    """The paths outside *job_directory* that were found in a function's data."""
+
     def __init__(self, job_directory: str) -> None:
         self._job_directory = job_directory
         self._inside = os.path.join(job_directory, "")
         self.paths: set[str] = set()
-        self._untranslated: set[str] = set()
+        self._untranslated: set[str] = set()  # paths inside texts, which hosts get unchanged
 
     def note(self, value: object) -> None:
         """Remember *value* if it is, or contains, a path outside the job directory."""
@@ -33,7 +35,8 @@ class NamedDirectories:
             text = expand_home(str(value))
             self._note_path(text)
             for path in paths_in(text) if "/" in text else ():
-                if mark_paths_in(path, self._job_directory) is not path:
+                is_translated = mark_paths_in(path, self._job_directory) is not path
+                if is_translated:
                     self._note_path(path)
                 elif len(self._untranslated) < _MAX_PATHS:
                     self._untranslated.add(path)
@@ -55,7 +58,7 @@ class NamedDirectories:
     def outermost(self) -> list[str]:
         """Return up to ``_MAX_DIRECTORIES`` existing directories that cover the noted paths."""
         directories = _outermost(own_directories_of(self.paths.copy()))
-        if len(directories) > _MAX_DIRECTORIES:  # as with a directory for each call
+        if len(directories) > _MAX_DIRECTORIES:  # perhaps one for each call, so use their parents
             parents = set(filter(_is_own_directory, map(os.path.dirname, directories)))
             directories = _outermost(directories | parents)
         return sorted(directories)[:_MAX_DIRECTORIES]
@@ -63,10 +66,12 @@ class NamedDirectories:
 
 def own_directories_of(paths: Iterable[str]) -> set[str]:
     """Return the directory of each of *paths* (see ``directory_for``), if it is the user's own."""
-    return set(filter(_is_own_directory, set(filter(None, map(directory_for, paths)))))
+    directories = set(filter(None, map(directory_for, paths)))
+    return set(filter(_is_own_directory, directories))
 
 
 def _is_own_directory(path: str) -> bool:
+    """Whether *path* is a directory of the user's, and not a general one such as ``/tmp``."""
     if not (os.path.isdir(path) and is_users_file(path)) or is_shared_folder(path):
         return False
     # The trial itself works in the temporary directory, which therefore must not become private.
@@ -74,4 +79,5 @@ def _is_own_directory(path: str) -> bool:
 
 
 def _outermost(paths: set[str]) -> set[str]:
+    """Return the *paths* that are not below another one of them."""
     return {path for path in paths if paths.isdisjoint(map(str, PurePath(path).parents))}

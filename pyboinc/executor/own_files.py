@@ -1,9 +1,9 @@
 """Describes what a job wrote to its private files, as a list of changes to the real directory.
 
-A job sees the user's directories through an overlay file system.  Its writes go to the *upper*
-layer, and the real directory is the *lower* layer.  When the job ends, a :class:`ChangeCollector`
-compares the two.  The changes are stored with the job's result, and are made to the real files
-whenever that result is used.
+A job with *private files* sees the user's directories through an overlay file system, which hides
+its writes from other jobs.  They go to the *upper* layer, and the real directory is the *lower*
+layer.  When the job ends, a :class:`ChangeCollector` compares the two.  The changes are stored with
+the job's result, and are made to the real files whenever that result is used.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Change(NamedTuple):
     """The data, or for large data the path of a file named ``DIGEST-RANDOM``."""
     base_digest: str = ""
     """The digest of the file's old content, if the new content starts with it or equals it.
-    It is empty if the job is known to have opened the file for appending.
+
     It is empty if the job is known to have opened the file for appending.
     """
     basis: Basis = "none"
@@ -139,7 +139,7 @@ class ChangeCollector:
             if file_type == stat.S_IFCHR:  # a whiteout: the overlay's marker for a deleted file
                 yield Change("removed", overlay.position, name)
             elif file_type == stat.S_IFLNK and is_in_lower_layer(target := os.readlink(upper)):
-                # A link to the real file, which PyBOINC made so that the job could change that.
+                # PyBOINC has made this link, so that the job could change the real file.
                 offset = self._append_offsets.get(f"{overlay.path}/{name}", WHOLE)
                 yield Change("shared", overlay.position, name, offset=offset)
             elif file_type == stat.S_IFLNK:

@@ -1,7 +1,8 @@
 """Recognizes the user's absolute paths in a text, which may be a whole command line.
 
-Paths inside a longer text are translated for a host only if they are in the project or in the home
-directory.  Any other path may be on a disk that the hosts share, with far too much data to send.
+To *translate* a path for a host is to replace its beginning by a *mark*, for which the host inserts
+its own directory.  Paths inside a longer text are translated only if they are in the project or in
+the home directory.  Any other path may be on a disk that the hosts share, with too much to send.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ _TILDE_PATTERN = re.compile(r"(?<![^\s<>])~(?=/)")
 
 @cache
 def _project_of(job_directory: str) -> HostPaths:
-    """Return the project's root: the job directory's parent, if that is the user's own.
+    """Return the translator for the project: the job directory, or its parent if the user's own.
 
     The parent is included because the script may be in a subfolder of the project.
     """
@@ -41,13 +42,14 @@ def expand_home(text: str) -> str:
 def directory_for(path: str) -> str | None:
     """Return the absolute *path* if it is a directory, or else its nearest existing ancestor.
 
-    Return None if the text is more likely a command, a URL's path or a key, as ``/run/1/energy``.
+    Return None if *path* is more likely a command, part of a URL, or a key like ``/run/1/energy``.
     """
     parent = os.path.dirname(path)
     if os.path.isdir(path):
         return path
     if os.path.isdir(parent):
         return parent
+
     while not os.path.isdir(parent):
         parent = os.path.dirname(parent)
     is_top_level = os.path.dirname(parent) == "/"
@@ -65,7 +67,8 @@ def mark_paths_in(text: str, job_directory: str) -> str:
         return text
     marked = _project_of(job_directory).mark(text)
     padded = f" {marked}"  # lets the pattern match at the beginning too
-    marked = _PATH_PATTERN.sub(lambda path: _mark_if_in_home(path[0], job_directory), padded)[1:]
+    padded = _PATH_PATTERN.sub(lambda match: _mark_if_in_home(match[0], job_directory), padded)
+    marked = padded[1:]
     return text if marked == text else marked
 
 
@@ -81,13 +84,15 @@ def home_files_in(text: str, job_directory: str) -> list[str]:
 
 
 def _mark_if_in_home(path: str, job_directory: str) -> str:
+    """Translate *path* if it is the user's data in the home directory; else return it unchanged."""
     home = home_directory()
     if not (path.startswith(f"{home}/") and is_users_file(path)):
         return path
     if os.path.isfile(path) and os.access(path, os.X_OK):  # a program would lack its libraries
         return path
     parent = os.path.commonpath([home, job_directory]).rstrip("/")
-    return mark_of(job_directory.removeprefix(parent).count("/")) + path.removeprefix(parent)
+    levels_up = job_directory.removeprefix(parent).count("/")
+    return mark_of(levels_up) + path.removeprefix(parent)
 
 
 def paths_in(text: str) -> list[str]:

@@ -105,9 +105,10 @@ def unseal(state_directory: str, data: bytes) -> Any:
         raise RejectedResult("it was not written by a job of this program")
     value = loads(pickled)
     # If the second item is a string, it names the file that holds the real pair; see `seal`.
-    if type(value[1]) is not str:
+    file_name = value[1]
+    if type(file_name) is not str:
         return value
-    path = Path(state_directory, value[1])
+    path = Path(state_directory, file_name)
     pickled = path.read_bytes() if path.is_file() else b""
     if sha256(pickled).hexdigest() != path.name:
         path.unlink(missing_ok=True)  # so that the job can save it again
@@ -116,6 +117,8 @@ def unseal(state_directory: str, data: bytes) -> Any:
 
 
 class _Pickler(pickle.Pickler):
+    """A pickler that also handles local functions, code objects, modules and sentinels."""
+
     def reducer_override(self, value: Any) -> Any:
         if is_local_function(value):
             return self.reduce_function(value)
@@ -126,6 +129,7 @@ class _Pickler(pickle.Pickler):
         return reduce_identity(value)
 
     def reduce_function(self, function: types.FunctionType) -> tuple[Any, ...]:
+        """Reduce a local *function* by value, without the attributes that cannot be copied."""
         left_out = [name for name, value in vars(function).items() if not _can_be_copied(value)]
         for name in left_out:
             # `__wrapped__` needs no warning: `functools.wraps` set it, and the closure has it too.
@@ -190,7 +194,8 @@ class _FunctionFinder(_Pickler):
 
     def reduce_function(self, function: types.FunctionType) -> tuple[Any, ...]:
         self.functions.append(function)
-        return reduce_function(function, module_with_same_globals(function), vars(function))
+        module = module_with_same_globals(function)
+        return reduce_function(function, module, left_out=vars(function))
 
 
 class _ArraySkippingFinder(_FunctionFinder):
@@ -335,9 +340,9 @@ def copier(function: Any, directory: str) -> Callable[[], Any]:
     shared memory.  If some other part can't be pickled, *function* itself is returned each time.
     Large arrays may be kept in a nameless file in *directory*.
     """
-    shared: list[Any] = []
-    descriptor = -1
-    spans: list[slice] = []
+    shared: list[Any] = []  # the objects that all copies share; the pickle has their indices
+    descriptor = -1  # of the file with the large arrays, once there is one
+    spans: list[slice] = []  # where each large array is in that file
 
     def is_in_band(buffer: pickle.PickleBuffer) -> bool:
         """Return True to keep a small array in the pickle; write a large one to a shared file.
@@ -385,6 +390,8 @@ def copier(function: Any, directory: str) -> Callable[[], Any]:
 
 
 class _ArraySavingPickler(_Pickler):
+    """Saves arrays of more than *min_bytes* in *store*, and pickles only the paths of the files."""
+
     def __init__(self, file: io.BytesIO, store: ValueStore, min_bytes: int) -> None:
         super().__init__(file, _PROTOCOL)
         self._store = store
@@ -402,6 +409,7 @@ class _ArraySavingPickler(_Pickler):
         return load_saved_pickle, (path,)
 
     def _save_pickled(self, array: Any) -> str:
+        """Save an array that the ``.npy`` format does not suit as a pickle; return its path."""
         directory = self._store.directory
         paths: dict[object, str] = facts_about(array).saved
         if directory in paths:
@@ -430,13 +438,15 @@ def load_call_with_objects(call: tuple[Any, ...], path: str) -> tuple[Any, ...]:
 
     Stored calls refer to this function by name.
     """
-    function_path, arguments, keywords, states = call
-    return function_path, *replace_arguments(arguments, keywords, load_saved_pickle(path)), states
+    function_path, arguments, keywords, generator_states = call
+    arguments, keywords = replace_arguments(arguments, keywords, load_saved_pickle(path))
+    return function_path, arguments, keywords, generator_states
 
 
 def replace_arguments(
     arguments: tuple[Any, ...], keywords: dict[str, Any], replacements: dict[int | str, Any]
 ) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Return a call's arguments and keywords with *replacements*, by position or keyword."""
     return (
         tuple(replacements.get(position, value) for position, value in enumerate(arguments)),
         {name: replacements.get(name, value) for name, value in keywords.items()},

@@ -58,6 +58,7 @@ _Callback = Callable[[Any], object] | None
 _Completion = tuple[bool, Any]
 """Whether a call succeeded, and its result or exception."""
 _Deliver = Callable[[int, _Completion], object]
+"""Stores the completion of the call with this index in a result object."""
 
 
 class ApplyResult(multiprocessing.pool.ApplyResult[Any]):
@@ -91,9 +92,9 @@ class Pool(multiprocessing.pool.Pool):
     def __new__(cls, *args: Any, **kwargs: Any) -> Self:
         # A pool that a call creates inside a job is an ordinary pool of the standard library.
         if job_server.is_in_job and cls is Pool:
-            names = "processes", "initializer", "initargs", "maxtasksperchild", "context"
-            standard = {name: kwargs[name] for name in names if name in kwargs}
-            return cast("Self", multiprocessing.pool.Pool(*args, **standard))
+            accepted = "processes", "initializer", "initargs", "maxtasksperchild", "context"
+            keywords = {name: kwargs[name] for name in accepted if name in kwargs}
+            return cast("Self", multiprocessing.pool.Pool(*args, **keywords))
         return super().__new__(cls)
 
     def __init__(
@@ -136,13 +137,14 @@ class Pool(multiprocessing.pool.Pool):
         # result objects refer to their pool.
         weakref.finalize(self, self._results.request_stop)
         self._state = _stdlib.RUN
-        self._owes_wait = False  # whether `join` has returned early; see `Session.may_wait`
+        # Whether `join` has returned without waiting, as it does after Ctrl-C.
+        self._owes_wait = False
 
     __new__.__wrapped__ = __init__  # type: ignore[attr-defined]  # for help() and inspect.signature
 
     @cached_property
     def _processes(self) -> int:
-        """Libraries read this attribute of Python's class, to split their work."""
+        """The pool's size.  Libraries read this attribute of Python's class to split their work."""
         return self._executor._max_workers
 
     def __repr__(self) -> str:
@@ -158,7 +160,7 @@ class Pool(multiprocessing.pool.Pool):
     ) -> Any:
         """Schedule ``func(*args, **kwds)``; return an ``AsyncResult``."""
         _stdlib.Pool._check_running(self)
-        calls = self._submit(func, [args], 1, kwds)
+        calls = self._submit(func, [args], chunksize=1, keywords=kwds)
         result = ApplyResult(self, _log_exceptions(callback), _log_exceptions(error_callback))
         self._results.watch(calls, result._set)
         return result
@@ -188,10 +190,11 @@ class Pool(multiprocessing.pool.Pool):
         is_main_thread = threading.current_thread() is threading.main_thread()
         if len(items) <= _MAX_CALLS_AHEAD or not (session.is_local and is_main_thread):
             return self._map_async(func, items, mapper, chunksize).get()
+
         chunksize = None if chunksize is None else max(chunksize, 1)
         chunk_calls = chunksize or 1
         slice_calls = math.ceil(_SLICE_CALLS / chunk_calls) * chunk_calls
-        result = _stdlib.MapResult(self, 1, len(items), None, None)
+        result = _stdlib.MapResult(self, 1, len(items), None, None)  # chunks of 1, no callbacks
         with self._results.feeding(), session.announcing(len(items)) as announcement:
             for start in range(0, len(items), slice_calls):
                 rows = _rows_of(items[start : start + slice_calls], mapper)
@@ -255,10 +258,10 @@ class Pool(multiprocessing.pool.Pool):
         is_local = self._executor._session.is_local
         max_bytes = _MAX_LOCAL_BYTES_AHEAD if is_local else _MAX_REMOTE_BYTES_AHEAD
         is_list = type(iterable) in (list, tuple, range)
-        chunks = 1
+        chunks = 1  # how many are submitted at once; more only for a list
         submitted = 0
         try:
-            remaining = zip(iterable)
+            remaining = zip(iterable)  # makes each item a tuple of arguments
             while self._results.wait_for_room(max_bytes, chunksize):
                 rows = list(islice(remaining, chunks * chunksize))
                 with self._results.stop_lock:
@@ -271,7 +274,8 @@ class Pool(multiprocessing.pool.Pool):
                     is_small = batch_bytes < max_bytes // 16 and len(rows) < _MAX_BATCH_CALLS
                     chunks = chunks * 2 if is_small else max(1, chunks // 2)
         except BaseException as error:  # noqa: BLE001  # raised again by the iterator
-            # `Refusals` takes a traceback as evidence that the program has seen the error.
+            # A traceback would count as evidence that the program has seen the error, which would
+            # then not be raised again at shutdown (see `Refusals`).
             if isinstance(error, PyboincError):
                 error.__traceback__ = None
             self._results.watch([PoolCall.failed(error)], result._set, submitted)
@@ -282,7 +286,10 @@ class Pool(multiprocessing.pool.Pool):
     def _submit(
         self, func: _Function, rows: list[Any], chunksize: int | None, keywords: Any = None
     ) -> list[PoolCall]:
-        """Submit one call for each row of positional arguments."""
+        """Submit one call for each row of positional arguments.
+
+        A *chunksize* of None means that Python's pool would choose the chunks itself.
+        """
         try:
             arguments: list[Arguments] = [(tuple(row), dict(keywords or {})) for row in rows]
         except TypeError as error:  # as in apply_async(f, 5); Python's pool raises it in get()
@@ -292,9 +299,9 @@ class Pool(multiprocessing.pool.Pool):
         calls = []
         with submission():
             for start in range(0, len(arguments), chunksize):
-                chunk = arguments[start : start + chunksize]
+                in_chunk = arguments[start : start + chunksize]
                 # The new object identifies the chunk, whose calls share a job.
-                calls += self._executor._submit(func, chunk, object())
+                calls += self._executor._submit(func, in_chunk, chunk=object())
         return calls
 
     def close(self) -> None:
@@ -344,7 +351,8 @@ class Pool(multiprocessing.pool.Pool):
 class _ResultHandler:
     """A thread that passes completions to the pool's result objects, then shuts *executor* down.
 
-    Callbacks can't run in the master's thread: they may be slow, submit calls or stop the pool.
+    The user's callbacks can't run in the thread that manages the jobs: they may be slow, submit
+    calls or stop the pool.
     """
 
     def __init__(self, executor: ProcessPoolExecutor, workers: int) -> None:
@@ -401,11 +409,11 @@ class _ResultHandler:
     def wait_for_room(self, max_bytes: float, chunksize: int) -> bool:
         """Wait until more calls may be submitted; return False if the pool has stopped instead."""
 
-        def is_below(share: float) -> bool:
+        def is_below(fraction: float) -> bool:
             if self.is_stopped or self._unfinished < self._min_chunks_ahead * chunksize:
                 return True
-            are_few = self._unfinished < share * _MAX_CALLS_AHEAD
-            return are_few and self._unfinished_bytes < share * max_bytes
+            are_few = self._unfinished < fraction * _MAX_CALLS_AHEAD
+            return are_few and self._unfinished_bytes < fraction * max_bytes
 
         with self._changed:
             # Once full, wait until half is free, so that the next calls can share jobs.

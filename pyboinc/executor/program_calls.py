@@ -3,6 +3,9 @@
 A :class:`PoolCall` is a call that the program has submitted.  A :class:`CallRecord` is what the
 call returned and did.  A *plain* value is a number, a string or the like, which needs no pickling.
 An *attachment* is a named piece of data that is sent in a job's input along with the calls.
+
+The *key* of a call identifies it in the cache.  To *reseed* a random generator is to give a call's
+copy of it a new state, so that calls do not all draw the same numbers.
 """
 
 from __future__ import annotations
@@ -50,10 +53,10 @@ WRAPPER_ATTRIBUTES = frozenset({*functools.WRAPPER_ASSIGNMENTS, "__wrapped__"})
 class CallVerdict(Enum):
     """What to do with a call whose job has ended on a host; see ``remote/call_review.py``."""
 
-    ACCEPT = auto()
-    RESEND = auto()
-    HOLD = auto()
-    FOLLOW_UP = auto()
+    ACCEPT = auto()  # give its result to the program
+    RESEND = auto()  # put it into a new job
+    HOLD = auto()  # decide later, when more is known
+    FOLLOW_UP = auto()  # run it on this computer to decide
 
 
 @dataclass(eq=False, slots=True)
@@ -70,6 +73,7 @@ class PoolCall:
     number: int = 0
     """The call's position among those that were submitted for its function."""
     max_calls_in_job: int = 1 << 15
+    """The most calls that its job may have.  This is lowered after a job has failed."""
     shares_function: bool = False
     """Whether the calls of a job may share one function object and the data bound to it, instead
     of each getting a duplicate.  In Python's pools, the calls of one chunk of ``map`` do so."""
@@ -97,7 +101,7 @@ class PoolCall:
     @staticmethod
     def failed(error: BaseException) -> PoolCall:
         """Return a call that could not be submitted; its future holds *error*."""
-        call = PoolCall((), b"")
+        call = PoolCall(content=(), key=b"")
         call.future.set_exception(error)
         return call
 
@@ -134,14 +138,18 @@ def start_future(future: Future[Any]) -> bool:
 
 
 class HostDetails(NamedTuple):
-    """The extra report of a call that ran in place.  Stored pickles refer to this class by name."""
+    """The extra report of a call that ran on the host *name*, which shares the user's disk.
+
+    Stored pickles refer to this class by name.
+    """
 
     name: str
     change_times: Mapping[str, int]
     """When each file that the call wrote was last changed; see ``in_place/visibility.py``."""
     log_records: list[dict[str, Any]]
     stand_in_changes: Mapping[str, bool] = {}
-    """Whether each changed path in a stand-in exists; see ``in_place/left_files.py``."""
+    """Whether each path that calls have changed in the host's temporary directories still exists;
+    see ``in_place/left_files.py``."""
     ended_at: int = 0
     """When the call ended, in nanoseconds by the host's clock."""
     lacking_file: str = ""
@@ -259,7 +267,7 @@ def _without_wrapper_attributes(function: Any) -> Any:
     """Strip the attributes set by ``functools.update_wrapper`` from a copy of a callable object.
 
     Without them, it can be encoded with each call.  If its ``__call__`` uses ``__wrapped__``, it
-    keeps them, and is sent as a definition.
+    keeps them, and is sent only once, as functions and classes are.
     """
     if WRAPPER_ATTRIBUTES.isdisjoint(getattr(function, "__dict__", ())):
         return function

@@ -48,10 +48,14 @@ def _search(value: object) -> list[object]:
     instances = 0
     level: list[Any] = [value]
     while level:
-        new = {id(x): x for x in level if type(x) not in PLAIN_TYPES and id(x) not in seen}
-        seen |= new
+        unseen = {
+            id(item): item
+            for item in level
+            if type(item) not in PLAIN_TYPES and id(item) not in seen
+        }
+        seen |= unseen
         level = []
-        for item in new.values():
+        for item in unseen.values():
             cls = type(item)  # `isinstance` could run the user's code
             if cls in _CONTAINER_TYPES:
                 level += gc.get_referents(item)
@@ -72,17 +76,17 @@ def _search(value: object) -> list[object]:
 
 
 def _has_destructor(cls: type) -> bool:
-    """Whether *cls* has ``__del__``.  That of an in-memory stream frees only memory: ignore it."""
+    """Whether *cls* has ``__del__``, except that of ``BytesIO`` and ``StringIO``."""
     destructor = getattr(cls, "__del__", None)
-    if issubclass(cls, io.BytesIO | io.StringIO):
+    if issubclass(cls, io.BytesIO | io.StringIO):  # their own destructors free only memory
         return destructor not in (io.BytesIO.__del__, io.StringIO.__del__)
     return destructor is not None
 
 
 def _has_finalizer(item: object) -> bool:
     """Whether *item* has ``__del__``, or a callback on a weak reference to it."""
-    references = (each for each in weakref.getweakrefs(item) if type(each) is weakref.ref)
-    callbacks = (each.__callback__ for each in references)
+    references = (ref for ref in weakref.getweakrefs(item) if type(ref) is weakref.ref)
+    callbacks = (ref.__callback__ for ref in references)
     return _has_destructor(type(item)) or any(
         # The pool itself watches the arrays that it has saved.
         callback is not None and getattr(callback, "__module__", "") != ArrayMap.__module__

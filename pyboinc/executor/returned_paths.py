@@ -11,7 +11,8 @@ from collections.abc import Iterator
 
 from pyboinc.slave.stamps import Stamp
 
-_MAX_REPORTED = 2_000  # each one adds eight bytes to a job's input
+_MAX_REPORTED = 2_000
+"""How many returned paths a job is told about.  Each adds eight bytes to its input."""
 
 
 class ReturnedPaths:
@@ -33,6 +34,10 @@ class ReturnedPaths:
         return path in self._first_positions
 
     def add(self, path: str, sequence: int, is_from_hosts: bool = True) -> None:
+        """Record that the job with the number *sequence* has returned *path*.
+
+        *is_from_hosts* says whether hosts have supplied all of the file's content.
+        """
         self._stamps[path] = _inode_and_stamp(path) if is_from_hosts else None
         self._first_jobs.setdefault(path, sequence)
         self._first_positions.setdefault(path, len(self._order))
@@ -51,10 +56,11 @@ class ReturnedPaths:
         return self._first_jobs[path]
 
     def is_among_first(self, count: int, path: str) -> bool:
+        """Whether *path* is among the first *count* files that were returned."""
         return self._first_positions.get(path, count) < count
 
     def latest_of_first(self, count: int) -> list[str]:
-        """Return the most recent distinct paths among the first *count*, in order."""
+        """Return the last ``_MAX_REPORTED`` distinct paths among the first *count*, in order."""
         latest: dict[str, None] = {}
         for position in reversed(range(min(count, len(self._order)))):
             latest[self._order[position]] = None
@@ -70,6 +76,7 @@ class ReturnedPaths:
 
 
 def _inode_and_stamp(path: str) -> tuple[int, Stamp] | None:
+    """Return a value that changes when the file is replaced or written; None if it is missing."""
     try:
         status = os.stat(path)
     except OSError:

@@ -40,7 +40,7 @@ class ScriptExit:
         if self._frame and is_main_thread and sys.gettrace() is None:  # no debugger is active
             self._frame.f_trace_lines = False
             self._frame.f_trace = self._on_event
-            sys.settrace(lambda *_: None)
+            sys.settrace(lambda *_: None)  # turns tracing on, but for no other frame
 
     def has_chosen_code(self, may_be_zero: bool = True) -> bool:
         """Whether the script has exited with a code of its own; *may_be_zero* lets 0 count.
@@ -50,24 +50,29 @@ class ScriptExit:
         """
         if self._frame is None or (self._last_exit_is_zero and not may_be_zero):
             return False
+        # If the frame has not reached a return instruction, an exception has ended it.
         last_instruction = opname[self._frame.f_code.co_code[self._frame.f_lasti]]
         return not (last_instruction.startswith("RETURN_") or self._last_exit_is_default)
 
     def _on_event(self, frame: FrameType, event: str, details: Any) -> Any:
+        """Note each ``SystemExit`` that reaches the top level; this is its trace function."""
         if event == "exception" and isinstance(details[1], SystemExit):
             _, error, traceback = details
-            *_, (origin, _) = walk_tb(traceback)
+            *_, (origin, _) = walk_tb(traceback)  # the frame that raised it
             is_by_user = is_users_file(origin.f_code.co_filename) or _is_builtin_exit(origin)
             self._last_exit_is_zero = not error.code
-            self._last_exit_is_default = error.code is None or not (error.code or is_by_user)
+            is_default = error.code is None or (not error.code and not is_by_user)
+            self._last_exit_is_default = is_default
         return self._on_event
 
 
 def _is_builtin_exit(frame: FrameType) -> bool:
+    """Whether *frame* is that of the built-in ``exit()`` or ``quit()``."""
     return frame.f_globals.get("__name__") == "_sitebuiltins"
 
 
 def _top_level_frame() -> FrameType | None:
+    """Return the main thread's outermost frame that runs the script's code."""
     main = vars(sys.modules["__main__"])
     frame = sys._current_frames().get(threading.main_thread().ident or 0)
     outermost = None

@@ -1,4 +1,8 @@
-"""Signs what a pool exchanges with its jobs, with the job directory's secret key (HMAC)."""
+"""Signs the data that a pool exchanges with its jobs, so that only its own pickles are loaded.
+
+A signature is an HMAC with a secret key.  The key is stored in the *state directory*, which is
+``.pyboinc`` in the job directory.
+"""
 
 from __future__ import annotations
 

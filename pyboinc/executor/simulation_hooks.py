@@ -2,6 +2,9 @@
 
 The simulator sets the variables below before it starts the user's program.  Outside a simulation
 they are None, false or empty.
+
+A *trial* is a pool's test of a function on this computer, before it sends the function to hosts.
+It runs some calls both in a fork of the program (the *local run*) and as a volunteer's job.
 """
 
 from __future__ import annotations
@@ -30,14 +33,14 @@ program has not seeded.
 """
 
 kept_trials: Path | None = None
-"""A directory in which the simulated masters share the results of their trials."""
+"""A directory in which the simulated runs of the program share the results of their trials."""
 
 keeps_local_runs = False
-"""Whether local trial runs are shared too, because this master starts in the first one's state."""
+"""Whether they also share their local runs, because this run starts as the first one did."""
 
 trial_modules: list[str] = []
 trial_variables: dict[str, str] = {}
-"""Modules that a trial as a volunteer's job imports first, and its extra environment variables.
+"""The modules that a trial's volunteer job imports first, and its extra environment variables.
 
 With them, the simulator keeps that job from changing the user's files.
 """

@@ -1,8 +1,8 @@
 """Stores each large value of a pool's calls once, in a file that is named by its content.
 
-Values are streamed to disk, so storing one takes no copy of it in memory.  An array is read once in
-a submission (see ``reuse/keys/array_memory.py``).  A later submission compares it with its file,
-which is quicker than hashing it, and sees every change.
+Values are streamed to disk, so storing one takes no copy of it in memory.  An array is read only
+once in each *submission*, such as one ``submit`` or ``map``.  A later submission compares the array
+with its file, which is quicker than hashing it, and sees every change.
 """
 
 from __future__ import annotations
@@ -50,6 +50,7 @@ class ValueStore:
 
     def __init__(self, directory: str | os.PathLike[str]) -> None:
         self.directory = os.fspath(directory)
+        # For each array: its latest file, and what was computed from the array at that time.
         self._latest: ArrayMap[tuple[StoredValue, ArrayFacts]] = ArrayMap()
 
     def store_array(self, array: Any) -> StoredValue | None:
@@ -59,7 +60,7 @@ class ValueStore:
         """
         if not is_large_array(array) or not _is_plain_dtype(array.dtype):
             return None
-        facts = facts_about(array)
+        facts = facts_about(array)  # a cache that lasts until the submission ends
         if self not in facts.saved:
             try:
                 facts.saved[self] = self._store_if_changed(array, facts)
@@ -103,6 +104,7 @@ class ValueStore:
         _remove_abandoned_files(Path(self.directory))
 
     def _store_if_changed(self, array: Any, facts: ArrayFacts) -> StoredValue | None:
+        """Return the array's latest file if that is still up to date, or else store it anew."""
         header = _npy_header(array)
         if header is None:
             return None
@@ -170,7 +172,7 @@ def _remove_abandoned_files(directory: Path) -> None:
         with suppress(OSError, ValueError):
             writer_pid = int(temporary.name.split(".")[-2])
             try:
-                os.kill(writer_pid, 0)
+                os.kill(writer_pid, 0)  # only tests whether the process exists
             except ProcessLookupError:
                 temporary.unlink()
 
@@ -221,7 +223,7 @@ def _is_plain_dtype(dtype: Any) -> bool:
         return False
     if dtype.subdtype:
         return _is_plain_dtype(dtype.base)
-    if dtype.kind != "V":
+    if dtype.kind != "V":  # not a structured type
         return bool(dtype.type.__module__ == "numpy")
     fields = (dtype[name] for name in dtype.names or ())
     return dtype.type is sys.modules["numpy"].void and all(map(_is_plain_dtype, fields))

@@ -108,9 +108,10 @@ def pickle_with_variables(
 
 
 def _defaults_with_paths(functions: Iterable[Any], job_directory: str) -> dict[VariableName, Any]:
-    """Return default arguments as variables, if a host's import would give them the user's paths.
+    """Return the default arguments that contain the user's paths, as if they were variables.
 
-    Only plain ones qualify, because a function may compare any other default by its identity.
+    A host's import would create them with paths that are wrong there, so they must be sent.  Only
+    plain defaults qualify, because a function may compare any other one by its identity.
     """
     variables: dict[VariableName, Any] = {}
     for function in functions:
@@ -121,8 +122,10 @@ def _defaults_with_paths(functions: Iterable[Any], job_directory: str) -> dict[V
         for attribute in ("__defaults__", "__kwdefaults__"):
             defaults = getattr(function, attribute) or ()
             values = list(defaults.values() if isinstance(defaults, dict) else defaults)
-            are_plain = all(type(each) in PLAIN_TYPES or isinstance(each, Path) for each in values)
-            if are_plain and any(encode_users_path(each, job_directory) for each in values):
+            are_plain = all(
+                type(value) in PLAIN_TYPES or isinstance(value, Path) for value in values
+            )
+            if are_plain and any(encode_users_path(value, job_directory) for value in values):
                 variables[module, f"{name}.{attribute}"] = defaults
     return variables
 
@@ -154,7 +157,10 @@ def pickle_what_is_possible(
 
 
 def origins_of_imports(names: Iterable[str]) -> dict[str, list[str]]:
-    """Return where each of the script's global *names* was imported from, if it was imported."""
+    """Return where each of the script's global *names* was imported from, if it was imported.
+
+    An origin is a module's name, followed by the attributes that lead to the value.
+    """
     imports = {}
     for name in sorted(names):
         value: Any = vars(sys.modules["__main__"]).get(name)
@@ -166,8 +172,12 @@ def origins_of_imports(names: Iterable[str]) -> dict[str, list[str]]:
 
 
 def encode_users_path(value: Any, job_directory: str) -> str | None:
-    """Return the portable form of *value* if it is or contains a path of the user's; else None."""
+    """Return the *portable* form of *value*, whose paths a host can translate to its own.
+
+    Return None if *value* neither is nor contains a path of the user's.
+    """
     path = encode_path(value, job_directory, lambda text: _is_users_path(text, job_directory))
+    # A text such as a command line may have further paths inside.
     if type(value) is str and (path is None or " /" in value or "=/" in value):
         marked = mark_paths_in(value, job_directory)
         return path if marked is value else encode_text(marked)
@@ -236,6 +246,9 @@ class VariablePickler(pickle.Pickler):
     call gets its own random stream.  Annotations, and closure cells that several functions share,
     are pickled only if some code needs them, because either may fail to load.  A host's Python may
     lack an annotation's type, and a lab that runs an older PyBOINC does not support shared cells.
+
+    The other parameters are as in :func:`pickle_with_variables`.  Without a *job_directory*, paths
+    stay unchanged.
     """
 
     def __init__(
@@ -271,6 +284,7 @@ class VariablePickler(pickle.Pickler):
             return path
         if not random_generators.is_generator(value):
             return self._separate(value) if self._separate else None
+
         name = random_generators.module_of_generator(value) or self._generators.get(id(value), "")
         if not name:
             return None
@@ -312,7 +326,9 @@ class VariablePickler(pickle.Pickler):
         if not _can_import(function):
             module = defining_module(function)
             annotations = annotations_of(function) if self._needs_annotations else None
-            return reduce_function(function, module, (), annotations, self._shares_cells)
+            return reduce_function(
+                function, module, annotations=annotations, shares_cells=self._shares_cells
+            )
         if function.__module__ != "__main__" or function.__closure__:
             return NotImplemented
         # If the script defines the function under `if __name__ == "__main__"`, importing the script
@@ -328,6 +344,7 @@ def _can_import(definition: FunctionType | type) -> bool:
 
 
 def _reduce_code(code: CodeType) -> tuple[Any, ...]:
+    """Reduce *code* to its location in the source if possible, and otherwise to its bytecode."""
     source = _source_of(code.co_filename)
     if source:
         location = source, code.co_name, code.co_firstlineno
@@ -352,6 +369,7 @@ def _source_of(file: str) -> str | bytes:
 
 
 def _reduce_class(cls: type) -> tuple[Any, ...]:
+    """Reduce a class that cannot be imported to its name, bases and attributes."""
     initial_namespace = {"__module__": cls.__module__, "__qualname__": cls.__qualname__}
     if "__slots__" in vars(cls):
         initial_namespace["__slots__"] = vars(cls)["__slots__"]
@@ -359,7 +377,7 @@ def _reduce_class(cls: type) -> tuple[Any, ...]:
     if isinstance(cls, EnumType):
         members: Mapping[str, Any] = cls.__members__
         initial_namespace |= {name: member.value for name, member in members.items()}
-        left_out |= {name for name in vars(cls) if name[0] == "_"} | initial_namespace.keys()
+        left_out |= {name for name in vars(cls) if name.startswith("_")} | initial_namespace.keys()
     attributes = {
         name: item
         for name, item in vars(cls).items()
@@ -370,4 +388,5 @@ def _reduce_class(cls: type) -> tuple[Any, ...]:
         attributes.pop("__annotations_cache__", None)
         attributes["__annotations__"] = annotations_of(cls)
     arguments = type(cls), cls.__name__, cls.__bases__, initial_namespace
+    # The two Nones are the items of a list and of a dict; the last value is the state's setter.
     return by_value.make_class, arguments, attributes, None, None, by_value.fill_class
