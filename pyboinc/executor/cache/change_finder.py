@@ -1,8 +1,11 @@
 """Checks whether the dependencies of cached calls have changed.
 
 A call depends on what its whole job needed, on what it has read, on what earlier calls in its
-worker had read, and on the files that it wrote.  A written file is compared with its state at the
-end of the run, which is recorded in the ``FileJournal``, since a later call may have changed it.
+worker process had read, and on the files that it wrote.  Each *read* is stored with a *state*: a
+string, usually a hash, that changes whenever the file or variable does.
+
+A written file is compared with its state at the end of the run, which is recorded in the
+``FileJournal``, since a later call may have changed it.
 """
 
 from __future__ import annotations
@@ -70,10 +73,13 @@ class _LinkToCheck(NamedTuple):
 
 
 class CallWrites(NamedTuple):
+    """The files that an earlier *call* has written."""
+
     call: EarlierCall
     real: list[LoggedWrite]
+    """The writes that went directly to the user's files."""
     paths: list[str]
-    """All the files that the call wrote, including private ones."""
+    """All the files that the call wrote, including those in its job's private overlay."""
 
 
 class WorkersView:
@@ -100,7 +106,8 @@ def describe_change(dependency: Dependency) -> str:
         return _UNWATCHED_PHRASE
     if kind in (ReadKind.ENVIRONMENT, ReadKind.INHERITED_VARIABLE) and name == ALL_VARIABLES:
         return "environment variables were added or removed"
-    return _PHRASES.get(kind, "{} was changed").format(name.partition("\0")[0])
+    subject, _, _ = name.partition("\0")  # details for the check may follow a null character
+    return _PHRASES.get(kind, "{} was changed").format(subject)
 
 
 class ChangeFinder:
@@ -121,7 +128,7 @@ class ChangeFinder:
         self._command_directories = CommandDirectories(stored.directory, stored.last_run)
         self.searches = HostSearches(stored.directory)
         self.workers_views: dict[object, WorkersView] = defaultdict(WorkersView)
-        """One view for each program copy, by its address."""
+        """One view for each fork of the program from which workers start, by its address."""
         self.forget_files()
 
     def forget_files(self) -> None:
@@ -160,33 +167,37 @@ class ChangeFinder:
             else:
                 seen = workers.valid_reads.intersection(reads.items())
                 workers.forget({read for read in seen if self._first_change(dict([read]))})
+
             yield own or (inherited and inherited._replace(is_inherited=True))
             inherited = inherited or own
 
     def _change_up_to(self, link: _LinkToCheck, workers: WorkersView) -> FoundChange | None:
         """Return the first change in the list of a worker's reads that ends with *link*."""
+        # Walk back to the last link that has been checked, and then check the others in order.
         unchecked = {}
         while link.name and link not in workers.valid_links and link not in self._changed_links:
             previous, unchecked[link] = load_link(self._root, link.name)
             link = link._replace(name=previous)
         change = self._changed_links.get(link)
+
         for link, all_reads in reversed(unchecked.items()):
-            checked = [
+            new_reads = [
                 read
                 for reads in all_reads
                 for read in call_reads.without_kind(reads, *link.ignored).items()
                 if read not in workers.valid_reads
             ]
-            for read in checked:
+            for read in new_reads:
                 change = change or self._first_change(dict([read]))
             if change:
                 self._changed_links[link] = change
             else:
                 workers.valid_links.add(link)
-                workers.valid_reads.update(checked)
+                workers.valid_reads.update(new_reads)
         return change
 
     def _first_change(self, reads: Reads) -> FoundChange | None:
+        """Return the first change among *reads*, except those that have proved unnecessary."""
         is_false = self._journal.is_false_dependency
         reads = {read: state for read, state in reads.items() if not is_false(read)}
         dependency = first_change(reads, self._root, self._states)
@@ -196,7 +207,8 @@ class ChangeFinder:
 
     def writes_of(self, call: EarlierCall, output: JobOutput) -> CallWrites:
         record = output.records[call.position]
-        # The journal may outlive the batch, whose token is therefore part of the tag.
+        # An uncertain write, which a concurrent call may have made, is tagged with its call.  The
+        # journal may outlive the batch, whose token is therefore part of the tag.
         tag = f"{self.stored.directory.run_record.token[:8]}/{call.sequence}/{call.position} "
         real = [
             LoggedWrite(name, state, tag if name in record.uncertain_writes else "")
@@ -207,7 +219,7 @@ class ChangeFinder:
     def change_of_writes(self, writes: CallWrites, repeats_effects: bool) -> FoundChange | None:
         """Return a change in the files that a call wrote, or None.
 
-        *repeats_effects* means that the calls of its run that had an effect are made again.
+        *repeats_effects* means that those calls of its run which had a side effect are made again.
         """
         if path := self._updated_files.find_outdated(writes.call, writes.paths, repeats_effects):
             name = os.path.relpath(path)
@@ -234,7 +246,7 @@ class ChangeFinder:
 
     def _all_writes(self) -> Iterator[FileWrite]:
         """Yield the writes of all local jobs, or nothing if they all belong to one function."""
-        # The files of hosts' jobs are put in place again, so they cannot be out of date.
+        # The files of hosts' jobs are written again from their results, so they are never outdated.
         jobs = [job for job in self.stored if self.stored.archive_of(job).is_local]
         if len({job.slave for job in jobs}) <= 1:
             return

@@ -9,6 +9,9 @@ So a new entry is ignored if it was returned
 
 An entry that the current run has returned before it reaches the call is never ignored, since the
 call could read it.
+
+A job's *reads* map what its calls depend on to a *state*, such as the hash of a directory's
+listing.  A *stage* is the calls of one function.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ from pyboinc.utils.filesystem import disk
 
 
 class CommandDirectories:
-    """Checks the jobs in *directory*; *last_run* has the sequences that the last run used."""
+    """Checks the jobs in *directory*; *last_run* has the numbers of the last run's jobs."""
 
     def __init__(self, directory: JobDirectory, last_run: Set[int]) -> None:
         self._directory = directory
@@ -45,7 +48,7 @@ class CommandDirectories:
         remaining = {}
         for dependency, state in reads.items():
             kind, name = dependency
-            key = job.slave, dependency, state
+            key = job.slave, dependency, state  # a pool's slave is named after its function
             if kind is ReadKind.COMMAND_DIRECTORY and key not in self._is_unchanged:
                 self._is_unchanged[key] = state in self._earlier_states(job, reads, name, old_files)
             if not self._is_unchanged.get(key):
@@ -61,7 +64,7 @@ class CommandDirectories:
         if not os.path.isdir(directory):
             return set()
         old_hashes = split_hashes(old_files)
-        of_earlier_stages = with_directories(RETURNED_PATHS)
+        of_earlier_stages = with_directories(RETURNED_PATHS)  # what this run has returned so far
         paths = (absolute_path(read, root) for read in of_kind(reads, ReadKind.PATH))
         reads_outputs = any(map(self._directory.creators.get, filter(os.path.isfile, paths)))
 
@@ -74,11 +77,13 @@ class CommandDirectories:
             return creator.slave == job.slave or (is_same_run and not reads_outputs)
 
         entries = (os.path.join(directory, entry) for entry in disk.listing_if_any(Path(directory)))
+        # `StateReader` leaves an entry out of the listing if it is mapped to False.
         ignored = dict.fromkeys(map(os.path.realpath, filter(is_ignored, entries)), False)
         listing = StateReader(root, ignored).state(ReadKind.LISTING, directory)
         return {listing, MISSING} if is_ignored(directory) else {listing}
 
     def _creator_of(self, path: str) -> SpooledCall | None:
+        """Return the job whose returned files have created *path*, or None."""
         sequence = self._directory.creators.get(path)
         spool = self._directory.spool
         return spool.call(int(sequence)) if sequence and int(sequence) < len(spool) else None

@@ -1,4 +1,9 @@
-"""Indexes the calls of earlier runs by key, and gathers what is known about their results."""
+"""Indexes the calls of earlier runs by key, and gathers what is known about their results.
+
+A call's *key* is a hash of its function and its arguments.  A *version* identifies the code of the
+whole program.  A job is known by its *sequence*, which is its number in the batch.  A *spot check*
+computes one cached call again, to test whether the others are still valid.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +27,7 @@ class CachedResult(NamedTuple):
 
     size: int = 0
     effects: frozenset[str] = frozenset()
+    """The side effects that the cached result cannot repeat, such as using a socket."""
     is_repeatable: bool = False
     """Whether making the call again gives a value to compare, and writes no real file."""
     seeds_drawn: Mapping[str, str] = {}
@@ -172,7 +178,8 @@ class EarlierResults:
                 continue
             for position, key in enumerate(keys):
                 calls[key].append(EarlierCall(job.sequence, position))
-        # A job that was rerun counts as made at that time, and replaces all that are older.
+
+        # A job that the user has rerun counts as made at that time, and replaces all older ones.
         if reruns := self.history.job_count_at_rerun:
             for copies in calls.values():
                 latest = max(reruns.get(call.sequence, 0) for call in copies)
@@ -189,6 +196,7 @@ class EarlierResults:
         return CacheEntry(call, job, result)
 
     def _examine_job(self, sequence: int, workers: WorkersView) -> CachedJob:
+        """Read an earlier job's output, and check what it and its calls depend on."""
         job = self.stored.directory.spool.call(sequence)
         archive = self.stored.archive_of(job)
         # This job shares a key with a current call, so the classes in its results are expected.
@@ -197,6 +205,7 @@ class EarlierResults:
         change = self.changes.change_of_job(job)
         if not output.results and (name := self.stored.find_unknown_class(sequence)):
             change = change or FoundChange(f"the class {name} cannot be loaded")
+
         finished_run = self.history.finished.get(sequence) if archive.is_local else None
         if archive.is_local:
             has_finished = finished_run is not None
@@ -216,6 +225,7 @@ class EarlierResults:
     def _examine_local_calls(
         self, sequence: int, output: JobOutput, has_run_finished: bool, workers: WorkersView
     ) -> Iterator[CachedResult]:
+        """Yield the facts about each call of a job that has run on this computer."""
         repeats_effects = has_run_finished and self.reuse != "trust"
         changed_inputs = list(
             self.changes.changes_of_inputs(output.records, has_run_finished, workers)

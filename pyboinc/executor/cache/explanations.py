@@ -1,4 +1,9 @@
-"""Tells the user why calls are recomputed, and what would avoid that."""
+"""Tells the user why calls are recomputed, and what would avoid that.
+
+A call's result is cached under a *key*, a hash of its function and arguments.  A function's
+*version* holds a hash of each variable and function that it depends on, so comparing two versions
+shows which of them have changed.
+"""
 
 from __future__ import annotations
 
@@ -52,16 +57,19 @@ class CacheMissExplainer:
                 f"{function.name}() is recomputed: it uses memory that processes share "
                 "(to cache its calls, pass and return plain values)"
             )
+
         # Several functions may have the same name, so compare with the most similar one.
         last_versions = self._earlier.stored.last_function_versions(function.name)
         changes = [changed_dependencies(last, function.version) for last in last_versions]
         changed = min(changes, key=len, default=None) or self._changed_arguments
-        changed = [name for name in changed if name != OWN_PART]  # it is never the cause
+        # The entry for PyBOINC itself has a fixed hash, so it is never the cause.
+        changed = [name for name in changed if name != OWN_PART]
         is_unedited = (
             bool(users_file(sys.modules["__main__"]))  # edits in a notebook are not known
             and _program_of(function.version) in map(_program_of, last_versions)
             and not any(name.startswith("package ") for name in changed)
         )
+
         if changed:
             reason = self._explain_changed(changed)
         elif is_unedited and not any(self._earlier.has_key(call.key) for call in calls):
@@ -77,6 +85,7 @@ class CacheMissExplainer:
         return f"{reason} ({'; '.join(remedies)})" if remedies else reason
 
     def _explain_other_arguments(self) -> str:
+        """Name the changed arguments that all calls share, or else say that the calls differ."""
         arguments = self._function.pickler.constant_arguments
         if changed := arguments.changed_since(self._last_plain_hashes):
             return self._explain_changed(changed)
@@ -96,7 +105,10 @@ class CacheMissExplainer:
         return [name for name in current if previous.get(name) != current[name]]
 
     def _exchange_hashes(self, kind: str, current: dict[str, str]) -> dict[str, str]:
-        """Save the *current* hashes, and return the last run's (*current* if it saved none)."""
+        """Save the *current* hashes, and return the last run's (*current* if it saved none).
+
+        *kind* begins the name of the file in which they are stored.
+        """
         if not current or self._earlier.stored.directory.read_only:
             return current
         header = VersionHeader.of(self._function.version)

@@ -1,8 +1,8 @@
 """Notices new files that the calls of a pool's finished job would have found on their host.
 
-A job reports the names and patterns that its calls searched for, and its archive lists the files
-that the user had at the time.  A file that matches a search but is not in that list is new, and
-makes the job's results stale.
+A job reports the names and patterns that its calls searched for.  Its *manifest* (the description
+of the program that was sent with it) lists the files that the user had at the time, by hashed name.
+A file that matches a search but is not in that list is new, and makes the job's results stale.
 
 A match leads only to a note if the report or the list had to be shortened, or if the file matches
 the setting ``outputs`` and so may be the result of another program.
@@ -29,6 +29,8 @@ from pyboinc.utils.introspection.user_code import is_users_file
 
 
 class _NewMatches(NamedTuple):
+    """The new files that match one search.  Only new *inputs* can make a result stale."""
+
     inputs: set[str]
     possible_outputs: set[str]
 
@@ -47,6 +49,10 @@ class HostSearches:
         """A note about the first new file that may or may not matter."""
 
     def record(self, sequence: int, report: FileReport) -> None:
+        """Store what job number *sequence* has searched for, and which patterns are exact.
+
+        A pattern is not exact if the host has widened it to shorten its *report*.
+        """
         exact = report.exact()
         is_exact = dict.fromkeys([*report.searched, *report.absent], False)
         is_exact |= dict.fromkeys([*exact.searched, *exact.absent], True)
@@ -56,7 +62,10 @@ class HostSearches:
     def find_new_file(
         self, sequence: int, archive: str, manifest: Mapping[str, Any], sent: Collection[str]
     ) -> str | None:
-        """Return the name of a new file that matches a search of a job, but was not *sent*."""
+        """Return the name of a new file that matches a search of a job, but was not *sent*.
+
+        *archive* is the digest of the zip file that has the job's *manifest*.
+        """
         certain: set[str] = set()
         possible: set[str] = set()
         for pattern, is_exact in json.loads(self._log.get(str(sequence)) or "{}").items():
@@ -85,13 +94,14 @@ class HostSearches:
         self._new_matches.clear()
 
     def _search(self, pattern: str, manifest: Mapping[str, Any]) -> _NewMatches:
+        """Repeat a search on this computer; return the matches that *manifest* does not list."""
         working_directory = absolute_path(manifest["working_directory"], self._root)
         script_directory = absolute_path(os.path.dirname(manifest["script"]), self._root)
         roots = working_directory, script_directory, self._root
         outputs = manifest["needs"].get("outputs", ())
 
-        def new_matches(counts: Callable[[str], bool]) -> set[str]:
-            names = find_missed_files((self._root, working_directory), [pattern], (), counts)
+        def new_matches(is_wanted: Callable[[str], bool]) -> set[str]:
+            names = find_missed_files((self._root, working_directory), [pattern], (), is_wanted)
             return {name for name in names if hash_of_name(name) not in self._old_hashes(manifest)}
 
         def is_input(path: str) -> bool:
@@ -109,6 +119,7 @@ class HostSearches:
         return _NewMatches(new_matches(is_input), possible_outputs)
 
     def _old_hashes(self, manifest: Mapping[str, Any]) -> set[bytes]:
+        """Return the hashed names of the files that the user had when *manifest* was made."""
         hashes = manifest.get("local_files", b"")
         if hashes not in self._old_files:
             self._old_files[hashes] = split_hashes(hashes)

@@ -39,6 +39,8 @@ class _Agreement(Enum):
 
 
 class _ComparedPart(NamedTuple):
+    """A part of a result.  *place* is the syntax that selects it, such as ``['seconds']``."""
+
     place: str
     agreement: _Agreement
     cached: Any
@@ -69,6 +71,7 @@ def find_noise(cached: Any, first: Any, second: Any, arguments: Any = ()) -> lis
 
 def have_common_part(cached: Any, new: Any, arguments: Any = ()) -> bool:
     """Whether two different results agree in anything, so that the rest might be noise."""
+    # With *cached* as the second new result, every difference counts as noise.
     return find_noise(cached, new, cached, arguments) is not None
 
 
@@ -89,6 +92,7 @@ def differ_only_in_time_stamps(cached: Any, new: Any, began_at: float) -> bool:
 def _compare(
     cached: Any, first: Any, second: Any, place: str = "", depth: int = _MAX_DEPTH
 ) -> Iterator[_ComparedPart]:
+    """Compare *cached* with the new results *first* and *second*, part by part."""
     if are_same(cached, first):
         yield _ComparedPart(place, _Agreement.SAME, cached, first)
         return
@@ -106,6 +110,7 @@ def _compare(
 
 
 def _keys_of_parts(value: Any) -> set[bytes]:
+    """Return the hashes of *value* and of the parts inside it, up to a limit."""
     parts = [value]
     for part in parts:  # the list grows meanwhile
         if len(parts) < _MAX_ARGUMENT_PARTS:
@@ -126,5 +131,5 @@ def _parts_of(value: Any) -> dict[str, Any]:
         return _parts_of(value.tolist()) if value.size <= _MAX_ARRAY_ITEMS else {}
     if type(value).__name__ == "DataFrame":
         return parts_by_syntax(dict(value.items()))
-    # Slots would make two different fractions or UUIDs agree in a part.
+    # Ignore ``__slots__``, by which two different fractions or UUIDs could agree in a part.
     return parts_by_syntax(value, with_slots=False)

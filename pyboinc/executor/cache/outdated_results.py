@@ -4,7 +4,8 @@ A run mentions them if they take much space, ``pyboinc status`` shows their size
 clean --outdated`` removes them.  A job's results are *outdated* if the last run did not use them
 and one of these holds:
 
-* they have failed a spot check, or were computed only for one, or
+* they have failed a *spot check* (a call that is computed again to test the cache), or were
+  computed only for one, or
 * the last run called a function of the same name, but with other code or variables, or
 * the last run has newer results for all the job's calls.
 
@@ -67,16 +68,18 @@ def find_outdated(directory: JobDirectory) -> OutdatedResults:
         if outcome.kind == OUTPUT
     }
     rejected = RunHistory(directory).rejected
+    # These jobs' results were removed by an earlier `pyboinc clean`.
     removed = {job for job in rejected & outputs.keys() if _tail_of(outputs[job]) == _NO_RESULTS}
     jobs = [job for job in jobs if JobKind.of(job.slave).is_pool and job.sequence not in removed]
     with_results = [job for job in jobs if job.sequence in outputs]
     outdated = _outdated_jobs(directory, with_results, rejected)
     sequences = {job.sequence for job in outdated}
-    names = _parts_named_by(directory, outdated, outputs)
-    if names:
+
+    part_names = _parts_named_by(directory, outdated, outputs)
+    if part_names:
         others = [job for job in jobs if job.sequence not in sequences]
-        names -= _parts_named_by(directory, others, outputs)
-    parts = [directory.state / PARTS_DIRECTORY / name for name in sorted(names)]
+        part_names -= _parts_named_by(directory, others, outputs)
+    parts = [directory.state / PARTS_DIRECTORY / name for name in sorted(part_names)]
     outdated_outputs = {sequence: outputs[sequence] for sequence in sequences}
     size = sum(map(disk.size_of, [*outdated_outputs.values(), *parts]))
     return OutdatedResults(outdated_outputs, parts, size)
@@ -85,6 +88,7 @@ def find_outdated(directory: JobDirectory) -> OutdatedResults:
 def _outdated_jobs(
     directory: JobDirectory, jobs: list[SpooledCall], rejected: set[int]
 ) -> list[SpooledCall]:
+    """Return those *jobs* that the rules above make outdated; *rejected* has job numbers."""
     last_run = set(directory.program.jobs())
     unused = [job for job in jobs if job.sequence not in last_run]
     if not unused:
@@ -115,6 +119,7 @@ def _function_digest(directory: JobDirectory, job: SpooledCall) -> str:
 def _parts_named_by(
     directory: JobDirectory, jobs: Iterable[SpooledCall], outputs: dict[int, Path]
 ) -> set[str]:
+    """Return the parts to which the inputs and the *outputs* of *jobs* refer."""
     names: set[bytes] = set()
     for job in jobs:
         _add_parts_named_in(directory.spool.data(job), directory, names)

@@ -1,4 +1,9 @@
-"""Looks up one function's calls in the cache, applying ``rules.py`` and starting spot checks."""
+"""Looks up one function's calls in the cache, applying ``rules.py`` and starting spot checks.
+
+An *entry* is a call of an earlier run with the same function and arguments.  A *spot check*
+computes one cached call again, to test whether the others are still valid.  Calls whose reuse
+depends on it are *postponed* until it ends.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +45,7 @@ class ResultMatcher:
     """Looks up calls of *function* in the *earlier* results.
 
     Spot checks are added to *waiting*, the queue of calls that need a job.  *jobs_need_copy* is
-    true for local jobs, which can run only in a copy of the program that made them.
+    true for local jobs, which can run only in a fork (a *copy*) of the program that made them.
     """
 
     def __init__(
@@ -123,7 +128,7 @@ class ResultMatcher:
             return False
         # Resuming a job that had begun would repeat its first calls.
         has_run = bool(entry.job.results) or stored.has_only_call_log(entry.call.sequence)
-        # A local job's archive holds its version, so the current copy can run an equal one.
+        # The archive's digest covers the program's version, so an equal one can run in our copy.
         has_copy = entry.job.archive_digest == self._function.local_archive.digest
         return has_run or ((self._jobs_need_copy or entry.job.is_local) and not has_copy)
 
@@ -165,6 +170,7 @@ class ResultMatcher:
             self._compute_again(call)
 
     def _compute_again(self, call: PoolCall) -> None:
+        """Put a duplicate of *call* at the front of the queue, for a spot check."""
         # A chunk of its own keeps other calls out of its job, whose private files are discarded.
         duplicate = replace(call, future=Future(), chunk=object(), number=-1, is_spot_check=True)
         self._waiting.appendleft(duplicate)
@@ -191,10 +197,12 @@ class ResultMatcher:
     # Notes for the user.
 
     def _recency(self, hit: _CacheHit) -> tuple[bool, int]:
+        """Rank *hit* by how recent it is.  The last run's jobs count as the newest."""
         sequence = hit.entry.call.sequence
         return sequence in self._earlier.stored.last_run, sequence
 
     def _add_note(self, hit: _CacheHit) -> None:
+        """Remember the note of the rule that *hit* has met, or else the change behind it."""
         entry, rule = hit
         if rule.note and entry.result:
             effect = next(PHRASES[name] for name in PHRASES if name in entry.result.effects)

@@ -1,7 +1,9 @@
 """Decides whether a pool reuses one cached result, from plain facts about it.
 
 The first row of :data:`RESULT_RULES` that applies decides, so a row may assume that those above it
-did not.  A call that has sent something to a server is skipped only when a run resumes:
+did not.  A *spot check* computes one cached call again, to test whether the others are still valid.
+A run *resumes* if the previous one was interrupted.  Only then is a call skipped that has had an
+*effect*, such as sending something to a server:
 
 >>> decide(ResultFacts(effects=frozenset({SOCKET}))).verdict
 <ReuseVerdict.REUSE: 'reuse'>
@@ -11,7 +13,7 @@ did not.  A call that has sent something to a server is skipped only when a run 
 Results that a failed spot check has rejected, or that ``pyboinc rerun`` has replaced, are filtered
 out before this table.  Two more cases are handled after it, when a result is delivered: a call is
 made again if it had raised an exception, or if its files do not match the current settings or can
-no longer be put in place.
+no longer be written.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ class ResultFacts(NamedTuple):
     reuse: str = "verify"
     """The setting of that name: "verify", "trust" or "resume"."""
     has_run_finished: bool = False
-    """The call's run was not interrupted.  Always False on hosts, whose results are costly."""
+    """The call's run was not interrupted.  False for hosts' results, which are costly to redo."""
     is_lost: bool = False
     """The call has no result, and its job will not compute one."""
     effects: frozenset[str] = frozenset()
@@ -80,7 +82,7 @@ _MADE_AGAIN = (
     '(to reuse their results: reuse="trust" or PYBOINC_REUSE=trust)'
 )
 
-# What a running thread does is not recorded.
+# What a running thread does is not recorded, so it may have used a socket too.
 _MAY_HAVE_ASKED_SERVER = {SOCKET, RUNNING_THREAD}
 
 CHANGED_DEPENDENCY = "changed dependency"
@@ -125,7 +127,7 @@ RESULT_RULES = (
     ResultRule(
         "harmful edit", lambda facts: facts.edit is ProgramEdit.HARMFUL, ReuseVerdict.RECOMPUTE
     ),
-    # Even if the cache is trusted, a server's reply is not.
+    # A server's reply may have changed, so it is checked even with reuse="trust".
     ResultRule(
         "finished run, not verified",
         lambda facts: (
@@ -158,4 +160,5 @@ RESULT_RULES = (
 
 @cache  # a pool may look up a million calls, with few different facts
 def decide(facts: ResultFacts) -> ResultRule:
+    """Return the first rule that applies to *facts*."""
     return next(rule for rule in RESULT_RULES if rule.applies(facts))

@@ -8,7 +8,7 @@ The history is a file of JSON lines, each with a list of ``[first, count]`` rang
     ["finished", [[0, 12]]]    a run has finished, and was the first finished run to use these jobs
     ["rejected", [[0, 12]]]    the results of these jobs must not be reused
     ["rerun", [[3, 1]], 12]    these jobs are run again, and replace any other results of their
-                               calls among the first 12 jobs, such as that of a spot check
+                               calls among the first 12 jobs
     ["exit", [], 1]            an exception has ended the program; 0 if a later run had none
     ["raised", [], 0]          no call has raised an exception so far; 1 once one has
 
@@ -49,8 +49,9 @@ class RunHistory:
         self.has_failed = False
         """Whether an exception has ended the last run that reached its end."""
         self.may_have_raised = True
-        """False if no handled output holds an exception; earlier releases did not record that."""
+        """False if no call is known to have raised; earlier releases did not record that."""
         self._finished_by_this_run: set[int] = set()
+
         try:
             lines = self._path.read_bytes().splitlines()
         except FileNotFoundError:
@@ -59,6 +60,10 @@ class RunHistory:
                 lines.append(_line("raised", (), 0))
             if directory.master_lock.is_held:
                 disk.publish(self._path, b"\n".join(lines), private=True)
+        self._load(lines)
+
+    def _load(self, lines: list[bytes]) -> None:
+        """Apply the *lines* of the history.  A line's position serves as the number of its run."""
         for number, line in enumerate(lines):
             with suppress(ValueError):  # a kill or a full disk may have left the line incomplete
                 kind, ranges, *details = json.loads(line)
@@ -70,7 +75,7 @@ class RunHistory:
                     self.has_failed = bool(details[0])
                 elif kind == "raised":
                     self.may_have_raised = bool(details[0])
-                else:
+                else:  # "finished"; a job keeps the first run that has used it
                     self.finished = dict.fromkeys(jobs_in(ranges), number) | self.finished
 
     def _first_line(self) -> bytes:

@@ -9,7 +9,8 @@ Such a *spot check* has one of two purposes:
   database server.  So each run *verifies* the results of finished runs.  If the check fails, they
   are rejected for good.
 
-If the new result differs in part, the call is computed once more, to tell noise from a change.
+If the new result differs in part, the call is computed once more.  A part that differs between the
+two new results as well, such as a duration, is *noise* and is ignored.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ class SpotCheck:
     call: PoolCall
     entry: CacheEntry
     cached_output: JobOutput
-    is_of_edit: bool
+    is_of_edit: bool  # whether it checks an edit of the program, rather than verifies a run
     began_at: float = field(default_factory=time.time)
     postponed: list[PoolCall] = field(default_factory=list)
     new_results: list[Any] = field(default_factory=list)
@@ -94,12 +95,14 @@ class SpotChecks:
         self._verified: list[_Coverage] = []
 
     def edit_since(self, entry: CacheEntry) -> ProgramEdit:
+        """Classify the edits of the program since the cached *entry* was computed."""
         version = entry.job.version_digest
         if version in self.equivalent_versions:
             return ProgramEdit.HARMLESS
         return ProgramEdit.HARMFUL if version in self._failed_versions else ProgramEdit.UNCHECKED
 
     def is_unverified(self, entry: CacheEntry) -> bool:
+        """Whether *entry* could be checked, and no passed check of this run covers it."""
         if entry.result is None or not entry.result.is_repeatable:
             return False
         # Earlier releases did not record whether the initializer writes files.
@@ -117,6 +120,7 @@ class SpotChecks:
         return coverage.is_informative, -coverage.run, entry.result.size if entry.result else 0
 
     def _coverage_of(self, entry: CacheEntry) -> _Coverage:
+        """Return what a passed check of *entry* would vouch for."""
         # The spot check after an edit covers all runs, so that an edit costs only one call.
         is_edited = entry.job.version_digest not in self.equivalent_versions
         run = 0 if is_edited else entry.job.finished_run or 0
@@ -148,13 +152,14 @@ class SpotChecks:
         return outcome
 
     def _compare(self, check: SpotCheck, output: JobOutput, position: int) -> CheckOutcome | None:
+        """Compare the new result with the cached one; return None if that takes one more."""
         cached = check.cached_output.result_or_error(check.entry.call.position)
         check.new_results.append(output.result_or_error(position))
         if problem := self._problem_with_files(check, output, position):
             return self._failure(problem)
         first, *later = check.new_results
         if are_same(cached, first) or differ_only_in_time_stamps(cached, first, check.began_at):
-            return CheckOutcome(True)
+            return CheckOutcome(has_passed=True)
         if output.can_be_verified(position) and not output.effects_of(position):
             arguments = self._function.arguments_of(check.call)
             if not later and have_common_part(cached, first, arguments):
@@ -165,7 +170,8 @@ class SpotChecks:
         return self._failure(f"its result differs from the cached one{advice}")
 
     def _problem_with_files(self, check: SpotCheck, output: JobOutput, position: int) -> str | None:
-        # Private files may hold a date, so only an edit justifies comparing them.
+        """Return why the files of the repeated call fail the *check*, or None."""
+        # A file may hold a date, so contents are compared only after an edit.
         if check.is_of_edit:
             cached = self._files_of(check.cached_output, check.entry.call.position)
             if not self._files_of(output, position).are_all_in(cached):
@@ -177,13 +183,15 @@ class SpotChecks:
     def _pass_despite(self, noise: list[str]) -> CheckOutcome:
         places = shorten_list([f"result{place}" for place in noise])
         return CheckOutcome(
-            True,
-            f"{self._function.name}() varies in {places}, which the spot check ignores "
+            has_passed=True,
+            note=f"{self._function.name}() varies in {places}, which the spot check ignores "
             "(if that may be out of date: fresh=True or PYBOINC_FRESH=1)",
         )
 
     def _failure(self, reason: str) -> CheckOutcome:
-        return CheckOutcome(False, f"{self._function.name}() is recomputed: {reason}")
+        return CheckOutcome(
+            has_passed=False, note=f"{self._function.name}() is recomputed: {reason}"
+        )
 
     def _files_of(self, output: JobOutput, position: int) -> CheckedFiles:
         job_directory = os.path.dirname(self._function.state_directory)
@@ -213,8 +221,9 @@ class SpotChecks:
 class CheckedFiles(NamedTuple):
     """The files that one call has written.
 
-    A host's job returns the files themselves.  A local job has recorded either the state of each
-    real file or the change to each private one, so a comparison of the two kinds goes by digests.
+    A host's job returns the files themselves.  A local job has recorded either a hash of each file
+    that it wrote directly (a *real* file), or its change to each file in its *private* overlay.  So
+    a comparison of the two kinds of job goes by digests.
     """
 
     digests: dict[str, bytes]
@@ -237,6 +246,7 @@ class CheckedFiles(NamedTuple):
         for name, state in output.real_writes(position).items():
             whole_digests[os.path.join(job_directory, name)] = {state}
         for change in output.private_writes(position):
+            # Root 0 is the job directory.
             path = os.path.join(working_directory if change.root else job_directory, change.name)
             is_whole = change.kind == "file" and change.offset <= 0
             whole_digests[path] = {change.content_digest()} if is_whole else set()

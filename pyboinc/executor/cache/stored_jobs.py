@@ -1,8 +1,10 @@
 """Reads the jobs that the pools of earlier runs have left in a job directory.
 
-A job is known by its *sequence*, its position in the spool, where it is a ``SpooledCall``.  It has:
+A job is known by its *sequence*: its position in the *spool*, the log of all jobs, where it is a
+``SpooledCall``.  It has:
 
-* an *input*, with the key and the arguments of each call, and *attachments* such as their files;
+* an *input*, with the *key* (a hash) and the arguments of each call, and *attachments* such as
+  their files, of which the *prefetched* ones were sent on a guess;
 * an *archive* with the function, which other jobs share;
 * an *output* with the results, once it has finished.  A local job that was killed has a *call log*
   instead, with the results of the calls that it had finished.
@@ -82,7 +84,7 @@ class StoredArchive(NamedTuple):
         """Yield the classes that its jobs were allowed to return, skipping any that are gone.
 
         The program listed them when it packed the archive, so no host can add a name.  Earlier
-        releases listed only the classes in the trial's result, as ``result_classes``.
+        releases listed only the classes in a test run's result, as ``result_classes``.
         """
         for name in self.manifest.get("allowed_classes", self.manifest.get("result_classes", ())):
             with suppress(Exception):  # importing a library may raise anything
@@ -122,7 +124,7 @@ class StoredJobs:
     def _find_call_logs(self) -> dict[int, list[Path]]:
         """Return the call logs that stand in for outputs, by sequence, and delete all others."""
         call_logs = CallLogs(self.directory.state)
-        # With a quorum, a result counts only once a second instance has confirmed it.
+        # If several hosts must agree (a quorum), one process's log is not enough for a result.
         is_usable = self.directory.run_record.limits.get("quorum", 1) == 1
         found = {}
         for sequence, logs in call_logs.by_sequence().items():
@@ -186,6 +188,7 @@ class StoredJobs:
         return self._archives_of(self)
 
     def _archives_of(self, jobs: Iterable[SpooledCall]) -> list[StoredArchive]:
+        """Return the distinct archives of *jobs*."""
         return [self.archive_of(job) for job in {job.bundle: job for job in jobs}.values()]
 
     def last_function_versions(self, name: str) -> list[str]:
@@ -208,6 +211,7 @@ class StoredJobs:
         """Count the results that cannot be looked up, because an old release stored no keys."""
         done = {file.sequence for file in self.directory.outcomes() if file.kind == OUTPUT}
         inputs = (_read_input(self.directory, job) for job in self if job.sequence in done)
+        # An input begins with the calls' keys, as bytes, unless it is from such a release.
         legacy = (job_input for job_input in inputs if type(job_input[0]) is not bytes)
         return sum(len(calls_and_attachments(job_input)[0]) for job_input in legacy)
 
@@ -217,7 +221,8 @@ class StoredJobs:
             job = self.directory.spool.call(sequence)
             contents: Sequence[Any] = ()
             if not self.archive_of(job).is_local:
-                contents, _ = calls_and_attachments(_read_input(self.directory, job)[1])
+                packed_calls = _read_input(self.directory, job)[1]  # after the keys
+                contents, _ = calls_and_attachments(packed_calls)
             self._positional_calls[sequence] = {
                 position for position, content in enumerate(contents) if type(content) is tuple
             }
@@ -286,7 +291,8 @@ class StoredJobs:
         output = self.read_output(job.sequence)
         if output is None:  # the job is still running, so go by the function's other calls
             function = self.archive_of(job).manifest["name"]
-            return logs | {n for n in names if self.directory.writers.get(paths[n]) == function}
+            writers = self.directory.writers
+            return logs | {name for name in names if writers.get(paths[name]) == function}
         # A subprocess may have read the file before it replaced it, so the user's edits count.
         returned = {
             name
@@ -311,7 +317,8 @@ def read_attachments(directory: JobDirectory, job: SpooledCall) -> Mapping[str, 
 
 
 def attachments_in(job_input: bytes) -> Mapping[str, bytes]:
-    packed_calls = codec.decode(job_input, codec.Registry({}), CALLS_BUDGET)[1]
+    """Return the attachments in the encoded input of a job."""
+    packed_calls = codec.decode(job_input, codec.Registry({}), CALLS_BUDGET)[1]  # after the keys
     return calls_and_attachments(packed_calls)[1]
 
 

@@ -2,10 +2,14 @@
 
 Such a file no longer is as the first call left it.  If that call were reused and a later one
 recomputed, the later one would apply its change a second time.  So after a finished run, the first
-call is recomputed, and with it the updates.  A resumed run reuses both, and notices a repeated one.
+call is recomputed, and with it the updates.  A run that resumes an interrupted one reuses both, and
+notices if a recomputed call repeats an update.
 
-A file counts as shared, like a database, and is ignored if the first function writes it in several
-calls, or if all calls only append to it without reading it.
+A *stage* is consecutive writes to a file by one function.  A *chain* is the first function's stage,
+with the updates that follow it.
+
+A file counts as *shared*, like a database, and is ignored if the first function writes it in
+several calls, or if all calls only append to it without reading it.
 
 Stages that are calls of one function are not recognized.  A file that only C code writes counts as
 written by all calls that were running, unless it is an argument of the second stage.
@@ -52,14 +56,16 @@ class _Chain(NamedTuple):
     first: frozenset[EarlierCall]  # several, if it was repeated
     updates: frozenset[EarlierCall]
     is_latest: bool
+    """False if the first function has written the file again afterwards."""
     is_inferred: bool
-    """Whether the first writer is one of several calls.  A resumed run repeats none of them."""
+    """Whether the first writer is only known to be one of several.  A resumed run reuses them."""
 
 
 def paths_written(output: JobOutput, position: int, roots: Sequence[str]) -> dict[str, WriteKind]:
     """Return the kind of write for each file that a local call wrote.
 
-    *roots* are the directories that have private files, beginning with the job directory.
+    *roots* are the directories in which the call's writes went to a private overlay, beginning with
+    the job directory.
     """
     paths = {}
     for name, state in output.real_writes(position).items():
@@ -110,7 +116,11 @@ class UpdatedFiles:
     def find_outdated(
         self, call: EarlierCall, paths: Iterable[str], is_finished: bool
     ) -> str | None:
-        """Return one of the *paths* that *call* has written, if the call must be recomputed."""
+        """Return one of the *paths* that *call* has written, if the call must be recomputed.
+
+        *is_finished* means that the call's run has finished.  It is False too if the cache is
+        trusted, because the run is then treated like an interrupted one.
+        """
         for path in paths:
             for chain in self._chains.get(path, ()):
                 if chain.is_inferred and not is_finished:
@@ -122,6 +132,7 @@ class UpdatedFiles:
         return None
 
     def record_reused(self, call: EarlierCall, paths: Iterable[str]) -> None:
+        """Record that the cached *call*, which has written *paths*, is reused."""
         for path in paths:
             for chain in self._chains.get(path, ()):
                 if call in chain.first:
@@ -150,6 +161,7 @@ def _find_chains(writes: Sequence[FileWrite], is_only_file: bool) -> list[_Chain
         if stage[0].function == first_function
     ):
         return []
+
     chains: list[_Chain] = []
     first: frozenset[EarlierCall] = frozenset()
     is_inferred = False

@@ -1,7 +1,9 @@
 """Packs a function's archives and jobs, and reloads the archive of an earlier run.
 
-An archive's ``Requirements``, which the package ``trials`` determines, list the files and
-environment variables that it contains.  Each has a *state*, such as a hash of its content.
+An *archive* is the zip file with code and data that a function's jobs share.  Its ``Requirements``
+list the files and environment variables that it contains, each with a *state*, such as a hash of
+its content.  They come from a *trial* (a local test run), and from the function's *needs*: all that
+trials and hosts have reported missing so far.
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ from pyboinc.slave.random_streams import chosen_seed
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import Alert
 
-_MANY_ARCHIVES = 50
+_MANY_ARCHIVES = 50  # the user is told once a function's values have needed this many
 
 
 class ArchiveBuilder:
@@ -93,6 +95,7 @@ class ArchiveBuilder:
             archives=registrar.archives,
             writers=directory.writers,
         )
+
         self.function = function
         self.program = function.program
         self.needs = needs
@@ -161,6 +164,7 @@ class ArchiveBuilder:
         )
 
     def _included_files(self, requirements: Requirements) -> list[str]:
+        """Return the files that ``include`` names, and those of imports inside functions."""
         are_managed = self.context.hosts.are_managed
         late = self.function.find_late_files(requirements.paths) if are_managed else {}
         self.needs.add(Observation(file_reasons=late))
@@ -195,6 +199,7 @@ class ArchiveBuilder:
         digests = stored.manifest["generator_states"]
         if {name: chosen_seed(digests[name]) for name in digests} != function.seeds:
             return None
+
         self.needs.add(Observation(input_patterns=set(requirements.input_patterns)))
         if not self._has_current_files(stored, requirements):
             return None
@@ -205,6 +210,7 @@ class ArchiveBuilder:
             if not self.context.hosts.are_managed:
                 return None
             function.program.add_compiled_modules()
+
         # A file that changes during this run is sent again, if the earlier run has sent it.
         sent = map(self.program.path_for, names_in_archive(function, requirements, stored.path))
         self.needs.add(Observation.of_reason(sent, RequestedBy.CALL))
@@ -218,6 +224,7 @@ class ArchiveBuilder:
             values = {name: function.encoder.values.reload(name, digests[name]) for name in digests}
         except FileNotFoundError:
             return None
+
         self._classes.add_installed(function.definitions.classes())
         self.needs.add(Observation(programs=requirements.programs, modules=requirements.modules))
         self._packer.adopt(stored.path, self._large_files)
@@ -227,6 +234,7 @@ class ArchiveBuilder:
         return FunctionArchive(self.needs, revision, requirements, packed, values)
 
     def _matches_settings(self, requirements: Requirements) -> bool:
+        """Whether an earlier run's *requirements* were made with the settings of this run."""
         context = self.context
         is_for_gpu = requirements.imported_variables is not None
         return (
@@ -241,8 +249,10 @@ class ArchiveBuilder:
         )
 
     def _has_current_files(self, stored: StoredArchive, requirements: Requirements) -> bool:
+        """Whether the user's files are still as they were when *stored* was packed."""
         job_directory = self.program.job_directory
-        # The archive lists the user's files, so that hosts notice when a call looks for one.
+        # The archive lists the user's files, so that hosts notice when a call looks for one.  That
+        # list is outdated if calls have returned files since.
         returned = JobPaths(Path(job_directory)).returned_files
         if returned.exists() and returned.stat().st_mtime > stored.path.stat().st_mtime:
             return False
@@ -271,6 +281,7 @@ class ArchiveBuilder:
     def _notes_about_job(
         self, archive: FunctionArchive, calls: Sequence[RemoteCall]
     ) -> Iterator[str]:
+        """Yield the messages for the user that this job gives rise to, each only once."""
         function = self.function
         if self._packer.list_count == _MANY_ARCHIVES:
             yield notes.many_archives(function.name, _MANY_ARCHIVES)
@@ -278,6 +289,7 @@ class ArchiveBuilder:
         if may_need_note and (changed := archive.changed_files()):
             self._has_warned_of_initializer = True
             yield notes.initializer_sees_change(function.name, min(changed))
+
         known = self.needs.known
         extra = {function.program.name_of(path) for call in calls for path in call.extra_paths}
         requested = sorted(
@@ -291,6 +303,7 @@ class ArchiveBuilder:
 
 
 def _with_needs(requirements: Requirements, known: Observation) -> Requirements:
+    """Return *requirements* with the *known* variables, programs, modules and outputs."""
     return replace(
         with_variables(requirements, known.variables),
         programs=dict(sorted(known.programs.items())),

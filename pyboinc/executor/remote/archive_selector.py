@@ -3,6 +3,9 @@
 An archive holds the program's code and data.  Building one is slow, so it is used for many jobs,
 even in later runs.  A new one is built when calls refer to a function or class that the archive
 lacks.  Changes to the user's files may need a new archive too.
+
+A new archive is first tested by a *trial*: a local run of a few calls, which may continue in the
+background while hosts start.
 """
 
 from __future__ import annotations
@@ -37,8 +40,8 @@ class ArchiveSelector:
         self._trials = trials
         self._searches = earlier.changes.searches
         self._waiting_calls = waiting_calls
-        # An archive without a manifest was made for local jobs, and lacks the program's code.
-        # One with the large files of a call suits only that call.
+        # An archive without a manifest (the description of the program) was made for local jobs,
+        # and lacks the program's code.  One with the large files of a call suits only that call.
         self._earlier_archives = [
             archive
             for archive in earlier.stored.archives()
@@ -55,7 +58,10 @@ class ArchiveSelector:
         return self._archives[-1].files if self._archives else set()
 
     def advance_trial(self, warn: Callable[[str], None]) -> bool:
-        """Continue the trial in the background; return whether it has just ended."""
+        """Continue the trial in the background; return whether it has just ended.
+
+        The tested archive replaces all others, and its messages are passed to *warn*.
+        """
         try:
             tested = self._trials.advance()
         except (ConfigurationError, EncodeError) as error:
@@ -71,7 +77,9 @@ class ArchiveSelector:
     def cancel_trial(self) -> None:
         self._trials.cancel()
         self._archives = [
-            each for each in self._archives if each.requirements.trial is not TrialState.RUNNING
+            archive
+            for archive in self._archives
+            if archive.requirements.trial is not TrialState.RUNNING
         ]
 
     def archive_for(
@@ -87,6 +95,7 @@ class ArchiveSelector:
         lacks_files = self._updates.lacks_returned_files
         outdated = [archive for archive in self._archives if lacks_files(archive, calls)]
         self._archives = [archive for archive in self._archives if archive not in outdated]
+
         for archive in self._archives:
             if archive.has_all_definitions():
                 current = self._with_current_files(archive, calls)
@@ -131,6 +140,10 @@ class ArchiveSelector:
         replaced: FunctionArchive | None,
         others: Sequence[RemoteCall] = (),
     ) -> FunctionArchive:
+        """Reload or build an archive for *calls*, and store it.
+
+        The successor of a *replaced* archive inherits the requirements of the first in their line.
+        """
         inherited = (replaced.inherited or replaced.requirements) if replaced else None
         archive = self._reload_archive()
         if archive is None:
@@ -155,4 +168,5 @@ class ArchiveSelector:
 
 
 def _is_named_by_call(file: LargeFile) -> bool:
+    """Whether *file* is a data file that one call's arguments name."""
     return file.is_of_call and not is_for_values(file.name)

@@ -1,7 +1,11 @@
 """Decides whether a function's archive still has the files that its calls need.
 
-After an archive is packed, calls may return files, and the program may add or remove some.  Small
-additions are attached to each job; any other change requires a new archive.
+The *archive* is the zip file that all of a function's jobs share.  After it is packed, calls may
+return files, and the program may add or remove some.  Small additions are attached to each job.
+Any other change requires a new archive, and so a new *trial*: a local test run of a few calls.
+
+The *included* files are those that match the setting ``include``, or a pattern that was derived
+from the trial's inputs.
 """
 
 from __future__ import annotations
@@ -83,6 +87,7 @@ class ArchiveUpdates:
             included = self.included.for_call(submitted_at)
         except ConfigurationError:
             return False  # building an archive reports that
+
         program = self.program
         written_by_trials = self.needs.known.written_by_trials
         added = {
@@ -98,16 +103,16 @@ class ArchiveUpdates:
         return True
 
     def _has_removed_file(self, archive: FunctionArchive) -> bool:
-        """Whether a file in *archive* was deleted, unless it was only an argument of some calls."""
-        common = {
+        """Whether a file in *archive* was deleted, unless only some calls' arguments name it."""
+        needed_by_all = {
             *archive.requirements.included_files,
             *(archive.inherited or Requirements()).paths,
         }
-        arguments = self.function.encoder.use_counts
+        named_by_arguments = self.function.encoder.use_counts
         written_by_trials = self.needs.known.written_by_trials
         paths = {name: self.program.path_for(name) for name in archive.files}
         return any(
-            path not in arguments or name in common
+            path not in named_by_arguments or name in needed_by_all
             for name, path in paths.items()
             if not os.path.isfile(path) and path not in written_by_trials
         )
@@ -116,8 +121,9 @@ class ArchiveUpdates:
         """Whether the files *names* can be attached to each job, avoiding a new archive."""
         reads = without_kind(archive.requirements.reads, ReadKind.COMMAND_DIRECTORY)
         paths = [Path(self.program.path_for(name)) for name in names]
-        # Only an archive records which files are executable, and what the first call's searches
-        # have found.  A later run could not reuse results whose archive has outdated searches.
+        # Only an archive records which files are executable, and what the first call's directory
+        # searches have found.  If such a search would now find something else, a later run could
+        # not reuse the results, so a new archive is needed.
         searches = {
             read: state
             for read, state in reads.items()
@@ -136,7 +142,10 @@ class ArchiveUpdates:
         call: RemoteCall,
         earlier: EarlierResults,
     ) -> bool:
-        """Whether *call* would now get included files that its earlier *job* did not."""
+        """Whether *call* would now get included files that its *job* of an earlier run did not.
+
+        If so, the cached result of that job cannot be reused.
+        """
         try:
             included = self.included.named_for_call(call.submitted_at)
         except ConfigurationError:
@@ -149,6 +158,7 @@ class ArchiveUpdates:
         may_find_later_files = requirements.starts_program and earlier.has_last_run_finished
 
         def is_new_input(name: str) -> bool:
+            """Whether the file *name*, which the earlier job lacked, could change the result."""
             path = self.program.path_for(name)
             if not matches_outputs(path, roots, outputs):
                 if has_missed:
@@ -158,7 +168,8 @@ class ArchiveUpdates:
                     return False
                 is_later = earlier.stored.was_for_other_calls(name, job, self.function.version)
                 return may_find_later_files or not is_later
-            # Cached results arrive early, so an older job may have overlapped with this one.
+            # The file is another call's output.  It counts if it was returned before this call was
+            # submitted, and the earlier job either missed an input, or is older than the file's.
             return RETURNED_PATHS.is_among_first(call.returned_before, path) and (
                 has_missed or RETURNED_PATHS.first_job_of(path) > job.sequence
             )

@@ -1,7 +1,11 @@
 """Reviews each call that a host has returned, and decides whether to accept, hold or resend it.
 
-The first row that applies gives the :class:`CallVerdict`.  To *follow up* is to run the call on
-this computer too, which ``trials/follow_up.py`` does.
+The first row that applies gives the :class:`CallVerdict`.  To *hold* a call is to decide later.  To
+*follow up* is to run the call on this computer too, which ``trials/follow_up.py`` does.
+
+A *trial* is the local test run of a function's first calls.  A *placeholder* is a dummy that a host
+has in place of an unsent file; the job's *outline* lists them.  An *observation* is a record of
+what calls need, which later jobs then get.
 
 =====================================================================  =========
 The call                                                               Verdict
@@ -57,7 +61,10 @@ _MAX_NAMES = 200  # read from each list in a report, since each name costs a sea
 
 @dataclass
 class ReturnedCall:
-    """A *call* that came back at *position* in the *output* of a job with *requirements*."""
+    """A *call* that came back at *position* in the *output* of a job.
+
+    *requirements* say which files, variables and programs the job was sent with.
+    """
 
     call: RemoteCall
     requirements: Requirements
@@ -87,6 +94,7 @@ class ReturnedCall:
 
     @cached_property
     def programs_not_found(self) -> set[str]:
+        """The programs that the call's report, or a shell's "not found" in its output, names."""
         names = set(self.report.missing_programs[:_MAX_NAMES])
         if self.requirements.starts_program or self.report.started_programs:
             stderr = self.report.stderr.encode(errors="replace")
@@ -101,7 +109,11 @@ class ReturnedCall:
 
     @cached_property
     def read_placeholders(self) -> list[str]:
-        """The files whose placeholders the call read.  Its retry has none, so retries end."""
+        """The files whose placeholders the call has read.
+
+        Only names in the outline count.  The call is resent without those placeholders, so a host
+        cannot have it resent for ever.
+        """
         reported = set(self.report.read_placeholders)
         listed = self.outline.names if self.outline and reported else ()
         return [name for name in listed if name in reported]
@@ -138,7 +150,10 @@ class CallReview:
         self._announced_programs: set[str] = set()
 
     def decide(self, returned: ReturnedCall, awaits_trial: bool) -> CallVerdict:
-        """Return the verdict; raise ``SlaveError`` if the call's host lacks a program."""
+        """Return the verdict; raise ``SlaveError`` if the call's host lacks a program.
+
+        *awaits_trial* means that the function's trial is still running.
+        """
         if returned.read_placeholders:
             self._add(self._observe_placeholders(returned))
             return CallVerdict.RESEND
@@ -146,9 +161,11 @@ class CallReview:
             self._announce(missed)
             self._add(missed)
             return CallVerdict.RESEND
+
         ambiguous = list(self._ambiguous_appends(returned))
         if ambiguous and (awaits_trial or self._shared_appends.start_waiting(returned.call)):
             return CallVerdict.HOLD
+
         missed = self._observe_inputs(returned)
         if missed == Observation():
             if self.programs_in_doubt(returned):
@@ -158,6 +175,7 @@ class CallReview:
             self._announce(missed)
             self._add(missed)
             return CallVerdict.RESEND
+
         if awaits_trial:
             return CallVerdict.HOLD
         if returned.error is None:
@@ -178,6 +196,7 @@ class CallReview:
         self._add(self._observe_modules(returned))
 
     def _observe_placeholders(self, returned: ReturnedCall) -> Observation:
+        """Return the files that the call gets because it has read their placeholders."""
         assert returned.outline is not None
         # Unless a trial has shown which files are outputs, a program may have read an old one.
         are_inputs = not returned.requirements.trial.is_incomplete
@@ -186,7 +205,8 @@ class CallReview:
         )
         if refused := sorted(missed.refused_files - self.needs.known.refused_files):
             self.warn(notes.refused_files(self.function, refused))
-        return merge(missed, self._observe_inputs(returned))  # such as all matches of its glob
+        # The call may have missed other files too, such as the remaining matches of a glob.
+        return merge(missed, self._observe_inputs(returned))
 
     def _observe_modules(self, returned: ReturnedCall) -> Observation:
         names = returned.report.missing_modules[:_MAX_NAMES]
@@ -198,6 +218,7 @@ class CallReview:
             call.submitted_at = next_moment()  # so that the patterns are matched again for it
 
     def _announce(self, missed: Observation) -> None:
+        """Tell the user of each *missed* variable, module and program that is new."""
         for name in missed.variables - self.needs.known.variables:
             self.warn(notes.granted_variable(self.function.name, name))
         if modules := sorted(missed.modules.keys() - self.needs.known.modules.keys()):
@@ -207,7 +228,10 @@ class CallReview:
             self.warn(notes.missed_programs(self.function.name, programs))
 
     def warn_of_doubts(self, returned: ReturnedCall, archive: str) -> None:
-        """Record and show the warnings about an accepted call from a job of *archive*."""
+        """Record and show the *doubts* about an accepted call: reasons why it may be wrong.
+
+        *archive* is the digest of its job's archive, under which the doubts are stored.
+        """
         report = returned.report
         started = report.started_programs
         doubts = {}
@@ -216,6 +240,7 @@ class CallReview:
         elif directories := self._unsent_directories(returned):
             doubts[Doubt.MISSING_INPUTS] = notes.unsent_directories(self.function, directories)
         if report.watched_programs:
+            # The host has watched all listed files, so this doubt needs no warning.
             self.context.reports.doubts_about(archive).add({Doubt.UNLISTED_INPUTS: ""})
         elif started and (returned.outline or not returned.requirements.starts_program):
             doubts[Doubt.UNOBSERVED_INPUTS] = notes.unobserved_program(started[0])
@@ -256,7 +281,7 @@ class CallReview:
         return {name for name in names if self.programs.is_undecided(name, self.needs.known)}
 
     def observe_programs(self, returned: ReturnedCall) -> Observation:
-        """Return the programs that the call has shown to be required, if its job had no check."""
+        """Return the programs that the call has needed, and that its job did not check for."""
         known = self.needs.known
         absent = returned.report.absent_programs[:_MAX_NAMES]
         not_found = returned.programs_not_found
@@ -269,6 +294,7 @@ class CallReview:
         return Observation()
 
     def _absent_programs(self, returned: ReturnedCall) -> list[str]:
+        """Return the programs that the host lacked and that the user should be warned of."""
         names = {*returned.programs_not_found, *returned.report.absent_programs[:_MAX_NAMES]}
         names -= self.programs.optional
         if self.programs.missing_here:  # any of them may belong to a declared package
@@ -296,7 +322,10 @@ class CallReview:
         return merge(files, grant_variables(variables, returned.requirements, self.needs.rules))
 
     def _ambiguous_appends(self, returned: ReturnedCall) -> Iterator[str]:
-        """Yield the unsent files that the call created, and may have meant to append to."""
+        """Yield the unsent files that the call created, and may have meant to append to.
+
+        Such a call has found the file missing on its host, although the user has one.
+        """
         requirements = returned.requirements
         if not requirements.relies_on_requests:
             return
@@ -331,6 +360,7 @@ class CallReview:
         return [program.name_of(path) for path in paths if is_unsent_input(path)]
 
     def _unsent_matches(self, returned: ReturnedCall, patterns: list[str]) -> list[str]:
+        """Return the user's unsent files that match the *patterns* which the call searched for."""
         return self.context.reports.find_missed_files(
             returned.requirements,
             [returned.call],
@@ -349,7 +379,10 @@ class CallReview:
     # Outputs.
 
     def needs_pattern(self, returned: ReturnedCall) -> bool:
-        """Whether the call returned a file that only a run on this computer can approve."""
+        """Whether the call returned a file that no known output pattern covers, and needs one.
+
+        A host must not widen the patterns, so only a run on this computer can approve that file.
+        """
         requirements = returned.requirements
         if not requirements.returns_any_file:
             return False
@@ -374,8 +407,9 @@ class CallReview:
         return matches_outputs(program.path_for(name), program.output_roots, self.context.outputs)
 
     def _is_placeable(self, name: str) -> bool:
-        """Whether the file *name* may be put in place without a pattern."""
-        # Installations are not checked for: a host's file must not prompt a pattern for one.
+        """Whether the returned file *name* may be written here although no pattern covers it."""
+        # A file inside a Python installation passes this test on purpose.  It is refused later,
+        # whereas a follow-up here might derive a pattern that would allow it.
         path = self.program.path_for(name)
         return not reason_to_need_pattern(name_below(self.requests.directories.for_outputs(), path))
 
@@ -395,6 +429,7 @@ class CallReview:
         return [*derived.patterns] if expects_files and returned.has_written_nothing else []
 
     def _require_output(self, returned: ReturnedCall) -> None:
+        """Raise ``SlaveError`` if a call's subprocess has silently produced nothing."""
         expected = list(filter(may_be_result, self._expected_files(returned)))
         if expected and returned.report.started_programs and returned.has_no_output:
             raise SlaveError(notes.nothing_written(self.function, expected[0]))

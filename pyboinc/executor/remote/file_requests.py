@@ -3,8 +3,9 @@
 A host's request is untrusted.  So a file must pass ``shipping/analysis/send_policy.py`` like any
 other, and must also be one of these:
 
-* a match of a pattern that was derived from the function's inputs;
-* for a private host, a visible file in a work directory, or one that hosts have supplied whole.
+* a match of a pattern that was derived from the inputs of the function's other calls;
+* if the host is *private* (it belongs to the user or the lab), a visible file in a *work directory*
+  (one that the program works in or names), or a file that came from hosts in the first place.
 
 A file that would fail a whole job, such as one with a password, is refused here already, so that
 only the requesting call is affected.
@@ -44,7 +45,8 @@ from pyboinc.slave.stamps import stamp_as_numbers
 class FileRequests:
     """Grants or refuses the file requests of one function's calls.
 
-    *writers* records which function wrote each file, and *returned_versions* with which content.
+    *needs* holds what the calls are known to need, and the rules for sending files.  *writers*
+    records which function wrote each file, and *returned_versions* with which content.
     """
 
     needs: Needs
@@ -58,7 +60,7 @@ class FileRequests:
         self.program = self.needs.program
 
     def list_available(self, requirements: Requirements) -> Iterator[str]:
-        """Yield the files that a host could request.  A call that misses one stops at once."""
+        """Yield the files that a host could request.  The host stops a call that misses one."""
         if not self.needs.rules.grants_requests:
             return
         entries = self.directories.walk(self.directories.for_inputs())
@@ -93,6 +95,10 @@ class FileRequests:
         return False
 
     def is_allowed(self, name: str, new_patterns: Collection[str] = ()) -> bool:
+        """Whether a host may request the file *name*, as the module's docstring describes.
+
+        *new_patterns* count as if they had been derived from the function's inputs.
+        """
         needs = self.needs
         if needs.may_be_input(name):
             return True
@@ -126,21 +132,24 @@ class FileRequests:
         return self._grant(call, names, are_inputs or bool(self._requested_by(call)))
 
     def _requested_by(self, call: RemoteCall) -> set[str]:
+        """Return the files that *call* has already got on request."""
         names = map(self.program.name_of, call.extra_paths)
         return {name for name in names if name in self.needs.known.requested_files}
 
     def grant_read_files(
         self, call: RemoteCall, names: Collection[str], outline: Iterable[str], are_inputs: bool
     ) -> Observation:
-        """Grant *call* the files whose placeholders it read, and related ones in the *outline*.
+        """Grant *call* the files *names* whose placeholders it read, and related ones.
 
-        A file that cannot be sent loses its placeholder, since the call may do without it.
+        A *placeholder* is a dummy in place of an unsent file, and the *outline* lists them all.  A
+        file that cannot be sent loses its placeholder, since the call may do without it.
         """
         granted = self._grant(call, names, are_inputs)
         refused = set(names) - granted.requested_files
         companions = companions_of(granted.requested_files, self._requested_by(call), outline)
         allowed = () if self.are_too_many(companions) else filter(self._can_be_sent, companions)
-        # These are only guesses, so they do not count as requests, which other jobs would get.
+        # The companions are only guesses, so they do not count as requests.  Other jobs would get
+        # requested files too.
         guessed = Observation(
             paths_by_call={call: set(map(self.program.path_for, allowed))},
             refused_files=set(map(self.program.path_for, refused)),
@@ -195,8 +204,9 @@ class FileRequests:
 def companions_of(read: Set[str], read_earlier: Set[str], names: Iterable[str]) -> set[str]:
     """Return the other *names* that a call will probably read too.
 
-    They differ from a file that it has *read* only in the suffix, as the parts of a database do.
-    Or they share depth and suffix with such a file, and with one that it has *read_earlier*.
+    A name qualifies if it differs only in its suffix from a file that the call has just *read*, as
+    the parts of a database do.  It also qualifies if it continues a *series*: it has the depth and
+    the suffix of both a file just read and one that the call has *read_earlier*.
 
     >>> sorted(companions_of({"db/a.nin"}, set(), ["db/a.nin", "db/a.nsq", "db/b.nin"]))
     ['db/a.nsq']

@@ -1,4 +1,8 @@
-"""The state that the archive builder, the trials and the review of one function share."""
+"""Bundles the objects that packing, trials and the review of one function's calls all use.
+
+A *trial* is a local test run of a few calls.  It finds the *requirements* of the function's
+archive: the files, variables and programs that hosts need.
+"""
 
 from __future__ import annotations
 
@@ -31,9 +35,12 @@ class FunctionContext:
     outputs: list[str]
     """The output patterns that the user has declared."""
     needs: Needs
+    """What trials and hosts have shown that the calls need."""
     programs: FunctionPrograms
     requests: FileRequests
+    """Decides which missed files a host gets."""
     reports: HostReports
+    """Stores the warnings about returned jobs."""
     jobs: JobInputs
     archives: SlaveArchives
     writers: TextLog
@@ -41,12 +48,13 @@ class FunctionContext:
 
     @property
     def skips_trial(self) -> bool:
+        """Whether the user has turned trials off, or this computer lacks a declared program."""
         return self.settings.skip_trial or bool(self.programs.missing_here)
 
     def minimal_requirements(self) -> Requirements:
         """Return the requirements with which a trial starts, before a call has run.
 
-        A trial that is skipped, cut short or still running replaces the state ``PASSED``.
+        Their state is ``PASSED``.  A trial that is skipped, cut short or still running changes it.
         """
         return Requirements(
             outputs=self.outputs,

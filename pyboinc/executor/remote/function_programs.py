@@ -1,11 +1,13 @@
 """Tracks which installed programs the calls of a function need on hosts.
 
-A program in a tried call's command is at first only *possible*.  It becomes *required* when a call
-fails without it, in the sandbox or on a host.  Jobs then check for it before they start.
+A program that a command names in a local test run is at first only *possible*.  It becomes
+*required* when a call fails without it, on a host or in a local imitation of one.  Jobs then check
+for it before they start.
 
 A call may succeed without a program that the user has declared *optional*.  It may also do without
-one *query*, such as ``nvidia-smi -L``, once a local run has confirmed such a call's result.  Any
-other command line may ask another question, and so makes the program required.
+a *query*: a command that gives its program no input, such as ``nvidia-smi -L``.  A query is
+*harmless* once a local run has confirmed the result of a call that lacked it.  That holds only for
+the same command line; any other makes the program required.
 """
 
 from __future__ import annotations
@@ -45,7 +47,11 @@ class ProgramNeed(IntEnum):
 
 
 class FunctionPrograms:
-    """Classifies a function's programs, given ``programs`` and ``optional_programs``."""
+    """Classifies a function's programs.
+
+    *entries* and *optional* are the settings ``programs`` and ``optional_programs``.  The argument
+    *known* of the methods is all that has been observed about the function so far.
+    """
 
     def __init__(self, entries: Iterable[str], optional: Iterable[str] = ()) -> None:
         self.declared = DeclaredPrograms(entries)
@@ -69,7 +75,7 @@ class FunctionPrograms:
         return name.isprintable() and not (is_relative or is_python) and bool(shutil.which(name))
 
     def is_undecided(self, name: str, known: Observation) -> bool:
-        """Whether *name* is installed here, and no call's result has been compared for it."""
+        """Whether *name* is installed here, but is neither required nor known to be harmless."""
         is_compared = name in programs_of(known.harmless_queries)
         is_required = known.programs.get(name) == ProgramNeed.REQUIRED
         return not (is_compared or is_required) and self.is_installed_here(name)
@@ -87,7 +93,10 @@ class FunctionPrograms:
     def needed_among(
         self, not_found: Iterable[str], absent: Iterable[str], known: Observation
     ) -> set[str]:
-        """Return the programs in a call's report that it needed and would have had here."""
+        """Return the programs in a call's report that it needed and would have had here.
+
+        The call has tried to start those that were *not_found*, and has only named *absent* ones.
+        """
         needed = {name for name in absent if known.programs.get(name) == ProgramNeed.REQUIRED}
         for name in not_found:
             if self.is_installed_here(name) or name in self.declared.packages:
@@ -105,10 +114,12 @@ def _system_libraries() -> set[str]:
 
 
 def require(names: Iterable[str]) -> Observation:
+    """Return the observation that calls cannot do without the programs *names*."""
     return Observation(programs=dict.fromkeys(names, ProgramNeed.REQUIRED.value))
 
 
 def programs_of(queries: Iterable[str]) -> set[str]:
+    """Return the programs of *queries*, each of which has the form ``PROGRAM: COMMAND LINE``."""
     return {query.partition(":")[0] for query in queries}
 
 

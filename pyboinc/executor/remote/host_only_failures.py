@@ -1,12 +1,14 @@
 """Detects calls that fail only on hosts, so that no such failure goes unnoticed.
 
 A host reports each call's *symptoms*, such as an exception or a failed subprocess (see
-``slave/calls/observers/symptoms.py``).  For each kind, one or two calls are repeated on this
-computer (``trials/symptom_trials.py``).  If they succeed here, the run reports a *host-only*
-failure and exits with an error, and the next run computes such calls again.
+``slave/calls/observers/symptoms.py``).  For each distinct symptom, one or two calls are repeated on
+this computer (``trials/symptom_trials.py``), which gives a *verdict*.  If they succeed here, the
+run reports a *host-only* failure and exits with an error, and the next run computes such calls
+again.
 
-An exception is delivered at once, and is compared only if the script overlooks it.  A result is
-held until its symptoms are judged, so that its files are not in the way of the local run.
+An exception is delivered to the script at once, and its call is repeated only if the script
+overlooks it.  A result is held back until its symptoms have verdicts, so that its files are not in
+the way of the local run.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ from pyboinc.utils.messages.formatting import Alert
 from pyboinc.worker.host_view import is_users_own_path
 
 FAR_SOONER = 4
-"""A call that is this many times faster on a host than in a trial may have given up."""
+"""A call that is this many times faster on a host than in a local test run may have given up."""
 
 _FAILURES = Recurrence.HOST_ONLY, Recurrence.PREMATURE
 
@@ -62,12 +64,18 @@ _GRACE_SECONDS = 1.0
 
 @dataclass
 class KnownSymptoms:
-    """What a run has found out about one function's symptoms, by identity, in all its pools."""
+    """What a run has found out about one function's symptoms, in all its pools.
+
+    Symptoms are keyed by their ``identity``, which is the same on every host.
+    """
 
     shown: set[str] = field(default_factory=set)
     verdicts: dict[str, SymptomVerdict] = field(default_factory=dict)
     first_alike: dict[str, RemoteCall] = field(default_factory=dict)
-    """The first call that ended alike here.  A second must confirm it, as it may be trivial."""
+    """The first call whose local run lacked the symptom, but had the same outcome as its host.
+
+    That call may be a trivial case, so a second one must confirm that the symptom does no harm.
+    """
     tried: set[str] = field(default_factory=set)
     has_sound_result: bool = False
     """Whether any call has returned a result that is not suspected of a failure."""
@@ -80,7 +88,7 @@ class _Case(NamedTuple):
     symptom: Symptom
     job: Job | None
     archive: str
-    due_at: float = 0.0
+    due_at: float = 0.0  # the monotonic time before which the call is not repeated here
 
 
 @dataclass
@@ -92,6 +100,7 @@ class HostOnlyFailures:
     show: Callable[[str], None]
     raised: CallExceptions = field(default_factory=CallExceptions, init=False)
     _cases: dict[str, _Case] = field(default_factory=dict, init=False)  # those without a verdict
+    # For each failure, a function that tells at exit whether it must change the exit code.
     _conditions: dict[str, Callable[[], bool]] = field(default_factory=dict, init=False)
     _running: tuple[_Case, BackgroundTask[SymptomVerdict]] | None = field(default=None, init=False)
 
@@ -108,6 +117,7 @@ class HostOnlyFailures:
                     self._show_if_new(case)
                 self.raised.add(returned.call.future, returned.error)
                 case = case._replace(due_at=time.monotonic() + _GRACE_SECONDS)
+
             if symptom.identity in self.comparer.launcher.local_symptoms:
                 self.known.verdicts.setdefault(symptom.identity, HARMLESS)
             if symptom.identity in self.known.verdicts:
@@ -119,25 +129,29 @@ class HostOnlyFailures:
 
     def has_failed(self, returned: ReturnedCall) -> bool:
         """Whether an accepted call has a symptom that has proved to be a host-only failure."""
-        verdicts = (self.known.verdicts.get(each.identity) for each in self._symptoms_of(returned))
+        verdicts = (
+            self.known.verdicts.get(symptom.identity) for symptom in self._symptoms_of(returned)
+        )
         return any(verdict and verdict.recurrence in _FAILURES for verdict in verdicts)
 
     def _symptoms_of(self, returned: ReturnedCall, job: Job | None = None) -> list[Symptom]:
+        """Return the symptoms of a call that must be compared with a local run."""
         if self.comparer.context.hosts.are_simulated or returned.call.is_spot_check:
             return []
-        encoded = returned.report.symptoms[: MAX_IN_CALL + 1]
+        encoded = returned.report.symptoms[: MAX_IN_CALL + 1]  # one more for its duration
         reported = list(filter(None, map(Symptom.decode, encoded)))
         seconds = longest_time(job.attempts) if job else None
         if returned.error is None:
-            suspicious = (each for each in reported if self._is_suspicious(returned, each))
+            suspicious = (symptom for symptom in reported if self._is_suspicious(returned, symptom))
             return [*_lacked_paths(returned, seconds), *suspicious]
         if isinstance(returned.error, REFUSALS):
             return []
         raised = [symptom for symptom in reported if symptom.kind == RAISED]
-        # The hosts of a quorum report nothing that could vary.
+        # If several hosts must agree, they report no symptoms, so derive one from the exception.
         return raised[:1] or [Symptom(RAISED, type(returned.error).__name__, seconds=seconds)]
 
     def _is_suspicious(self, returned: ReturnedCall, symptom: Symptom) -> bool:
+        """Whether a *symptom* of a call that has returned a result may indicate a failure."""
         report = returned.report
         if symptom.kind == PROGRAM_FAILED:  # the review has judged the lack of a program
             return not (report.absent_programs or report.missing_programs)
@@ -194,6 +208,7 @@ class HostOnlyFailures:
         return try_symptom(self.comparer, case.returned, case.symptom)
 
     def _record(self, case: _Case, verdict: SymptomVerdict) -> None:
+        """Store the *verdict* on the symptom of *case*, unless a second call must confirm it."""
         identity = case.symptom.identity
         del self._cases[identity]
         if verdict.recurrence is Recurrence.ALIKE and identity not in self.known.first_alike:
@@ -214,11 +229,11 @@ class HostOnlyFailures:
             new_condition = partial(self._decides_exit_code, recurrence, has_raised)
             condition = self._conditions.setdefault(case.symptom.identity, new_condition)
             note_unnoticed(case.returned.call.future, self._error_for(case), condition)
-            if kind == ENDED:  # only the tried calls can show that symptom
+            if kind == ENDED:  # only calls that were timed here can show it, so others may hide it
                 doubt = notes.OTHERS_MAY_HAVE_GIVEN_UP
         elif recurrence is Recurrence.UNKNOWN:
             doubt = notes.uncompared(kind, self._describe(case), reason)
-        if doubt and has_raised:  # exceptions are never reused
+        if doubt and has_raised:  # exceptions are never reused, so the doubt need not be stored
             text = notes.uncompared(kind, "has raised", reason)
             self.show(Alert(f"{self.function.name}() {text}"))
         elif doubt:
@@ -227,7 +242,8 @@ class HostOnlyFailures:
                 self.show(warning)
 
     def _decides_exit_code(self, recurrence: Recurrence, has_raised: bool) -> bool:
-        # Chance may end some calls early, but hardly all.
+        """Whether a host-only failure must make the run exit with an error."""
+        # Chance may end some calls early, but hardly all of them.
         may_be_chance = recurrence is Recurrence.PREMATURE and self.known.has_sound_result
         return not may_be_chance and (not has_raised or self.raised.are_overlooked())
 
@@ -239,7 +255,8 @@ class HostOnlyFailures:
 
     def _stop(self) -> None:
         if self._running:
-            self._running[1].cancel()
+            _, task = self._running
+            task.cancel()
             self._running = None
 
     def cancel(self) -> None:

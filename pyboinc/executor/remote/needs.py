@@ -1,7 +1,8 @@
 """Accumulates what a function's calls need on hosts, and selects the files that may be sent.
 
-Trials and hosts' reports only produce observations, and :meth:`Needs.add` is the one place where
-they take effect.  Every data file in an archive or a job goes through :meth:`Needs.select`.
+*Trials* (local test runs) and hosts' reports only produce *observations*, which are immutable
+records of what a call has used or missed.  :meth:`Needs.add` is the one place where they take
+effect.  Every data file that is sent to a host goes through :meth:`Needs.select`.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ class Needs:
 
     @property
     def known(self) -> Observation:
-        """All observations so far, except each call's own paths, which are in ``extra_paths``."""
+        """All observations so far, except each call's own paths: see ``RemoteCall.extra_paths``."""
         return self._known
 
     @property
@@ -77,19 +78,20 @@ class Needs:
     ) -> Selection:
         """Split the existing files among *names* into sent and withheld ones.
 
-        A trial runs on this computer, so it follows the rules for private hosts.  *new_patterns*
-        count as if they were known to predict inputs.
+        If the files are for a trial, they stay on this computer, so the lenient rules for private
+        hosts apply.  *new_patterns* count as if they were known to predict inputs.
         """
         patterns = {*self._known.input_patterns, *new_patterns}
         # A name like tokens_3.txt suggests a secret, but not if the known inputs are all like it.
         series = [pattern for pattern in patterns if may_name_a_secret(os.path.basename(pattern))]
         rules = TO_PRIVATE_HOSTS if is_for_trial else self.rules
+
         selection = Selection({}, {})
         for path in filter(os.path.isfile, map(self.program.path_for, names)):
             if path.startswith(tuple(self.shared_paths)) and path not in self._in_arguments:
-                continue
+                continue  # hosts read it from a shared disk
             name = self.program.name_of(path)
-            reasons = self._known.file_reasons.get(path, RequestedBy(0))
+            reasons = self._known.file_reasons.get(path, RequestedBy(0))  # 0: no flag is set
             if path in self._in_arguments or RETURNED_PATHS.is_from_hosts(path):
                 reasons |= RequestedBy.CALL
             if any(self._is_predicted_by(pattern, name) for pattern in series):
@@ -134,5 +136,6 @@ class Needs:
         return sum(map(os.path.getsize, filter(os.path.isfile, paths)))
 
     def _is_predicted_by(self, pattern: str, name: str) -> bool:
+        """Whether *name* matches the input *pattern* closely, and is not one of the outputs."""
         is_match = matches_glob(pattern, name) and has_plain_numbers(pattern, name)
         return is_match and not self.outputs.covers(name)

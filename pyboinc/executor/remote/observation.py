@@ -1,4 +1,4 @@
-"""Defines an *observation*: what one trial or one host's report shows that calls need.
+"""Defines an *observation*: what one local test run (*trial*) or one host shows that calls need.
 
 For example, one run reads ``in/1.csv``, and a host later misses the program ``xtb``::
 
@@ -43,7 +43,7 @@ class Observation:
     requested_files: Set[str] = frozenset()
     """The names of the files that calls have got on request."""
     refused_files: Set[str] = frozenset()
-    """The paths whose placeholders calls have read, but that cannot be sent."""
+    """The paths that calls have tried to read on hosts, but that cannot be sent."""
     written_by_trials: Set[str] = frozenset()
     """The real paths that trials have created or changed.  These must not be sent to hosts."""
     outputs: DerivedOutputs = field(default_factory=DerivedOutputs)
@@ -52,7 +52,7 @@ class Observation:
     programs: Mapping[str, int] = field(default_factory=dict)
     """The installed programs in the calls' commands, each with its ``ProgramNeed``."""
     modules: Mapping[str, str] = field(default_factory=dict)
-    """The installed modules that calls have missed on hosts, each with the state of its files."""
+    """The installed modules that calls have missed on hosts, each with a hash of its files."""
     harmless_queries: Set[str] = frozenset()
     """The commands that have failed on a host without changing their call's result."""
 
@@ -63,6 +63,7 @@ class Observation:
 
     @classmethod
     def of_reason(cls, paths: Iterable[str], reason: RequestedBy) -> Observation:
+        """Return the observation that these *paths* are all wanted for the same *reason*."""
         return cls(file_reasons=dict.fromkeys(paths, reason))
 
     def patterns_for(self, names: Iterable[str]) -> list[str]:
@@ -91,7 +92,7 @@ def merge(old: Observation, new: Observation) -> Observation:
         outputs=old.outputs.merged(new.outputs),
         variables=_union(old.variables, new.variables),
         programs=_combine(old.programs, new.programs, max),
-        modules=_combine(old.modules, new.modules, lambda _, state: state),
+        modules=_combine(old.modules, new.modules, lambda _, newer: newer),
         harmless_queries=_union(old.harmless_queries, new.harmless_queries),
     )
 
@@ -104,5 +105,6 @@ def _union(old: Set[str], new: Set[str]) -> Set[str]:
 def _combine(
     old: Mapping[_Key, _Value], new: Mapping[_Key, _Value], both: Callable[[_Value, _Value], _Value]
 ) -> Mapping[_Key, _Value]:
+    """Merge two mappings.  *both* combines the values of a key that is in each."""
     changed = {key: both(old[key], new[key]) if key in old else new[key] for key in new}
     return {**old, **changed} if changed else old

@@ -1,8 +1,8 @@
 """Decides whether a call gets an installed package that it has missed on a lab's host.
 
-An archive lists the distributions that are installed here, so its host can tell an unsent package
-from one that the user lacks too (``unsent_packages.py``).  The call is sent again, and
-the backend then has the lab send that package if it can.  If it can't, the import fails as usual.
+A function's archive lists the distributions that are installed here, so a host can tell an unsent
+package from one that the user lacks too (``unsent_packages.py``).  The call is sent again, and the
+lab sends that package with it if it can.  If it can't, the import fails as usual.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ def package_members(requirements: Requirements, imported: Collection[str]) -> di
     if not requirements.lists_packages:
         return {}
     distributions = [
-        (each.name, each.version, each.modules, each.entry_points) for each in list_distributions()
+        (package.name, package.version, package.modules, package.entry_points)
+        for package in list_distributions()
     ]
     listing = Listing(distributions, sorted(imported), sorted(requirements.modules))
     return {
@@ -33,11 +34,14 @@ def package_members(requirements: Requirements, imported: Collection[str]) -> di
 
 
 def grant_modules(names: Iterable[str], sent_with: Requirements, known: Observation) -> Observation:
-    """Grant those missed module *names* that are installed here, and were not *sent_with*."""
+    """Grant those missed module *names* that are installed here, and that the call did not have.
+
+    *sent_with* describes the archive of the call's job.  *known* is all that was observed so far.
+    """
     new = set(names).difference(sent_with.modules)
     if not (new and sent_with.lists_packages):
         return Observation()
-    new &= {name for each in list_distributions() for name in each.modules}
+    new &= {name for package in list_distributions() for name in package.modules}
     states = {name: known.modules.get(name) or state_of_module(name) for name in new}
     return Observation(modules=states)
 

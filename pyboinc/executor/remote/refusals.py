@@ -15,8 +15,9 @@ There are three kinds of error:
   Otherwise the refusal counts as *overlooked*, and the pool raises it again at shutdown.
 * A job that has failed on its hosts.  It is overlooked if the script has checked none of the
   failed futures.  The script may still do so after the shutdown, so nothing is raised there.
-* A call's only output that was withheld, or a failure that ``host_only_failures.py`` has found.
-  If its future has a result, this is always overlooked; otherwise :class:`CallExceptions` decides.
+* An *unnoticed* error, which no future raises: a call's only output file was withheld, or
+  ``host_only_failures.py`` has found a failure.  If the call's future has a result, the error is
+  always overlooked; otherwise :class:`CallExceptions` decides.
 
 An error that is still overlooked when the script ends determines its exit code, unless the script
 chooses one itself.
@@ -43,8 +44,8 @@ _Error = TypeVar("_Error", bound=BaseException)
 
 REFUSALS = ConfigurationError, EncodeError, SlaveError
 
-_seen_failures: WeakSet[PyboincError] = WeakSet()
-_passed_on: WeakSet[BaseException] = WeakSet()
+_seen_failures: WeakSet[PyboincError] = WeakSet()  # see `note_seen`
+_passed_on: WeakSet[BaseException] = WeakSet()  # see `note_passed_on`
 
 
 def note_seen(outcome: object) -> None:
@@ -107,7 +108,8 @@ def _was_checked(future: Future[Any], error: BaseException | None) -> bool:
         return False
     was_read = isinstance(future, _WatchedFuture) and future.was_exception_read
     was_seen = _token_of(error) in _seen_failures
-    return was_read or was_seen or error.__traceback__ is not None
+    was_raised = error.__traceback__ is not None
+    return was_read or was_seen or was_raised
 
 
 class CallExceptions:
@@ -121,7 +123,7 @@ class CallExceptions:
 
     def add(self, future: Future[Any], error: BaseException | None) -> None:
         self._unchecked.append((future, error))
-        if len(self._unchecked) > 2 * self._pruned_at_length:
+        if len(self._unchecked) > 2 * self._pruned_at_length:  # keeps the total time linear
             self._prune()
 
     def _prune(self) -> None:
@@ -148,7 +150,8 @@ class Refusals:
         SCRIPT_EXIT.find_script()
         self.first: BaseException | None = None
         """The first refusal."""
-        self._unnoticed: dict[Callable[[], bool], BaseException] = {}  # by whether it is overlooked
+        # Each unnoticed error, keyed by the function that tells whether it is overlooked.
+        self._unnoticed: dict[Callable[[], bool], BaseException] = {}
         # Each refusal with its original traceback, by id.  A changed traceback means it was raised.
         self._refusals: dict[int, tuple[BaseException, TracebackType | None]] = {}
         self._checked_at_shutdown = 0
@@ -177,10 +180,12 @@ class Refusals:
 
     @property
     def unnoticed(self) -> BaseException | None:
+        """The first unnoticed error that the script has overlooked, or None."""
         errors = list(self._unnoticed.items())
         return next((error for is_overlooked, error in errors if is_overlooked()), None)
 
     def _overlooked_refusal(self) -> BaseException | None:
+        """Return the first refusal, unless the script has stopped at one, or a library will."""
         refusals = list(self._refusals.values())
         raised_count = sum(error.__traceback__ is not traceback for error, traceback in refusals)
         is_passed_on = any(error in _passed_on for error, _ in refusals)
@@ -221,13 +226,16 @@ def _first_error(errors: Iterable[BaseException | None]) -> BaseException | None
 
 
 def report_at_exit(groups: Sequence[Refusals], may_set_exit_code: bool) -> bool:
-    """Print the first refusal or overlooked failure; return whether the exit code was changed."""
+    """Print the first refusal or overlooked failure; return whether the exit code was changed.
+
+    *groups* has the errors of each of the script's pools, and those of their master.
+    """
     overlooked = _first_error(group.overlooked() for group in groups)
     error = overlooked or _first_error(group.first for group in groups)
     if error is None or has_shown_error():
         return False
     say(f"pyboinc: calls have failed: {printable(str(error))}")
-    # A script cannot know of an unnoticed error, so its 0 says nothing about that.
+    # A script cannot know of an unnoticed error, so its own exit code of 0 does not excuse one.
     is_knowable = all(overlooked is not group.unnoticed for group in groups)
     if not (overlooked and may_set_exit_code) or SCRIPT_EXIT.has_chosen_code(is_knowable):
         return False

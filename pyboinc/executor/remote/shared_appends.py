@@ -1,4 +1,4 @@
-"""Finds out whether calls share a file that they append to, if no trial has shown that.
+"""Finds out whether calls share a file that they append to, if no local test run has shown that.
 
 A host does not have the user's ``results.csv``.  So these two calls look the same there::
 
@@ -27,7 +27,7 @@ class SharedAppends:
         self._last_writers: dict[str, RemoteCall] = {}
         self._shared: set[str] = set()
         self._waiting_call: RemoteCall | None = None
-        self._may_wait = True
+        self._may_wait = True  # only one call of a function ever waits
 
     def is_shared(self, path: str) -> bool:
         return path in self._shared

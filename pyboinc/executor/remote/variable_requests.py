@@ -1,7 +1,7 @@
 """Decides whether a call gets an environment variable that it has missed on its host.
 
-As with files, only a private host gets one on request, and never one that may be secret.
-``sys.argv`` counts as a variable.
+As with files, only a *private* host (the user's or the lab's own) gets one on request, and never
+one that may be secret.  ``sys.argv`` counts as a variable.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ from pyboinc.utils.messages.formatting import shell_quote
 
 
 def grant_variables(names: Iterable[str], sent_with: Requirements, rules: SendRules) -> Observation:
-    """Grant those missed variable *names* that are harmless, and were not *sent_with*."""
+    """Grant those missed variable *names* that are harmless, and that the call did not have.
+
+    *sent_with* lists what the call's job was sent with.
+    """
     if not rules.grants_requests:
         return Observation()
     return Observation(variables=set(filter(_is_harmless, set(names) - _names_sent(sent_with))))
@@ -33,7 +36,7 @@ def has_variables(requirements: Requirements, names: Set[str]) -> bool:
 
 
 def with_variables(requirements: Requirements, names: Set[str]) -> Requirements:
-    """Return *requirements* with the variables *names*.  Packing computes their states."""
+    """Return *requirements* with the variables *names*.  Packing computes their hashes."""
     return replace(
         requirements,
         reads=requirements.reads | dict.fromkeys(map(_dependency_on, sorted(names)), ""),
@@ -51,6 +54,7 @@ def _names_sent(requirements: Requirements) -> set[str]:
 
 
 def _is_harmless(name: str) -> bool:
+    """Whether the variable *name* is set here, and neither its name nor its value looks secret."""
     if name == COMMAND_LINE:
         value = shell_quote(*program_arguments())
         options = (word.partition("=")[0] for word in program_arguments() if word.startswith("-"))

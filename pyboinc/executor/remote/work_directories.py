@@ -1,4 +1,4 @@
-"""Finds a function's *work directories*, where private hosts need no pattern to use a file.
+"""Finds a function's *work directories*, whose files the user's own hosts may request and write.
 
 These are the script's directory, the working directory, and any directory that the function names
 in an argument, a variable or a literal such as ``"~/data"`` or ``"../results"``.  A link directly
@@ -35,6 +35,8 @@ _CONTENT_STORES = ("/.git/annex/objects/", "/.dvc/cache/")
 
 
 class _Directories(NamedTuple):
+    """The work directories, by what hosts may do in them."""
+
     for_outputs: list[str]
     for_inputs: list[str]
     real_inputs: list[str]
@@ -54,11 +56,11 @@ class WorkDirectories:
         self._named_count: int | None = None
 
     def for_outputs(self) -> list[str]:
-        """Return the directories below which a private host's files may be put."""
+        """Return the directories below which returned files need no pattern in ``outputs``."""
         return self._current().for_outputs
 
     def for_inputs(self) -> list[str]:
-        """Return the directories whose files a private host may request; never the home."""
+        """Return the directories whose files may be requested; never the home directory itself."""
         return self._current().for_inputs
 
     def has_visible_input(self, path: str) -> bool:
@@ -74,12 +76,16 @@ class WorkDirectories:
         names = name_below(found.for_inputs, path), name_below(real_directories, location)
         if not all(name and not is_hidden(name) for name in names):
             return False
+
         target = file_behind(location)
         if target != location and not _is_data_directory(os.path.dirname(target)):
             return False
-        return any(not is_hidden(os.path.relpath(target, each)) for each in found.real_inputs)
+        return any(
+            not is_hidden(os.path.relpath(target, directory)) for directory in found.real_inputs
+        )
 
     def _current(self) -> _Directories:
+        """Return the directories, searching again if calls have named further paths."""
         if self._named_count != len(self._named_paths):
             paths = self._named_paths.copy()
             self._named_count = len(paths)
@@ -141,13 +147,14 @@ def name_below(directories: Iterable[str], path: str) -> str | None:
     >>> name_below(["/study", "/study/out"], "/study/out/a/1.csv")
     'a/1.csv'
     """
-    parents = (os.path.dirname(each) if each == path else each for each in directories)
+    parents = (os.path.dirname(entry) if entry == path else entry for entry in directories)
     prefixes = (os.path.join(directory, "") for directory in parents)
     names = (path.removeprefix(prefix) for prefix in prefixes if path.startswith(prefix))
     return min(names, key=len, default=None)
 
 
 def _with_links(directories: set[str]) -> list[str]:
+    """Return the *directories*, and the links directly inside them to other data directories."""
     entries = (entry for directory in directories for entry in visible_entries(directory))
     links = (entry.path for entry in entries if entry.is_symlink() and os.path.isdir(entry))
     return sorted(directories | set(filter(_is_data_directory, links)))

@@ -47,7 +47,10 @@ FUNCTION_VERSION_FILE = f"{EXECUTOR_DIRECTORY}/edition"
 """Hashes of everything that the function depends on, which identify its version."""
 
 JOB_BEGUN_EVENT = "pyboinc.job_begun"
-"""The event that gives a trial's sandbox its slot, before any of the user's code has run."""
+"""The event that announces a job's scratch directory (its *slot*), before any user code has run.
+
+Only the sandbox in which the pool tests calls on the user's computer listens to it.
+"""
 
 CALL_RAISED_EVENT = "pyboinc.call_raised"
 """The audit event that passes a call's exception to ``pyboinc replay --pdb``."""

@@ -89,8 +89,8 @@ def find_sentinel(cls: type, places: list[tuple[Any, str]]) -> Any:
     candidates = [
         value for value in values if type(value) is cls and not getattr(value, "__dict__", None)
     ]
-    # After the import, `mode` may still hold its default, `EXACT`.  That one has a name outside
-    # *places*, so prefer a candidate that has none.
+    # After the import, `mode` may still hold its default: another sentinel, say `EXACT`.  That one
+    # also has a name outside *places*, so prefer a candidate without such a name.
     held_elsewhere = {
         id(value)
         for owner, _ in places
@@ -137,7 +137,7 @@ def function_of_script(name: str, code: CodeType, defaults: Any, keyword_default
     """
     function = imported_attribute("__main__", name)
     if function is None:
-        function = make_function(code, "__main__", name, True)
+        function = make_function(code, "__main__", name, shares_globals=True)
         function.__defaults__ = defaults
         function.__kwdefaults__ = keyword_defaults
         if "." not in name:  # its attributes are assigned through this name
@@ -202,6 +202,7 @@ class GeneratorId(NamedTuple):
     attributes: Any = None
 
     def as_tuple(self) -> tuple[Any, ...]:
+        """Return the fields, without the last two unless the generator is of a subclass."""
         return self[:3] if self.subclass is None else tuple(self)
 
 
@@ -233,7 +234,8 @@ class VariableReader:
         value, variables = self.load(data)
         if kept is not None:
             imported = _current_values(variables)
-            sys.audit("pyboinc.variables", imported, variables)  # a trial finds out which to keep
+            # A local test run listens to this event, to find out which variables to keep.
+            sys.audit("pyboinc.variables", imported, variables)
             variables.update({name: imported[name] for name in imported if ".".join(name) in kept})
         self.assign(variables)
         return value
@@ -293,6 +295,7 @@ class VariableReader:
         return {name: item for (name, *_), item in self._generators.items()}
 
     def _load_named(self, name: str) -> Any:
+        """Return the path, or the separately stored value, that a pickle refers to as *name*."""
         if self._load_value is None or is_encoded_path(name) or is_encoded_program(name):
             return decode_path(name, self._program_directory)
         return self._load_value(name)
@@ -311,6 +314,7 @@ class VariableReader:
 
 
 def _current_values(variables: Iterable[tuple[str, str]]) -> dict[tuple[str, str], Any]:
+    """Return the value that each (module, dotted name) has in this process, if it has one."""
     values = {}
     for name in variables:
         with suppress(AttributeError):  # the import has not defined it

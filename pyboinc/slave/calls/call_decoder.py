@@ -1,7 +1,7 @@
 """Decodes the calls in a job's input.
 
 The input is not signed, so decoding it must run no code from it.  A call can only name functions,
-classes and pickles that the signed archive has or lists.
+classes and pickles that the job's *archive* (a signed zip file of the user's code) has or lists.
 """
 
 from __future__ import annotations
@@ -60,7 +60,11 @@ def _restore(value: Any) -> Any:
 
 
 class CallDecoder(ModuleRegistry):
-    """Decodes calls, which may refer to *definitions*: the archive's functions and classes."""
+    """Decodes the calls of *program*.
+
+    They may refer to *definitions*, which are the archive's functions and classes by name, and to
+    *values*, which are stored outside the calls because they are large or pickled.
+    """
 
     def __init__(
         self,
@@ -83,8 +87,9 @@ class CallDecoder(ModuleRegistry):
     def decode_call(self, call: Call, key: bytes) -> tuple[Any, Sequence[Any], dict[str, Any]]:
         """Return (the call's own function or None, args, kwargs).
 
-        An encoded call also has its :class:`ArgumentForm`, and the digests from which the shared
-        random generators among its arguments are reseeded for this *key*.
+        A simple call is just a sequence of arguments.  Any other is encoded as bytes, together with
+        its :class:`ArgumentForm` and the digests of the shared random generators among its
+        arguments.  Those generators are reseeded from their digests and the call's *key*.
         """
         if not isinstance(call, bytes):
             return None, call, {}

@@ -1,4 +1,8 @@
-"""Implements ``pyboinc_fraction_done``, checkpoints and the other slave functions in a call."""
+"""Implements ``pyboinc_fraction_done``, checkpoints and the other slave functions in a call.
+
+These functions are written for a job that does one thing, and act on the current
+``slave.Instance``.  A pool's job runs several calls, so each call gets an instance of its own.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from pyboinc.errors import SlaveError
 
 
 class CallInstance(slave.Instance):
-    """What the slave functions use during the call *index* among the *total* calls of *job*.
+    """The instance for the call number *index* among the *total* calls of *job*.
 
     The call's progress is scaled to its share of the job.  The calls share the job's checkpoint
     file, so each after the first labels it with its index, and no call loads another's state.
@@ -59,5 +63,8 @@ class CallInstance(slave.Instance):
         return data[len(self._label) :] if data.startswith(self._label) else b""
 
     def _storage(self) -> slave.Instance:
-        """Return an instance for the job's slot.  The job itself may be of an older release."""
+        """Return an instance that reads and writes the job's checkpoint file.
+
+        The job itself cannot be used, because it may be of an older release of PyBOINC.
+        """
         return slave.create_instance(self.slot, self.classes, self._job.task)

@@ -3,6 +3,10 @@
 It imports the user's script from the signed archive, and runs the calls in order.  If the job takes
 too long, its output grows too large or the program asks for it, it ends early.  The remaining calls
 then go into new jobs.
+
+The *slot* is the job's scratch directory.  *Attachments* are the named byte strings that come with
+the calls in the job's input, such as options and files.  A *trial* is a test run of a job on the
+user's computer.
 """
 
 from __future__ import annotations
@@ -63,7 +67,7 @@ _HOST_ERRORS = (ImportError, MemoryError, UnsuitableHost, UnsignedInput)
 """Errors that are not the call's fault: they fail the job, so that another host retries it."""
 
 _DISK_FULL_ERRORS = (errno.ENOSPC, errno.EDQUOT)
-_FULL_DISK_BYTES = 1 << 20
+_FULL_DISK_BYTES = 1 << 20  # a disk with less free space counts as full
 
 
 def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -> Any:
@@ -78,7 +82,7 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     if not job_environment.is_set_up():  # the app version is from an earlier release
         job_environment.set_up(slot)
     program = ImportedProgram(archive, os.path.abspath(f"{job.slot}/{slave.FILES_DIRECTORY}"))
-    Shims(slot).remove()  # of an interrupted attempt
+    Shims(slot).remove()  # an interrupted attempt may have left these scripts on PATH
     if sent_path := program.manifest["environment"].get("PATH"):
         job_environment.add_variables({"PATH": sent_path}, requested=())
     require_programs(archive, slot, program.manifest.get("other_pythons", ()))
@@ -94,18 +98,22 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
 def _run_program(
     job: slave.Instance, job_input: tuple[bytes, Any], program: ImportedProgram, slot: str
 ) -> Any:
+    """Set up the observers, import *program* and run its calls; return the job's output."""
     keys, packed_calls = job_input
     calls, attachments = calls_and_attachments(packed_calls)
     options = JobOptions.of(attachments)
     values = JobValues(program.archive, attachments)
     require_signed_code(attachments, program, values)
+
     resumed = prepare_slot(job, len(calls), program.root)
     program.is_resumed = resumed is not None
+
     current = CurrentCall(slot, len(calls))
     observer = CallObserver(slot, program, attachments)
     observer.install()
     has_checkpoint = resumed is not None and resumed.has_checkpoint
     messages = CallMessages(job.slot, options, program.paths, has_checkpoint)
+
     with closing(messages), closing(values), closing(observer), closing(current):
         program.import_modules()  # first, because the pickles refer to these modules
         name_as_worker()  # after the import, which the program has run as MainProcess
@@ -143,7 +151,8 @@ class _CallRunner:
         self._function, self._initializer = self._load(VARIABLES_FILE)
         definitions, installed_classes = self._load(DEFINITIONS_FILE)
         self._random_streams = self._reader.streams(program.manifest["generator_states"])
-        self._kept_states = program.manifest.get("kept_states")  # see `LocalRunner.kept_states`
+        # Under the setting `keep_generators`, these states are restored, and nothing is reseeded.
+        self._kept_states = program.manifest.get("kept_states")
         restore_states(self._kept_states or {})
         messages.configure_logging()
 
@@ -156,11 +165,13 @@ class _CallRunner:
         self._checkpoint_classes = CheckpointDecoder(
             program, installed_classes, definitions, values
         )
+
         collector = AllWrittenFiles if options.returns_any_file else DeclaredFiles
         self._files = collector(program, observer.writes, attachments)
         max_output = min(job.max_output, attached_limit(attachments))
         self._results = CallResults(program, installed_classes, max_output)
         self._output = CallsOutput(self._results, self._files)
+
         self._symptoms = CallSymptoms(program.module_names, program.root, program.is_resumed)
         self._reports_symptoms = options.reports and not options.is_trial
         if self._reports_symptoms:
@@ -197,6 +208,7 @@ class _CallRunner:
         watch = OverrunWatch(self._attachments)
         recovery = Recovery(job.slot, self._program.root, self._output, observer.writes)
         first = recovery.restore(resumed, len(calls))
+
         has_raised = False
         for index, key in enumerate(split_keys(keys)[first:], first):
             current.begin(index, has_raised)
@@ -218,6 +230,7 @@ class _CallRunner:
                 is_added = has_raised = True
             finally:
                 report = self._messages.end_call()
+
             observer.writes.require_valid_names()
             if not is_added:
                 break  # the submitting program puts this call into a new job
@@ -243,6 +256,7 @@ class _CallRunner:
         self._symptoms.begin_call()
 
     def _add_exception(self, index: int, error: BaseException) -> None:
+        """Record *error* as the outcome of the call *index*, unless a full disk has caused it."""
         _fail_if_disk_is_full(error, self._job.slot)
         if self._reports_symptoms:
             error = as_import_error(error)
@@ -253,8 +267,9 @@ class _CallRunner:
             self._to_be_resent.add(index)
 
     def _add_report(self, index: int, report: CallReport) -> None:
-        left = self._files.left_by_call if self._options.is_trial else {}
-        report = self._observer.add_to(report._replace(unreturned_files=left))
+        """Complete the call's *report* with what was observed, and add it to the output."""
+        unreturned = self._files.problems_by_file if self._options.is_trial else {}
+        report = self._observer.add_to(report._replace(unreturned_files=unreturned))
         if self._reports_symptoms:
             symptoms = self._symptoms.end_call(is_timed=index in self._options.timed)
             report = report._replace(symptoms=symptoms)
@@ -268,9 +283,9 @@ class _CallRunner:
         value = self._output.finish()
         report_raised_calls(self._results.describe_exceptions(self._to_be_resent))
         files = self._files
-        left = describe_files_left(files.names_left(), is_slave=False, reason=files.reason_left)
+        warning = describe_files_left(files.names_left(), is_slave=False, reason=files.reason_left)
         report = self._observer.unsent.report()
-        report._replace(with_host_paths=files.names_with_host_paths(), left_warning=left).write()
+        report._replace(with_host_paths=files.names_with_host_paths(), left_warning=warning).write()
         return value
 
 

@@ -8,7 +8,7 @@ from types import FrameType
 from pyboinc import process_hooks
 
 _INTERMEDIARIES = ("os", "collections.abc", "posixpath", "ntpath", "argparse", "subprocess")
-"""These modules act on behalf of their caller."""
+"""These modules act on behalf of their caller, so their frames are skipped."""
 
 
 def is_in_this_package(frame: FrameType) -> bool:

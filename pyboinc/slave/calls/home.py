@@ -13,7 +13,7 @@ from pyboinc.slave.portable_paths import absolute_path, relative_name
 
 
 class Home:
-    """The job's home directory; does nothing if the archive's *manifest* names none.
+    """The job's home directory; does nothing if the *manifest* (the job's description) names none.
 
     Paths in the manifest are relative to *directory*.
     """
@@ -37,7 +37,7 @@ class Home:
         os.environ["USERPROFILE" if os.name == "nt" else "HOME"] = self._path
 
     def belongs_to_library(self, path: str) -> bool:
-        """Whether *path* is a library's cache or settings file, rather than a call's output."""
+        """Whether the absolute *path* is a library's cache or settings, and not a call's output."""
         if not (self._path and path.startswith(os.path.join(self._path, "."))):
             return False
         return is_left_on_host(relative_name(path, self._path), self._own_entries)

@@ -1,9 +1,11 @@
 """Lets the user's script import packages that are missing on the host, if no call uses them.
 
-The script gets a *stand-in* for such a package, for example matplotlib.  While the script is being
-imported, a stand-in tolerates what scripts do at their top level.  Using it later raises
-``ModuleNotFoundError``.  A package that a lab has sent although no call is known to need it gets a
-stand-in too if its import fails, as that of ``cv2`` does on a host without libGL.
+The script gets a *stand-in*, a dummy module, for such a package (for example matplotlib).  While
+the script is being imported, a stand-in tolerates what scripts do at their top level.  Using it
+later raises ``ModuleNotFoundError``.
+
+A package can also be present but broken, as ``cv2`` is on a host without libGL.  If no call is
+known to need that package, it gets a stand-in too.
 
 Only the user's own code gets stand-ins, and none is ever in ``sys.modules``.  A library that found
 one would conclude that its optional dependency is available, and fail when it uses it.  An import
@@ -28,7 +30,7 @@ class _MissingModule(ModuleType):
     """Stands in for a missing module, and for any attribute of it."""
 
     def __getattr__(self, name: str) -> Any:
-        if name == "__version__":  # the user asks for this, but Python probes the other such names
+        if name == "__version__":  # Python itself probes the other dunder names, but not this one
             self._raise_if_import_finished()
         if name.startswith("__") and name.endswith("__"):
             raise AttributeError(name)
@@ -112,7 +114,7 @@ class _Importer:
             caller = globals or sys._getframe(1).f_globals
             if level or needs_real_module or not self._may_replace(name, error, caller):
                 raise
-        self._unsent.missed &= missed_before  # no call needs it so far
+        self._unsent.missed &= missed_before  # the stand-in suffices, so do not report the package
         module = self._stand_in(name)
         return module if fromlist else self._stand_in(name.partition(".")[0])
 
@@ -159,6 +161,7 @@ def stand_ins_for(
     """Give the script, which is imported in this context, stand-ins for missing *packages*.
 
     The user's code consists of the named *modules*, and the files in the directory *root*.
+    *unsent* records the user's packages that the job has missed.
     """
     global _importer
     _importer = _Importer(packages, modules, root, unsent)
@@ -171,5 +174,8 @@ def stand_ins_for(
 
 
 def import_or_stand_in(name: str) -> ModuleType:
-    """Import the module *name* as the user's code would, with a stand-in if it is missing."""
+    """Import the module *name* as the user's code would, with a stand-in if it is missing.
+
+    This works because ``_Importer`` counts the present module as the user's code.
+    """
     return importlib.import_module(name)

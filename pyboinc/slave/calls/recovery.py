@@ -4,7 +4,7 @@ A call that has saved a checkpoint *resumes*: it finds its files as it left them
 as if it had never been interrupted.  A job's only call finds its files even without one, since a
 solver may continue from them.  Any other call starts again with only the job's inputs.
 
-These files in a directory in the slot record the progress:
+These files, in a subdirectory of the job's scratch directory (its *slot*), record the progress:
 
     current     which call is running, and what is needed to tell which files it has changed
     0, 3, ...   the outputs of the calls before it, starting at that index; they do not run again
@@ -35,7 +35,10 @@ _CURRENT_CALL_FILE = f"{_DIRECTORY}/current"
 
 
 class SavedCall(NamedTuple):
-    """The state of a call that can resume.  Most fields are those of ``FileWrites``."""
+    """The state of the call at *position* in its job, from which it can resume.
+
+    *root* is the directory of the job's files.  The other fields are those of ``FileWrites``.
+    """
 
     position: int
     root: str
@@ -77,7 +80,9 @@ def prepare_slot(job: slave.Instance, call_count: int, root: str) -> SavedCall |
         if saved.root == root and keeps_files:
             return saved._replace(has_checkpoint=has_checkpoint)
         if has_checkpoint and _may_resume_elsewhere(saved, job.slot):
+            # The slot has moved since the checkpoint was saved.
             return saved.moved_to(root)._replace(has_checkpoint=True)
+
     for name in (_CURRENT_CALL_FILE, slave.CHECKPOINT):
         with suppress(FileNotFoundError):
             os.unlink(f"{job.slot}/{name}")
@@ -120,7 +125,7 @@ class Recovery:
         self._process = os.getpid()
         self._position: int | None = None  # of the running call
         self._saved_call: SavedCall | None = None
-        self._saved_outputs = 0
+        self._saved_outputs = 0  # the number of calls whose outputs are on disk
         self._is_observing = False
         self._uses_checkpoints = False
         self._is_only_call = False
@@ -177,6 +182,7 @@ class Recovery:
         observe_files(self._on_file_event, *operations)
 
     def _on_file_event(self, event: file_events.FileEvent) -> None:
+        """Save the running call's state again whenever its appended or begun files change."""
         if os.getpid() != self._process:
             return
         if self._leftovers:
@@ -204,7 +210,7 @@ class Recovery:
             write_atomically(f"{self._slot}/{_CURRENT_CALL_FILE}", data)
 
     def _restore_writes(self, saved: SavedCall) -> None:
-        found = cast(Dict[str, Any], self._writes.found)  # the collector of files shares it
+        found = cast(Dict[str, Any], self._writes.found)  # shared, so it must change in place
         found.clear()
         found.update({path: Stamp(*stamp) for path, stamp in saved.found.items() if stamp})
         self._writes.offsets = dict(saved.offsets)

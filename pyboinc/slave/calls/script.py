@@ -3,6 +3,10 @@
 As with the "spawn" start method of ``multiprocessing``, ``__name__`` is not ``__main__`` during the
 import.  Afterwards, ``by_value.py`` sets the variables of the script and of the user's other
 modules to their values in the submitting program.
+
+The script comes in an *archive*: a signed zip file with the user's code and data, and a *manifest*
+that describes the program.  A top-level statement that fails on the host is *skipped*.  If a call
+later needs a name that such a statement would have defined, its error says so.
 """
 
 from __future__ import annotations
@@ -103,6 +107,7 @@ class ImportedProgram:
             os.makedirs(self.path_of(name), exist_ok=True)
         self.home.set_up(self.root)
         self._set_up_process(script)
+
         modules = {name: self.path_of(file) for name, file in manifest["modules"].items()}
         sys.meta_path.insert(0, _UserModuleFinder(modules))
         with stand_ins_for(manifest["packages"], self.module_names, self.root, self.packages):
@@ -210,6 +215,7 @@ def as_import_error(error: BaseException) -> BaseException:
 
 
 def _skip(location: str, error: BaseException, names: Iterable[str]) -> None:
+    """Record that the statement at *location* has failed, and so has not defined these *names*."""
     libraries = libraries_behind(error)
     libraries_of_skipped.update(libraries)
     _undefined_names.update(names)

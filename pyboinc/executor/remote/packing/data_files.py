@@ -1,6 +1,8 @@
-"""Selects and reads the user's data files for an archive or a job.
+"""Reads the user's data files for an archive or a job, and reports those that are withheld.
 
-Small files are packed.  Large ones are only listed, and hosts download them separately.
+The *archive* is the zip file that all of a function's jobs share.  Small files are packed into it,
+or into a job's input.  Large ones are only listed there, and hosts download them separately.  A
+file is *withheld* if the rules for sending exclude it, for example because it may hold a secret.
 """
 
 from __future__ import annotations
@@ -29,6 +31,7 @@ _MAX_FILES_SHOWN = 5
 
 
 def withheld_notes(needs: Needs, requirements: Requirements, selection: Selection) -> list[str]:
+    """Return a note on the withheld files in *selection* or among the predicted inputs, if any."""
     withheld = selection.withheld | needs.select_matches(requirements.input_patterns).withheld
     return [describe_withheld(needs.function, withheld)] if withheld else []
 
@@ -38,14 +41,22 @@ def describe_withheld(function: RemoteFunction, withheld: Mapping[str, Withheld]
     program = function.program
     entries = [f"{name} ({reason})" for name, reason in withheld.items()]
     text = f"not sent: {shorten_list(entries, _MAX_FILES_SHOWN)}"
-    names = [
+    includable = [
         program.name_for_include(name)
         for name in withheld
-        if not reason_not_to_send(name, Path(program.path_for(name)), RequestedBy.NAME)
+        if _is_sent_if_named(name, Path(program.path_for(name)))
     ]
-    if len(names) > _MAX_FILES_SHOWN:
+    if len(includable) > _MAX_FILES_SHOWN:
         return f"{text}; name those that calls need with include=[...]"
-    return f"{text}; if calls need that, give the pool include={names!r}" if names else text
+    if includable:
+        return f"{text}; if calls need that, give the pool include={includable!r}"
+    return text
+
+
+def _is_sent_if_named(name: str, path: Path) -> bool:
+    """Whether the file would be sent if the user named it in the setting ``include``."""
+    objection = reason_not_to_send(name, path, RequestedBy.NAME)
+    return not objection
 
 
 class FilesToSend(NamedTuple):
@@ -59,6 +70,7 @@ class FilesToSend(NamedTuple):
         return sizes | {name: size_of(path) for name, path in self.large.items()}
 
     def credentials(self) -> Iterator[FoundCredential]:
+        """Yield the passwords and keys that these files seem to contain."""
         search = CredentialSearch()
         for name in sorted(self.small):
             yield from search.in_file(name, self.small[name])
@@ -66,7 +78,10 @@ class FilesToSend(NamedTuple):
 
 
 def split_files(paths: Mapping[str, Path], other_bytes: int, limit: int) -> FilesToSend:
-    """Read the files that fit within *limit* bytes; the rest are sent separately as large files."""
+    """Read the files that fit into an archive or an input; the rest become large files.
+
+    It may have *limit* bytes, of which its other content already takes *other_bytes*.
+    """
     sizes = {name: size_of(path) for name, path in paths.items()}
     large = {name: paths[name] for name in choose_large_files(sizes, other_bytes, limit)}
     small = {name: read_to_send(path) for name, path in paths.items() if name not in large}
@@ -76,13 +91,18 @@ def split_files(paths: Mapping[str, Path], other_bytes: int, limit: int) -> File
 def read_data_files(function: RemoteFunction, selection: Selection) -> FilesToSend:
     """Read the selected files that fit into the archive; list the others as large."""
     pickles = [pickled.member for pickled in function.pickles().values()]
-    other_bytes = sum(map(len, (*function.program.sources.values(), *pickles)))
-    return split_files(selection.sent, other_bytes, MAX_ARCHIVE_BYTES)
+    code_bytes = sum(map(len, (*function.program.sources.values(), *pickles)))
+    return split_files(selection.sent, code_bytes, MAX_ARCHIVE_BYTES)
 
 
 def describe_large_files(
     function: RemoteFunction, paths: Mapping[str, Path], is_of_call: bool = False
 ) -> large_files.Sources:
+    """Return the entries by which an archive lists these large files, each with its local path.
+
+    *paths* is keyed by file name.  *is_of_call* means that only one job's calls need the files,
+    rather than all of the function's.
+    """
     program = function.program
     members = {
         f"{layout.FILES_DIRECTORY}/{program.archive_path(name)}": paths[name] for name in paths

@@ -1,7 +1,12 @@
 """Holds a function's packed archive, and works out which further files each of its jobs needs.
 
-For example, a job gets the files that its calls' arguments name, and any file in the archive that
-the program has changed since it was packed.
+The *archive* is the zip file that all of a function's jobs share.  A job may need more: for
+example, the files that its calls' arguments name, and any file in the archive that the program has
+changed since it was packed.  These go into the job's input as *attachments* (named byte strings).
+Whatever is too large for that, or needs a signature, goes into a *variant*: a copy of the archive
+with additions.
+
+A *trial* is the local test run that has found the archive's *requirements*.
 """
 
 from __future__ import annotations
@@ -50,7 +55,7 @@ from pyboinc.slave.files_left import is_hidden
 from pyboinc.slave.large_files import MAX_LARGE_FILES
 from pyboinc.slave.portable_paths import relative_name
 
-_SPARE_BYTES = 1 << 21  # for names, keys and digests
+_SPARE_BYTES = 1 << 21  # kept free for the names, keys and digests that encoding adds
 
 
 class PreparedJob(NamedTuple):
@@ -96,7 +101,10 @@ class FunctionArchive:
         self.added_files: set[str] = set()
         """The included files that are newer than the archive, and therefore go with each job."""
         self.inherited: Requirements | None = None
-        """The requirements of the first archive in this one's line.  Later ones would pile up."""
+        """The requirements of the first archive among those that this one has replaced.
+
+        Inheriting from the latest instead would accumulate files that no call needs any more.
+        """
         self._requirements = requirements
         self._size = len(packed.data)
         self._large_count = len(ListedFiles.of(BytesIO(packed.data)).large)
@@ -153,6 +161,7 @@ class FunctionArchive:
     def _capacity_beside(
         self, calls: Sequence[RemoteCall], attachments: Mapping[str, bytes], large_count: int
     ) -> RemainingCapacity:
+        """Return the room for separate values, given the rest of the job's content."""
         used = sum(call.content_bytes() for call in calls) + sum(map(len, attachments.values()))
         return RemainingCapacity(
             input_bytes=codec.DEFAULT.bytes - used - _SPARE_BYTES,
@@ -161,11 +170,12 @@ class FunctionArchive:
         )
 
     def _code_in(self, attachments: Mapping[str, bytes]) -> set[bytes]:
+        """Return the digests of the attached files that the archive's signature must cover."""
         code = digests_of_code(attachments, self.program.path_for, self.files)
         return {digest for _, digest in code}
 
     def _file_attachments(self, files: FilesToSend) -> dict[str, bytes]:
-        """Return the content of each small file, and the recorded state of each large one."""
+        """Return the content of each small file, and a hash of each large one, for the cache."""
         program = self.program
         attachments = {FILE_PREFIX + name: content for name, content in files.small.items()}
         for path in files.large.values():
@@ -194,7 +204,8 @@ class FunctionArchive:
             large = {**self.packed.large, **sources}
             variant = replace(self.packed, digest=sha256(data).hexdigest(), data=data, large=large)
             self._last_variant = values, variant
-        return replace(self._last_variant[1], notes=self.packed.notes)
+        _, variant = self._last_variant
+        return replace(variant, notes=self.packed.notes)
 
     def _with_files(self, packed: PackedArchive, paths: Mapping[str, Path]) -> PackedArchive:
         """Return the variant of *packed* that also lists the large files at *paths*."""
@@ -241,6 +252,7 @@ class FunctionArchive:
                 yield program.name_of(path)
 
     def _is_old_file_outside_archive(self, name: str) -> bool:
+        """Whether the file *name* is not in the archive, and was not returned in this run."""
         program = self.program
         path = program.path_for(name)
         is_in_archive = name in program.sources or program.recorded_name(path) in self.files

@@ -1,7 +1,8 @@
 """Tracks the files that a pool's setting ``include`` matches while the program runs.
 
-A program may write the inputs of its next round after its function's archive was packed.  So the
-patterns are matched again for any call that was submitted after the last search.
+A program may write the inputs of its next round after its function's files were packed.  So the
+patterns are matched again for any call that was submitted after the last search.  Those times are
+numbers from ``logical_clock.py``.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from pyboinc.slave.portable_paths import absolute_path, relative_name
 
 
 class IncludeMatches:
-    """A cached list of the files that match ``include`` or a derived input pattern.
+    """A cached list of the files that match ``include``, or a pattern derived from calls' inputs.
 
     The methods raise ``ConfigurationError`` if ``include`` matches nothing, or too much.
     """
@@ -40,7 +41,8 @@ class IncludeMatches:
             IncludeSearch(Path(directory), patterns, outputs.get(directory, ()), directory == root)
             for directory, patterns in _by_directory(root, settings.include).items()
         ]
-        self._paths: list[list[Path]] = []
+        self._paths: list[list[Path]] = []  # the last result of each search
+        # These two are ordered sets: the matches of `include`, and those with the derived ones.
         self._included_names: dict[str, None] = {}
         self._all_names: dict[str, None] = {}
         self._searched_at = 0
@@ -85,12 +87,12 @@ class IncludeMatches:
 
 def _by_directory(root: str, patterns: Iterable[str]) -> dict[str, list[str]]:
     """Group *patterns* by the directory to search: *root*, or an ancestor for those outside it."""
-    places: dict[str, list[str]] = {}
+    groups: dict[str, list[str]] = {}
     for pattern in patterns:
         path = absolute_path(os.path.expanduser(pattern.replace("\\", "/")), root)
         directory = os.path.commonpath([root, path])
         if directory == root:
-            places.setdefault(root, []).append(path if pattern.startswith("~/") else pattern)
+            groups.setdefault(root, []).append(path if pattern.startswith("~/") else pattern)
         else:
-            places.setdefault(directory, []).append(relative_name(path, directory))
-    return places
+            groups.setdefault(directory, []).append(relative_name(path, directory))
+    return groups

@@ -1,4 +1,10 @@
-"""Builds the input of a job or a sandboxed trial: its calls, options and directories."""
+"""Builds the input of a job: its calls, its options, and the directories that it must create.
+
+A job runs on a host, or as a *trial*: a local test run in a sandbox that imitates a host.  The
+trial is *incomplete* if it has seen no call to its end; hosts must then observe more.  A job has a
+*quorum* if several hosts run it, and must return the same output.  *Attachments* are the named byte
+strings that go with the calls.
+"""
 
 from __future__ import annotations
 
@@ -38,8 +44,8 @@ from pyboinc.slave.calls.observers.unsent_files import MAX_LOCAL_FILES
 from pyboinc.slave.calls.observers.unsent_variables import COMMAND_LINE, UNSENT_VARIABLES_ATTACHMENT
 from pyboinc.slave.calls.overrun_watch import overrun_attachments
 
-_MAX_HEADERS = 100
-_MAX_EXISTING = 2_000
+_MAX_HEADERS = 100  # the most returned files for which a job gets a header
+_MAX_EXISTING = 2_000  # the most directories of the user's that a job creates
 _OVERRUN_FACTOR = 4  # a host that is merely slower than this computer should finish its job
 
 # A shorter job is not worth splitting, because new jobs take time to reach a host.
@@ -77,9 +83,10 @@ class JobInputs:
         return not self.has_quorum and not self.hosts.are_simulated
 
     def have_outline(self, requirements: Requirements) -> bool:
-        """Whether jobs get an outline (``outlines.py``), as calls may read what no trial saw.
+        """Whether jobs get an *outline*: a list of unsent files, whose use the host then watches.
 
-        Not every host can use one, so the hosts of a quorum or a simulation would disagree.
+        They need one if calls may read files that no trial has seen.  But not every host can use
+        one, so the hosts of a quorum or a simulation would disagree.
         """
         has_unseen_reads = (
             requirements.trial.is_incomplete
@@ -116,6 +123,7 @@ class JobInputs:
         options: JobOptions,
         attachments: Mapping[str, bytes],
     ) -> PreparedJob:
+        """Prepare a job that also has the named files which may be old outputs, if it can."""
         possible_outputs = archive.possible_outputs(calls) or ()
         try:
             with_all_files = options._replace(possible_outputs=possible_outputs)
@@ -130,6 +138,7 @@ class JobInputs:
     def _options_for_hosts(
         self, archive: FunctionArchive, calls: Sequence[RemoteCall]
     ) -> JobOptions:
+        """Return the options that tell a host what to observe and to return for *calls*."""
         requirements = archive.requirements
         is_incomplete = requirements.trial.is_incomplete
         options = self._options(archive)._replace(
@@ -147,7 +156,7 @@ class JobInputs:
             directories = self.requests.directories.for_outputs()
             options = options._replace(
                 work_directories=[*map(self.program.name_of, directories)],
-                stops_at_miss=not self.hosts.are_simulated,  # that depends on real time
+                stops_at_miss=not self.hosts.are_simulated,  # stopping depends on real time
             )
             if not is_incomplete:
                 options = options._replace(known_outputs=tuple(self.needs.outputs.patterns))
@@ -189,7 +198,10 @@ class JobInputs:
         )
 
     def _headers_for(self, calls: Sequence[RemoteCall]) -> dict[str, str]:
-        """Return the header of each shared file, and of each returned file that resembles one."""
+        """Return the header with which a host creates each file that calls append to.
+
+        These are the files that all calls share, and recently returned ones that resemble them.
+        """
         derived = self.needs.outputs
         common = {name: derived.headers[name] for name in derived.common}
         if not any(derived.headers.values()):
@@ -206,6 +218,7 @@ class JobInputs:
         options: JobOptions,
         attachments: Mapping[str, bytes],
     ) -> PreparedJob:
+        """Add the directories to create and the output limit, and encode the job."""
         known = self.needs.known
         submitted_at = max(call.submitted_at for call in calls)
         for_outputs = self._output_directories.for_call(submitted_at, known.outputs.directories)
@@ -216,6 +229,7 @@ class JobInputs:
             directories.update(self._existing_directories(submitted_at)[:count])
         directories = set(filter(os.path.isdir, directories - known.written_by_trials))
         names = sorted(map(self.program.name_of, directories))
+
         all_attachments = {
             **directory_attachments(names),
             **limit_attachments(self.directory.run_record.max_output),

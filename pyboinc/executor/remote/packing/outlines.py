@@ -1,7 +1,11 @@
 """Builds a job's *outline*: the list of the unsent files in the work directories.
 
-A host creates a placeholder for each, and reports those that a call reads.  The names are readable
-there, so an outline lists only files that the host could request anyway.
+The *work directories* are those that the program works in or names.  For each listed file, a host
+creates a dummy (a *placeholder*), and reports if a call reads it.  The names are readable there, so
+an outline lists only files that the host could request anyway.  Small files are *prefetched*: their
+content is sent with the outline.
+
+A *trial* is a local test run of the function's first calls.  If it is incomplete, they are slow.
 """
 
 from __future__ import annotations
@@ -35,7 +39,10 @@ _MAX_ENTRIES = 20_000  # including directories, sent files and old outputs
 
 @dataclass
 class Outlines:
-    """Builds the outlines for one function's jobs."""
+    """Builds the outlines for one function's jobs.
+
+    *is_made_by_calls* tells whether the calls themselves create a directory.
+    """
 
     requests: FileRequests
     prefetcher: Prefetcher
@@ -48,8 +55,8 @@ class Outlines:
         self._files: dict[str, str] = {}  # names by path
         self._executable: set[str] = set()
         self._empty: set[str] = set()
-        self._is_complete = False
-        self._is_cut_off = False
+        self._is_complete = False  # whether the search has covered the whole working directory
+        self._is_cut_off = False  # whether it has stopped at a limit
         self._searched_at = 0
         self._notes: list[str] = []
         self._kinds_noted: set[Callable[..., str]] = set()
@@ -64,10 +71,11 @@ class Outlines:
             self._add_note(notes.prefetched, [*contents])
         return outline._replace(modified_at=times).as_attachments(contents)
 
-    def _add_note(self, kind: Callable[..., str], names: Sequence[str]) -> None:
-        if kind not in self._kinds_noted:
-            self._kinds_noted.add(kind)
-            self._notes.append(kind(self.requests.function, names))
+    def _add_note(self, make_note: Callable[..., str], names: Sequence[str]) -> None:
+        """Add the message that *make_note* gives for *names*, unless it has given one before."""
+        if make_note not in self._kinds_noted:
+            self._kinds_noted.add(make_note)
+            self._notes.append(make_note(self.requests.function, names))
 
     def take_notes(self) -> list[str]:
         """Return and clear the pending notes for the user."""
@@ -76,11 +84,13 @@ class Outlines:
         return new
 
     def _outline_for(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> Outline:
-        # A running trial may have begun to write the very files that these calls are to write.
+        """Return the outline for *calls*, after a new search if they are newer than the last."""
+        # Do not search again during a trial, which may have begun to write these calls' outputs.
         is_frozen = self._searched_at and archive.requirements.trial is TrialState.RUNNING
         submitted_at = max(call.submitted_at for call in calls)
         if submitted_at > self._searched_at and not is_frozen:
             self._search(archive)
+
         known = self.needs.known
         excluded = known.written_by_trials | known.refused_files
         excluded |= {path for call in calls for path in call.extra_paths}
@@ -91,6 +101,7 @@ class Outlines:
             if path not in excluded
             and (path not in RETURNED_PATHS or RETURNED_PATHS.is_among_first(returned_before, path))
         ]
+
         are_slow = archive.requirements.trial.is_incomplete
         limit = MAX_FILES if are_slow else _MAX_FILES_FOR_QUICK_CALLS
         # Resending a call updates its submission time, although it needs no newer files.
@@ -103,6 +114,7 @@ class Outlines:
         return Outline(names, executable, sorted(self._empty.intersection(names)), is_complete)
 
     def _search(self, archive: FunctionArchive) -> None:
+        """List the unsent inputs in the work directories, shallowest first."""
         self._searched_at = next_moment()
         self._files.clear()
         self._executable.clear()
@@ -115,11 +127,13 @@ class Outlines:
                 self._files[entry.path] = name
                 if os.access(entry, os.X_OK):
                     self._executable.add(name)
-                # Adding a line to an old log is no reason to compute a call again.
+                # An empty placeholder may be appended to.  Adding a line to an old log is no
+                # reason to compute a call again.
                 if is_log_file(name) or not self.needs.size_of([name]):
                     self._empty.add(name)
                 if len(self._files) == MAX_FILES:
                     break
+
         if archive.requirements.trial is not TrialState.RUNNING:
             self.prefetcher.read(archive.requirements)
         # A script that runs in the home directory has no outline of it.

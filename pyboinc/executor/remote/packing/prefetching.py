@@ -1,7 +1,7 @@
 """Chooses small files to send in advance, which saves resending a call that reads one.
 
-No call has asked for these files, and one that is withheld is still sent on request.  So this
-module withholds a file at the faintest sign of a secret, unlike the scan for credentials.
+No call has asked for these *prefetched* files, and one that is withheld is still sent on request.
+So this module withholds a file at the faintest sign of a secret, unlike the scan for credentials.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _MAX_BYTES_IN_JOB = 256_000
 _MAX_BYTES_IN_RUN = 25_000_000
 """The total for all jobs.  Each job's input has its own copies, which could fill the disk."""
 
-_MAX_ENTRIES = 2_000
+_MAX_ENTRIES = 2_000  # the most directory entries that a search examines
 
 _SECRET_WORDS = (
     "secret|passw|passphrase|pgpass|pwd|cred|token|auth(?!or(?![iy]))|cookie|login|bearer|private"
@@ -71,13 +71,15 @@ def is_hidden_from_others(path: str, top: str) -> bool:
     real = PurePath(os.path.realpath(path))
     directories = set(real.parents) - {PurePath(top), *PurePath(top).parents}
     try:
-        is_reachable = all(os.stat(each).st_mode & stat.S_IXOTH for each in directories)
+        is_reachable = all(os.stat(directory).st_mode & stat.S_IXOTH for directory in directories)
         return not (is_reachable and os.stat(real).st_mode & stat.S_IROTH)
     except OSError:
         return True
 
 
 class SmallFile(NamedTuple):
+    """A file's content, with the size and time (*stamp*) that it had when it was read."""
+
     stamp: Stamp
     content: bytes | None
     """None if it cannot be read, or may be private.  A call that needs it asks for it."""
@@ -96,9 +98,9 @@ class Prefetcher:
         self.program = self.requests.program
 
     def read(self, requirements: Requirements) -> None:
-        """Read the files nearest the top of the work directories that fit into a job.
+        """Read as many files as fit into a job, shallowest first, from the program's directories.
 
-        Do not call this during a trial, which could take these reads for those of its call.
+        Do not call this during a local test run, which could attribute these reads to its call.
         """
         known = self._files
         self._files = {}
@@ -114,6 +116,7 @@ class Prefetcher:
                     break
 
     def _candidates(self, requirements: Requirements) -> Iterator[tuple[str, Stamp]]:
+        """Yield the small unsent files that look like inputs, and that any user may read."""
         program = self.program
         directories = self.requests.directories
         top = os.path.realpath(program.job_directory)
@@ -139,9 +142,10 @@ class Prefetcher:
             content = read_to_send(Path(path))
         except ConfigurationError:
             return SmallFile(stamp, None)
-        names = f"{name}/{os.path.basename(os.path.realpath(path))}"  # a link counts by both
+        # For a link, both its own name and its target's may hint at a secret.
+        both_names = f"{name}/{os.path.basename(os.path.realpath(path))}"
         credentials = CredentialSearch().in_file(name, content)
-        is_private = may_be_private(names, content) or any(credentials)
+        is_private = may_be_private(both_names, content) or any(credentials)
         return SmallFile(stamp, None if is_private else content)
 
     def _is_current(self, name: str) -> bool:
@@ -160,5 +164,5 @@ class Prefetcher:
             if file.content and name in names and self._is_current(name)
         }
         self._sent_bytes += sum(map(len, contents.values()))
-        # Any file system keeps whole seconds.
+        # The times are in whole seconds, which every file system can store.
         return contents, {name: self._files[name].stamp.modified_at // 10**9 for name in contents}

@@ -1,6 +1,10 @@
 """Describes what a function's calls need on a host, besides the program's code and variables.
 
-Each archive stores its requirements, so that later runs can tell whether its results are valid.
+A *trial* finds these requirements: it runs a few calls on this computer, first in a fork and then
+in a *sandbox* that imitates a host.  Each archive (the zip file that a function's jobs share)
+stores its requirements, so that later runs can tell whether its results are valid.
+
+The *state* of a file or a variable is a string, usually a hash, that changes whenever it does.
 """
 
 from __future__ import annotations
@@ -29,7 +33,10 @@ from pyboinc.utils.credentials import environment
 
 
 class TrialState(Enum):
-    """How far a trial has confirmed an archive.  The values are those of ``_TRIAL_KEYS``."""
+    """How far a trial has confirmed an archive.
+
+    Each value holds the three flags that an archive stores under ``_TRIAL_KEYS``.
+    """
 
     PASSED = (True, False, False)
     CUT_SHORT = (True, True, False)
@@ -59,7 +66,7 @@ class Requirements:
     """The files, variables and programs that an archive provides for its calls."""
 
     reads: Reads = field(default_factory=dict)
-    """The files and environment variables that the first call read, with digests."""
+    """The files and environment variables that the first call read, each with its state."""
     included_files: list[str] = field(default_factory=list)
     """The files that the setting ``include`` names."""
     output_folders: list[str] = field(default_factory=list)
@@ -83,7 +90,7 @@ class Requirements:
     returns_any_file: bool = False
     """Whether calls return whatever they write, because the setting ``outputs`` is not given."""
     input_patterns: list[str] = field(default_factory=list)
-    """The derived patterns, whose matches are among the *included_files* if there is room."""
+    """The patterns derived from the trial's inputs.  Matches join *included_files* if they fit."""
     imported_variables: list[str] | None = None
     """The variables that a GPU job computes by importing the script; None for other jobs."""
     home: str = ""
@@ -91,9 +98,9 @@ class Requirements:
     shares_home: bool = False
     """Whether ``~`` instead keeps its path, for hosts that mount the user's home directory."""
     are_hosts_private: bool | None = None
-    """Whether the files were selected for private hosts; None in archives of earlier releases."""
+    """Whether the hosts are the user's or the lab's own; None in archives of earlier releases."""
     trusts_results: bool = False
-    """Whether hosts pickle the results that the codec refuses."""
+    """Whether hosts pickle the results that PyBOINC's safe serializer refuses."""
     trial: TrialState = TrialState.UNRECORDED
     declared_programs: list[str] = field(default_factory=list)
     """The entries of the setting ``programs``."""
@@ -110,6 +117,7 @@ class Requirements:
 
     @classmethod
     def from_stored(cls, stored: Mapping[str, Any], derived: DerivedOutputs) -> Requirements:
+        """Undo :meth:`as_stored`, and add the *derived* outputs, which are stored separately."""
         trial = TrialState(tuple(stored.get(key, False) for key in _TRIAL_KEYS))
         others = {key: stored[key] for key in stored if key not in _TRIAL_KEYS}
         return replace(cls(**others), reads=reads_in(stored["reads"]), trial=trial, derived=derived)
@@ -147,7 +155,7 @@ class Requirements:
         return replace(self, reads=self.reads | with_kind(ReadKind.PATH, states))
 
     def is_output(self, path: str, roots: Sequence[str]) -> bool:
-        """Whether calls may return the file *path*; *roots* are those of ``outputs``."""
+        """Whether calls may return the file *path*; ``outputs`` refers to the *roots*."""
         if self.returns_any_file and self.derived.patterns:
             return self.derived.covers(relative_name(path, roots[JOB_DIRECTORY_ROOT]))
         return matches_outputs(path, roots, self.outputs)
@@ -158,7 +166,7 @@ class Requirements:
         return Dependency(ReadKind.INHERITED_VARIABLE, ALL_VARIABLES) in self.reads
 
     def sends_named_file(self, path: str, roots: Sequence[str]) -> bool:
-        """Whether a file goes with the calls that name it; *roots* are those of ``outputs``."""
+        """Whether a file goes with the calls that name it; ``outputs`` refers to the *roots*."""
         headers = self.derived.headers
         if headers and relative_name(path, roots[JOB_DIRECTORY_ROOT]) in headers:
             return False  # calls only append to it
@@ -177,7 +185,7 @@ def environment_of(requirements: Requirements) -> dict[str, str]:
     """Return the environment variables to send: those that the call read by name, and ``TZ``."""
     names = of_kind(requirements.reads, ReadKind.ENVIRONMENT)
     if not (requirements.shares_home or "HOME" in requirements.named_variables):
-        names.pop("HOME", None)  # a host translates it
+        names.pop("HOME", None)  # a host points it to its own copy of the home directory
     variables = {name: os.environ[name] for name in names if name in os.environ}
     return variables | {"TZ": os.environ.get("TZ") or _time_zone()}
 

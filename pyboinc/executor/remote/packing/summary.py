@@ -1,4 +1,4 @@
-"""Formats the summary that shows the user what an archive sends to other computers.
+"""Formats the summary that shows the user which code and data a function sends to other computers.
 
 For example::
 
@@ -50,7 +50,11 @@ def summarize(
     sizes: Mapping[str, int],
     destination: str,
 ) -> SendingSummary:
-    """Return the summary, and register a version without values for the log file."""
+    """Return the summary, and register a version without values for the log file.
+
+    *manifest* is the archive's description of the program.  *sizes* has the size of each sent file,
+    and *destination* names the receivers, such as "the lab's computers".
+    """
     function = needs.function
     variables = _describe_sent_variables(function, requirements)
     sections = {
@@ -70,13 +74,15 @@ def summarize(
     headline = f"{function.name}() takes this to {destination}"
     summary = SendingSummary(format_summary(headline, sections))
     replace_in_log(summary, format_summary(headline, sections | without_values))
-    names = {
+
+    # The brief form has only names, each list after a few words of introduction.
+    listed = {
         "": sections["files"],
         "the variables ": list(variables),
         "the environment's ": [name for name in sections["environment"] if name != "TZ"],
         "the script's ": ["arguments"] if manifest["arguments"] else [],
     }
-    lists = [title + shorten_list(names[title]) for title in names if names[title]]
+    lists = [title + shorten_list(names) for title, names in listed.items() if names]
     summary.headline = headline
     summary.brief = "; ".join(lists) or "its code"
     return summary
@@ -85,6 +91,7 @@ def summarize(
 def _describe_sent_variables(
     function: RemoteFunction, requirements: Requirements
 ) -> dict[str, str]:
+    """Return the text that follows the name of each value that is sent with *function*."""
     # Captured values and initializer arguments may be passwords, so only their types are shown.
     bound = function.bound_values()
     descriptions = {name: f" ({type(value).__name__})" for name, value in bound.items()}
@@ -108,6 +115,7 @@ def _describe_programs(requirements: Requirements) -> list[str]:
 
 
 def _describe_per_call_files(needs: Needs, requirements: Requirements) -> list[str]:
+    """Return the entries for files that go with single calls, rather than with all."""
     function = needs.function
     entries = []
     has_file_arguments = any(map(os.path.isabs, list(function.encoder.use_counts)))

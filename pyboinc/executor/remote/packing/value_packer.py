@@ -1,9 +1,12 @@
 """Decides how each separate value of a job is sent, and what its archive needs for that.
 
+A *separate value* is a large or pickled argument or variable, which is stored once under its hash.
+The *archive* is the signed zip file that a function's jobs share.
+
 A value that only one call has is attached to the job's input, if it fits.  All others belong to a
-*variant* of the function's archive: a large one as a file of its own, and small ones together in a
-*pack*.  The variant also lists the digests of the code in the input, so that its signature covers
-that code.
+*variant* of the archive, which is a copy with additions: a large value as a file of its own, and
+small ones together in a zip file, a *pack*.  The variant also lists the digests of the code in the
+input, so that its signature covers that code.
 
 Each variant has to be signed and downloaded.  So a new pack or list also covers the calls that are
 still waiting, and their jobs reuse the variant.
@@ -31,7 +34,9 @@ from pyboinc.slave.calls import PACK_SUFFIX, SIGNED_DIGESTS_FILE, VALUES_DIRECTO
 from pyboinc.slave.calls.job_values import NAME_DIGITS, split_digests
 from pyboinc.slave.large_files import LargeFile
 
-_MAX_PACKS = 4
+_MAX_PACKS = 4  # in one variant
+
+# The limits on what a new pack or list covers in advance, for the waiting calls.
 _MAX_LATER_CALLS = 50_000
 _MAX_LATER_BYTES = MAX_ARCHIVE_BYTES // 4
 
@@ -49,7 +54,7 @@ class ValueFile(NamedTuple):
 
     name: str
     content: StoredValue
-    is_shared: bool
+    is_shared: bool  # whether several calls need it
 
     def as_large_file(self) -> LargeFile:
         _, digest, size = self.content
@@ -58,7 +63,10 @@ class ValueFile(NamedTuple):
 
 
 class ArchiveValues(NamedTuple):
-    """What a variant adds to an archive."""
+    """What a variant adds to an archive: zip *members*, *large* files, and signed *digests*.
+
+    Large files are only listed in the archive, and hosts download them separately.
+    """
 
     members: frozenset[ValueFile]
     large: frozenset[ValueFile]
@@ -81,7 +89,10 @@ def is_for_values(name: str) -> bool:
 
 @dataclass
 class ValuePacker:
-    """Places jobs' values; in large files only if it must, or *prefers_large_files*."""
+    """Places the values of one function's jobs.
+
+    It uses large files only if the archive is full, unless it *prefers_large_files*.
+    """
 
     function: RemoteFunction
     prefers_large_files: bool
@@ -106,7 +117,8 @@ class ValuePacker:
         values = _values_of(calls) | dict(variables)
         is_shared = self.function.encoder.is_shared
         shared = {name for name in values if name in variables or is_shared(values[name])}
-        attached = _that_fit((values[n] for n in values if n not in shared), capacity.input_bytes)
+        unshared = (values[name] for name in values if name not in shared)
+        attached = _that_fit(unshared, capacity.input_bytes)
         others = [values[name] for name in values if name not in attached]
         files = self._files_with(others, shared, capacity.large_files)
         large = self._choose_large(files, capacity)
@@ -133,6 +145,7 @@ class ValuePacker:
     def _files_with(
         self, values: Collection[SeparateValue], shared: Set[str], max_files: int
     ) -> frozenset[ValueFile]:
+        """Return the files that hold *values*: one for each stored on disk, and a few packs."""
         files: set[ValueFile] = set()
         packed = []
         for value in sorted(values, key=lambda value: (-value.size, value.name)):
@@ -153,12 +166,14 @@ class ValuePacker:
         if missing:
             is_shared = not shared.isdisjoint(missing)
             if is_shared:
-                missing |= _that_fit(filter(self._awaits_pack, self._later()), _MAX_LATER_BYTES)
+                unpacked = filter(self._awaits_pack, self._waiting_values())
+                missing |= _that_fit(unpacked, _MAX_LATER_BYTES)
             stored = self.function.values.store(partial(_write_pack, missing))
             packs.add(self._add_pack(stored, is_shared))
         return packs
 
     def _awaits_pack(self, value: SeparateValue) -> bool:
+        """Whether *value* is small and shared, but in no pack yet."""
         is_small = isinstance(value.content, bytes)
         return is_small and value.name not in self._packs and self.function.encoder.is_shared(value)
 
@@ -174,16 +189,18 @@ class ValuePacker:
     ) -> frozenset[ValueFile]:
         sizes = {file.name: file.content.size for file in files}
         is_preferred = self.prefers_large_files and len(files) <= capacity.large_files
-        large = choose_large_files(sizes, 0, limit=0 if is_preferred else capacity.archive_bytes)
+        limit = 0 if is_preferred else capacity.archive_bytes
+        large = choose_large_files(sizes, other_bytes=0, limit=limit)
         return frozenset(file for file in files if file.name in large)
 
     def _signed_digests_with(self, digests: Set[bytes]) -> frozenset[bytes]:
+        """Return the current list of digests, or a new one if that lacks any of *digests*."""
         if not digests <= self._digests:
             self.list_count += 1
-            self._digests = frozenset(digests | _digests_of_pickles(self._later()))
+            self._digests = frozenset(digests | _digests_of_pickles(self._waiting_values()))
         return self._digests
 
-    def _later(self) -> Iterable[SeparateValue]:
+    def _waiting_values(self) -> Iterable[SeparateValue]:
         return _values_of(islice(self.waiting_calls, _MAX_LATER_CALLS)).values()
 
 
@@ -196,6 +213,7 @@ def _digests_of_pickles(values: Iterable[SeparateValue]) -> set[bytes]:
 
 
 def _that_fit(values: Iterable[SeparateValue], max_bytes: int) -> dict[str, SeparateValue]:
+    """Return, by name, as many *values* as fit into *max_bytes*, in the given order."""
     fitting = {}
     for value in values:
         size = value.size + len(value.name)

@@ -1,7 +1,6 @@
-"""Records which files a function's calls write, as observed in trials.
+"""Records which files a function's calls write, as observed in *trials*: local test runs.
 
-Only trials on this computer add patterns, so a host cannot extend the set of files that it is
-allowed to return.
+Only trials add patterns, so a host cannot extend the set of files that it is allowed to return.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ class DerivedOutputs:
     rewritten: Collection[str] = ()
     """Patterns for existing files that local trials overwrote.  A host sees these as new files."""
     varying: Collection[str] = ()
-    """The *patterns* whose files differ between runs, and so would never pass a quorum."""
+    """The *patterns* whose files differ between runs, so that two hosts could not agree on them."""
     headers: Mapping[str, str] = field(default_factory=dict)
     """Maps each file that calls append to onto its header, such as a CSV file's column names."""
     common: Collection[str] = ()
@@ -49,7 +48,7 @@ class DerivedOutputs:
     required_paths: Collection[str] = ()
     """The absolute paths without which the calls have failed in a trial."""
     is_disputed: bool = False
-    """Whether the hosts of a quorum have disagreed, perhaps on the calls' files."""
+    """Whether hosts that ran the same job have disagreed, perhaps on the calls' files."""
 
     def merged(self, other: DerivedOutputs) -> DerivedOutputs:
         """Return the union of both objects, with each list sorted."""
@@ -92,6 +91,7 @@ class DerivedOutputs:
 
     @classmethod
     def load(cls, state_directory: str, version: str) -> DerivedOutputs:
+        """Return what :meth:`save` has written for this *version*, or an empty record."""
         with suppress(FileNotFoundError):
             stored = json.loads(_path_of(state_directory, version).read_bytes())
             return _NOTHING.merged(cls(**stored))

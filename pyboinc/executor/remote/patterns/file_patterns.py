@@ -56,7 +56,10 @@ def _examples_by_pattern(names: Set[str]) -> dict[str, str]:
 
 
 def _generalize(examples: dict[str, str], other_examples: dict[str, str]) -> Iterator[str]:
-    """Yield one call's patterns, widened where necessary to match another call's files too."""
+    """Yield one call's patterns, widened where necessary to match another call's files too.
+
+    Both arguments are results of :func:`_examples_by_pattern`.
+    """
     unmatched = [name for pattern, name in other_examples.items() if pattern not in examples]
     for pattern, name in examples.items():
         similar = None if pattern in other_examples else _most_similar(name, unmatched)
@@ -96,15 +99,18 @@ def with_zeros(name: str) -> str:
 
 
 def _suffix(file: str) -> str:
+    """Return the suffix of *file*; "" if it is part of a number, as in ``run_0.5``."""
     suffix = posixpath.splitext(file)[1]
-    return suffix if suffix[1:2].isalpha() or suffix[1:3] == "7z" else ""  # not that of "run_0.5"
+    return suffix if suffix[1:2].isalpha() or suffix[1:3] == "7z" else ""
 
 
 def _any_numbers(text: str) -> str:
+    """Return a pattern for *text* with a wildcard in place of each number."""
     return _ANY_NUMBER.join(map(escape, _NUMBER_PATTERN.split(text)))
 
 
 def _with_any_numbers(name: str) -> str:
+    """Put wildcards for the numbers in the last part of *name*, except in its suffix."""
     directory, file = posixpath.split(name)
     return posixpath.join(escape(directory), _file_with_any_numbers(file))
 
@@ -121,9 +127,11 @@ def _most_similar(name: str, others: Iterable[str]) -> str | None:
     def shape(text: str) -> tuple[object, ...]:
         hidden = [part if part.startswith(".") else "" for part in text.split("/")[:-1]]
         file = posixpath.basename(text)
-        return split_parents(text)[0], hidden, _suffix(file), file.startswith(".")
+        levels_up, _ = split_parents(text)
+        return levels_up, hidden, _suffix(file), file.startswith(".")
 
     def similarity(other: str) -> tuple[int, int]:
+        # Prefer more equal components, and then a longer, and so more specific, pattern.
         return sum(map(eq, parts, other.split("/"))), len(_merge_paths(name, other))
 
     return max(

@@ -33,8 +33,9 @@ class OutputDirectories:
 
     They come from three sources:
 
-    * the *patterns* of the setting ``outputs``, resolved against *roots*;
-    * the directory patterns that were derived from trials;
+    * the *patterns* of the setting ``outputs``, resolved against *roots* (the working directory,
+      the script's directory and the job directory);
+    * the directory patterns that were derived from *trials*, which are local test runs;
     * directories that the main program created below the function's *directories*.
     """
 
@@ -52,7 +53,10 @@ class OutputDirectories:
         self._searched_for: Collection[str] = ()
 
     def for_call(self, submitted_at: int, derived: Collection[str]) -> list[str]:
-        """Return the directories for a call, searching again if the cached list may be stale."""
+        """Return the directories for a call, searching again if the cached list may be stale.
+
+        *submitted_at* is the call's logical time, and *derived* are the patterns from trials.
+        """
         if submitted_at > self._searched_at or derived != self._searched_for:
             self._searched_at = next_moment()
             self._searched_for = derived
@@ -93,6 +97,7 @@ def find_output_directories(roots: Sequence[str], patterns: Sequence[str]) -> It
     seen = set()
     while pending:  # breadth first, as there may be too many to send
         parent, parts = pending.popleft()
+        # At the end of a pattern, or at a **, every subdirectory matches.
         part, *rest = parts if parts and parts[0] != "**" else ["*"]
         for path in _subdirectories(parent, part):
             if os.path.basename(path) != part and _has_earlier_files(path):

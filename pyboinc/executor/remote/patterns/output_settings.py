@@ -23,8 +23,8 @@ def declared_outputs(settings: Settings, job_directory: str) -> list[str]:
 
 
 def _portable(pattern: str, job_directory: str) -> str:
-    ending = "/" if pattern.endswith("/") else ""
+    final_slash = "/" if pattern.endswith("/") else ""
     path = os.path.expanduser(pattern)
     if os.path.isabs(path):
-        return f"/{relative_name(path, job_directory)}{ending}"
-    return os.path.normpath(pattern) + ending if ".." in pattern.split("/") else pattern
+        return f"/{relative_name(path, job_directory)}{final_slash}"
+    return os.path.normpath(pattern) + final_slash if ".." in pattern.split("/") else pattern

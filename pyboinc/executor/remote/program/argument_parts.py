@@ -1,4 +1,8 @@
-"""Finds the *parts* of a call's arguments: the objects that may be encoded on their own."""
+"""Finds the *parts* of a call's arguments: the objects that may be encoded on their own.
+
+A large part, such as a model that all calls get, is then sent only once.  This module also tells
+whether the *codec* (PyBOINC's safe serializer) can encode a part, or pickle is needed.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +20,9 @@ from pyboinc.codec.registry import is_trusted
 from pyboinc.executor.program_calls import FUNCTION_TYPES, Arguments
 from pyboinc.reuse.keys.object_keys import is_users_module
 
+# A *wrapper* is a small container around parts.  A container with more items is a part itself.
 _MAX_ITEMS_OF_WRAPPER = 16
-_MAX_WRAPPERS = 16
+_MAX_WRAPPERS = 16  # in one call
 
 _PACKAGES_OF_CODEC = sys.stdlib_module_names - {"__main__"} | {"numpy", "pandas"}
 _PICKLE_METHODS = "__getstate__", "__reduce__", "__reduce_ex__"
@@ -45,6 +50,7 @@ def find_parts(arguments: Arguments, enters_instances: bool = True) -> Iterator[
 
 
 def _contents_of(item: Any, enters_instances: bool) -> Collection[Any]:
+    """Return the objects directly inside *item*; none if it cannot be a wrapper."""
     cls = type(item)
     if cls in (tuple, list, dict):
         contents: Collection[Any] = item.values() if cls is dict else item
@@ -92,7 +98,7 @@ def has_identity(item: Any) -> bool:
 
 
 def share_an_object(groups: Sequence[Mapping[int, Any]]) -> bool:
-    """Whether any ``id`` is in two of the *groups*.  The largest is not traversed."""
-    *others, largest = sorted(groups, key=len)
-    ids = [each for group in others for each in group]
+    """Whether any object is in two of the *groups*, each of which holds objects by their ``id``."""
+    *others, largest = sorted(groups, key=len)  # the largest may be too slow to traverse
+    ids = [object_id for group in others for object_id in group]
     return len(set(ids)) < len(ids) or not largest.keys().isdisjoint(ids)

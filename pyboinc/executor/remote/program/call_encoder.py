@@ -1,7 +1,8 @@
 """Encodes the arguments of a pool's calls so that they can be sent to hosts.
 
-Each function has one :class:`CallEncoder`.  It encodes a call with the codec, whose data runs no
-code, and therefore needs no signature.  Three kinds of items are replaced by a name:
+Each function has one :class:`CallEncoder`.  It encodes a call with the *codec*, PyBOINC's safe
+serializer, whose data runs no code and therefore needs no signature.  Three kinds of items are
+replaced by a name:
 
 * paths of the user's files, which differ on each computer;
 * *definitions* (functions and classes), because code is sent only in the function's signed archive;
@@ -88,11 +89,12 @@ class _EncodingAttempt(PickleReferences):
     def __init__(self, max_items: int | None, parts: Mapping[int, _Part] = {}) -> None:
         super().__init__()
         self.parts = parts
-        self.objects: dict[int, Any] = {}
+        self.objects: dict[int, Any] = {}  # the mutable objects seen so far, by id
         self.is_pickle = max_items is None
         self.items_left = max_items or 0
 
     def give_up(self) -> _NotForCodec:
+        """Return the exception that ends this attempt."""
         self.items_left = -1  # the codec would otherwise try its slower picklers
         return _NotForCodec()
 
@@ -106,7 +108,7 @@ class CallEncoder(DefinitionRegistry):
         self.use_counts: Counter[str] = Counter()
         """How many calls refer to each file."""
         self._value_counts: Counter[str] = Counter()
-        self._attempt = _EncodingAttempt(0)
+        self._attempt = _EncodingAttempt(max_items=0)
         # Each object is encoded once.  It is stored too, so that its id cannot be reused.
         self._plain_by_id: dict[int, tuple[Any, SeparateValue | None]] = {}
         self._parts_by_id: dict[int, tuple[Any, _Part]] = {}
@@ -151,6 +153,7 @@ class CallEncoder(DefinitionRegistry):
         self._parts_by_id.clear()
 
     def _count(self, values: Iterable[SeparateValue]) -> None:
+        """Count a call's use of *values* and of their parts, up to the second use."""
         for value in values:
             if not self.is_shared(value):
                 self._value_counts[value.name] += 1
@@ -159,7 +162,10 @@ class CallEncoder(DefinitionRegistry):
     def _encode_small(
         self, arguments: Arguments, call_with: Callable[[int, Arguments], Any]
     ) -> EncodedCall | None:
-        """Encode a call that needs no splitting; return None if it does need that."""
+        """Encode a call that needs no splitting; return None if it does need that.
+
+        *call_with* builds the tuple to encode, from an ``ArgumentForm`` and the arguments.
+        """
         known = self._parts_by_id.keys()
         if known and not known.isdisjoint(map(id, find_parts(arguments))):
             return None
@@ -167,7 +173,7 @@ class CallEncoder(DefinitionRegistry):
         data = self._try_codec(call_with(ArgumentForm.PLAIN, arguments), attempt)
         if data is None and attempt.items_left >= 0:
             with suppress(RecursionError):  # a container that contains itself
-                replaced = replace_items(arguments, _stand_in_for)
+                replaced = replace_items(arguments, _encode_namespace)
                 if replaced is not arguments:
                     data = self._try_codec(call_with(ArgumentForm.STAND_INS, replaced), attempt)
         return _encoded_call(data, attempt) if data and len(data) <= _MAX_CALL_BYTES else None
@@ -175,7 +181,7 @@ class CallEncoder(DefinitionRegistry):
     def _split(
         self, arguments: Arguments, call_with: Callable[[int, Arguments], Any]
     ) -> EncodedCall:
-        """Encode a call in the finest parts that share no object."""
+        """Encode a call in the finest parts that share no object, or else as a single part."""
         for enters_instances in (True, False):
             parts = self._encode_parts(find_parts(arguments, enters_instances))
             attempt = _EncodingAttempt(_MAX_PART_ITEMS, parts)
@@ -183,6 +189,7 @@ class CallEncoder(DefinitionRegistry):
             groups = [attempt.objects, *(part.objects for part in parts.values())]
             if data and not share_an_object(groups):
                 return _encoded_call(data, attempt)
+
         attempt = _EncodingAttempt(_MAX_PART_ITEMS, {id(arguments): self._encode_part(arguments)})
         call = call_with(ArgumentForm.ONE_VALUE, ((arguments,), {}))
         if data := self._try_codec(call, attempt):
@@ -202,6 +209,7 @@ class CallEncoder(DefinitionRegistry):
         return parts
 
     def _encode_part(self, item: Any) -> _Part:
+        """Encode *item* as a separate value: with the codec if possible, otherwise with pickle."""
         attempt = _EncodingAttempt(_MAX_PART_ITEMS)
         if data := self._try_codec(item, attempt):
             return _Part(self.values.from_content(item, data, attempt), attempt.objects)
@@ -253,6 +261,7 @@ class CallEncoder(DefinitionRegistry):
     # The codec and pickle call the next two methods for each object.
 
     def persistent_id(self, item: Any) -> str | None:
+        """Return the name that replaces *item*, or None if it is to be encoded in place."""
         attempt = self._attempt
         attempt.items_left -= 1
         if attempt.items_left < 0 and not attempt.is_pickle:
@@ -262,6 +271,7 @@ class CallEncoder(DefinitionRegistry):
         if attempt.is_pickle and type(item) in (dict, list, set) and len(item) < _FEW_ITEMS:
             attempt.objects[id(item)] = item  # a shortcut, since a graph has millions of these
             return None
+
         if reference := attempt.find(item):
             return reference
         if part := attempt.parts.get(id(item)):
@@ -310,8 +320,8 @@ def arguments_by_place(arguments: Arguments, function_name: str) -> dict[str, An
     return {f"{name} of {function_name}()": value for name, value in (numbered | keywords).items()}
 
 
-def _stand_in_for(value: Any) -> Any:
-    """Return a stand-in for a ``SimpleNamespace`` that needs no pickle; else *value*."""
+def _encode_namespace(value: Any) -> Any:
+    """Return the form of a ``SimpleNamespace`` that needs no pickle; any other *value* as it is."""
     if type(value) is SimpleNamespace:
-        return EncodedNamespace(replace_items(vars(value), _stand_in_for))
+        return EncodedNamespace(replace_items(vars(value), _encode_namespace))
     return value

@@ -1,7 +1,12 @@
 """Collects the functions, classes and packages that the arguments of a function's calls refer to.
 
-The codec encodes only the classes and functions that its *registry* allows.  The registry here
-allows everything that it meets, and records it for the function's archive.
+The *codec* (PyBOINC's safe serializer) encodes only the classes and functions that its *registry*
+allows.  The registry here allows everything that it meets, and records it for the function's signed
+archive.
+
+A *definition* is an object that is sent in that archive, so that a call has only its name.  Most
+are functions and classes.  A *local* function is one that cannot be imported by name, such as a
+lambda or a closure.
 """
 
 from __future__ import annotations
@@ -42,8 +47,7 @@ class DefinitionRegistry(Registry):
         super().__init__({})
         self.definitions: dict[str, Any] = {}
         """The definitions that calls refer to, by the names that stand for them."""
-        # A *local* function is one that can't be imported by name, such as a lambda or a closure.
-        # This is the pickle of each such definition, made when a call first referred to it.
+        # The pickle of each local function, made when a call first referred to it.
         self._original_pickles: dict[str, bytes] = {}
         # The local functions that need not be compared with that pickle until `forget_objects`.
         self._checked_names: set[str] = set()
@@ -63,7 +67,10 @@ class DefinitionRegistry(Registry):
         return new_rebuilder(cls, may_run_setstate(cls)) if isinstance(cls, type) else None
 
     def register(self, item: Any, is_pickled: bool) -> str | None:
-        """Note what *item* needs on a host.  If it is a definition, return its name."""
+        """Note what *item* needs on a host.  If it is a definition, return its name.
+
+        *is_pickled* means that *item* is being encoded by pickle, rather than by the codec.
+        """
         if self._is_definition(item) or (is_pickled and _is_module_or_users_function(item)):
             return self._add_definition(item)
         if type(item) is MethodType:
@@ -162,7 +169,8 @@ class DefinitionRegistry(Registry):
             self._unencodable_by_id[id(item)] = item, False  # stops the recursion
             is_refused = codec.try_encode(item, self, CALLS_BUDGET) is None
             self._unencodable_by_id[id(item)] = item, is_refused
-        return self._unencodable_by_id[id(item)][1]
+        _, is_refused = self._unencodable_by_id[id(item)]
+        return is_refused
 
     def _is_definition(self, item: Any) -> bool:
         """Whether *item* must be sent in the archive, rather than with the call."""

@@ -4,6 +4,8 @@ Code reaches a host only in a signed archive, never in a job's input.  For examp
 ``pool.submit(fit, model=lambda x: SLOPE * x)`` has only a name in place of the lambda.  The lambda
 is a *definition*, and goes into the archive together with the variable ``SLOPE``.
 
+A *trial* is a local test run of a call, which also shows the classes that results contain.
+
 The calls of one job share a closure or a class-based decorator that they receive.  Such a decorator
 cannot hold a random generator, and may lack the ``__name__`` that ``update_wrapper`` gave it.
 """
@@ -38,7 +40,7 @@ class Definitions:
     pickled: PickledVariables
     """The definitions, together with the ``sent_variables`` that they use."""
     revision: int
-    """How many definitions are pickled."""
+    """How many definitions are pickled.  An archive of a lower revision is out of date."""
     functions: Collection[FunctionType]
     """The functions that the definitions refer to, directly or not."""
     sent_variables: dict[VariableName, Any]
@@ -116,11 +118,11 @@ class Definitions:
                 continue
             self._examined_classes.add(cls)
             dependencies = find_dependencies(cls, "")
-            owners = {(base.__module__, base.__qualname__) for base in cls.__mro__}
+            class_names = {(base.__module__, base.__qualname__) for base in cls.__mro__}
             methods = {
                 (module, name): function
                 for (module, name), function in dependencies.named_functions.items()
-                if (module, name.rpartition(".")[0]) in owners
+                if (module, name.rpartition(".")[0]) in class_names
             }
             self._methods |= methods
             unsent = dependencies.variables.keys() - self._dependencies.variables.keys()
@@ -133,7 +135,7 @@ class Definitions:
         A method counts only if reachable code mentions its name.  For example, an unused
         ``Model.plot`` does not make hosts need matplotlib.
         """
-        names = {"__call__", *self._encoder.method_names}
+        mentioned = {"__call__", *self._encoder.method_names}
         unused = dict(self._methods)
         pending = [self._dependencies, dependencies]
         while pending:
@@ -141,8 +143,8 @@ class Definitions:
             # These are new sets, because another thread may be reading the old ones.
             self.packages = self.packages | found.packages
             self.unbound_names = self.unbound_names | found.unbound_names
-            names.update(*(names_in(function.__code__) for function in found.functions))
-            used = [(module, name) for module, name in unused if name.split(".")[-1] in names]
+            mentioned.update(*(names_in(function.__code__) for function in found.functions))
+            used = [(module, name) for module, name in unused if name.split(".")[-1] in mentioned]
             if used:
                 pending.append(find_dependencies([unused.pop(key) for key in used], ""))
 
@@ -169,17 +171,21 @@ class Definitions:
             named_functions = describe_functions(dependencies.named_functions)
             self.imported_values = named_functions | self.imported_values
             self.imports = origins_of_imports(dependencies.names_read)
+
             for name in self._dependencies.variables:  # these are pickled with the function
                 dependencies.variables.pop(name, None)
             dependencies.variables.update(self.package_settings)
             contents = definitions, self._installed_classes()
             self.pickled = pickle_variables(contents, dependencies, self._encoder.values)
+
             unsent = self.pickled.unpicklable
             self.sent_variables = {
                 name: value for name, value in dependencies.variables.items() if name not in unsent
             }
             self.unsent_variables = {
-                name: dependencies.variables[name] for name in unsent if is_users_module(name[0])
+                (module, name): dependencies.variables[module, name]
+                for module, name in unsent
+                if is_users_module(module)
             }
             # Set this last, so that another thread never sees a revision newer than the pickle.
             self.revision = revision

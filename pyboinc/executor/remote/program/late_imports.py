@@ -6,8 +6,8 @@ For example, nothing has imported ``stiff`` when this function is sent to a lab:
         if problem.is_stiff:
             from solvers import stiff
 
-A trial runs only a few calls, and may miss that branch.  So the import statements in the source are
-followed instead.  A package from ``pip install -e`` or ``PYTHONPATH`` is sent whole.
+The local test run covers only a few calls, and may miss that branch.  So the import statements in
+the source are followed instead.  A package from ``pip install -e`` or ``PYTHONPATH`` is sent whole.
 
 The calls may not need these files, so one that cannot be sent causes only a warning.  Likewise, a
 compiled conda package that only a late module imports is skipped, without a search for its wheel.
@@ -122,7 +122,7 @@ class LateImports:
         self._directories = set(directories)
         self._locations: dict[Path, str] = {}  # of the user's top-level modules, with their names
         self._imported: dict[Path, str] = {}  # the late modules' files, with their top-level names
-        self._need_compiled: set[str] = set()
+        self._need_compiled: set[str] = set()  # the top-level modules whose compiled files are used
         for module in modules:
             self._locate(module.partition(".")[0])
         pending = [item for function in functions for item in _imports_of_function(function)]
@@ -144,7 +144,10 @@ class LateImports:
         return locations
 
     def _follow(self, imported: Import, is_optional: bool) -> Iterator[tuple[Import, bool]]:
-        """Record the modules that *imported* would load, and yield their imports."""
+        """Record the modules that *imported* would load, and yield their imports.
+
+        An import *is_optional* if it occurs only in ``try`` statements.
+        """
         top_level = imported.module.partition(".")[0]
         for location in self._locate(top_level):
             if location not in self._locations:
@@ -162,6 +165,7 @@ class LateImports:
                         yield from _imports_of_source(file.read_bytes(), package)
 
     def _is_sent_whole(self, location: Path) -> bool:
+        """Whether the package at *location* is apart from the program's own directories."""
         return location.parent not in self._directories and not any(
             directory.is_relative_to(location) for directory in self._directories
         )
@@ -201,6 +205,7 @@ class LateImports:
             if str(file) not in sent and os.access(file, os.R_OK)
         }
         sizes = {file: file.stat().st_size for file in candidates}
+
         secret = [name for tree in self._trees.values() for name in tree.withheld]
         large: list[str] = []
         unused: list[str] = []
@@ -222,11 +227,13 @@ class LateImports:
             else:
                 files.append(file)
                 room -= sizes[file]
+
         skipped = {_SECRET: secret, _TOO_LARGE: large, _COMPILED: unused}
         warnings = [_not_sent_warning(names, reason) for reason, names in skipped.items() if names]
         return sorted(files), warnings
 
     def _name_of(self, file: Path) -> str:
+        """Return the path of *file* from the directory that contains its top-level module."""
         location = next(filter(file.is_relative_to, self._locations))
         return file.relative_to(location.parent).as_posix()
 
@@ -242,16 +249,18 @@ def _modules_loaded(imported: Import, location: Path) -> Iterator[tuple[str, Pat
     if not location.is_dir():
         yield parts[0], location
         return
-    names = [parts[:length] for length in range(1, len(parts) + 1)]
-    names += [[*parts, name] for name in imported.names]
+    # Each candidate is a dotted name, split into its parts.
+    candidates = [parts[:length] for length in range(1, len(parts) + 1)]
+    candidates += [[*parts, name] for name in imported.names]
     if imported.loads_any_submodule:
         files = sorted(location.joinpath(*parts[1:]).glob("*"))
-        names += [[*parts, file.name.partition(".")[0]] for file in files]
-    for name in names:
-        path = location.joinpath(*name[1:])
+        candidates += [[*parts, file.name.partition(".")[0]] for file in files]
+    for candidate in candidates:
+        below_top = candidate[1:]
+        path = location.joinpath(*below_top)
         files = [path / "__init__.py"]
-        files += [Path(f"{path}{suffix}") for suffix in (*EXTENSION_SUFFIXES, ".py") if name[1:]]
-        yield from ((".".join(name), file) for file in files if file.is_file())
+        files += [Path(f"{path}{suffix}") for suffix in (*EXTENSION_SUFFIXES, ".py") if below_top]
+        yield from ((".".join(candidate), file) for file in files if file.is_file())
 
 
 def _imports_of_function(function: FunctionType) -> Iterator[tuple[Import, bool]]:
@@ -270,6 +279,7 @@ def _imports_of_source(source: str | bytes, package: str) -> list[tuple[Import, 
     except (SyntaxError, ValueError):
         return []
     imports = imports_in(tree, package)
+    # The imports that remain without the bodies of those statements are required.
     for node in ast.walk(tree):
         if isinstance(node, ast.Try) and node.handlers:
             node.body = []

@@ -1,10 +1,12 @@
 """Prepares a function of the user's program, and its calls, for hosts.
 
 A pool uses a :class:`RemoteFunction` whenever jobs cannot run in forks of the program.  A host
-imports the user's script, and then loads two pickles from the archive: the *variables* that the
-function uses, and the *definitions* (functions and classes) that its calls refer to.
+imports the user's script, and then loads two pickles from the function's *archive* (a signed zip
+file): the *variables* that the function uses, and the *definitions* (functions and classes) that
+its calls refer to.
 
-Each call is encoded twice, for hosts and for a local fork, so that a trial can compare the results.
+Each call is encoded twice, for hosts and for a local fork, so that a *trial* (a local test run) can
+compare the results.
 """
 
 from __future__ import annotations
@@ -77,12 +79,13 @@ class RemoteCall(PoolCall):
 
     local_call: PoolCall
     values: Collection[SeparateValue] = ()
-    """The separately encoded values that the call refers to."""
+    """The large or pickled values that the call refers to, which are encoded separately."""
     files: Collection[str] = ()
     """The files whose paths appear in the call's arguments."""
     returned_before: int = field(default_factory=lambda: len(RETURNED_PATHS))
     """How many files other calls had returned when this one was submitted."""
     submitted_at: int = field(default_factory=next_moment)
+    """The logical time of submission, which is compared with that of file searches."""
     extra_paths: frozenset[str] = frozenset()
     """Further files and directories that are sent with the call; see ``Needs.add``."""
     seconds_here: float = 0.0
@@ -124,7 +127,8 @@ class RemoteFunction(FunctionSnapshot):
     @property
     def unsent_variables(self) -> set[VariableName]:
         """The variables of the user's own modules that cannot be pickled."""
-        return {name for name in self._pickled.unpicklable if is_users_module(name[0])}
+        unpicklable = self._pickled.unpicklable
+        return {(module, name) for module, name in unpicklable if is_users_module(module)}
 
     def pickles(self) -> dict[str, PickledVariables]:
         """Return the two pickles as they are now, by their names in an archive."""
@@ -204,10 +208,11 @@ class RemoteFunction(FunctionSnapshot):
         functions = [function for function in functions if is_users_module(function.__module__)]
         modules = {str(item.__module__) for item in [*functions, *self.definitions.classes()]}
         modules |= {module for module, _ in self.sent_variables()}
-        modules |= {origin[0] for origin in self.definitions.imports.values()}
+        modules |= {module for module, *_ in self.definitions.imports.values()}
         files = self.late_files.find(functions, modules, files_read)
-        code = RequestedBy.RELATED | RequestedBy.NAME
-        return {str(path): code if _is_code(path) else RequestedBy.RELATED for path in files}
+        # Code counts as if the user had named it, so that fewer rules can withhold it.
+        for_code = RequestedBy.RELATED | RequestedBy.NAME
+        return {str(path): for_code if _is_code(path) else RequestedBy.RELATED for path in files}
 
     def sent_variables(self) -> dict[VariableName, Any]:
         """Return the variables that the archive contains, by module and name."""
@@ -225,7 +230,8 @@ class RemoteFunction(FunctionSnapshot):
         functions = [self._plain_function]
         values: dict[str, Any] = {}
         if (initializer := self._initializer) is not None:
-            functions.append(split_callable(initializer)[0])
+            plain_initializer, _, _ = split_callable(initializer)
+            functions.append(plain_initializer)
         # The pool has bound `initargs` with a partial.  If the user's initializer is a partial too,
         # its arguments come first.
         if isinstance(initializer, partial):
@@ -245,22 +251,24 @@ class RemoteFunction(FunctionSnapshot):
         for (module, name), value in variables.items():
             full_name = shown_name(module, name)
             findings += search.in_value(full_name, f"the variable {full_name}", value, name)
-        place = f"the definition of {self.name}()"
+        label = f"the definition of {self.name}()"
         definitions = [*self.encoder.definitions.copy().values()]
         definitions += self._plain_function, self._initializer
-        findings += search.in_value(self.name, place, definitions)
+        findings += search.in_value(self.name, label, definitions)
         yield from findings
+
         # Search the pickled bytes too, but skip the secrets that were found above.  The user may
         # have listed their variables in --allow-credentials, and here they would get another name.
         known_secrets = [finding.secret for finding in findings if finding.secret]
         pickles = self.pickles().values()
         separate = map(_text_in, values_in(pickles).values())
         for data in chain((pickled.data for pickled in pickles), separate):
-            for finding in search.in_pickle(self.name, place, data):
+            for finding in search.in_pickle(self.name, label, data):
                 if not _overlaps_any(finding.secret, known_secrets):
                     yield finding
 
     def encode_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[PoolCall]:
+        """Encode a call of *function* for each of the *arguments*, locally and for hosts."""
         arguments = list(arguments)
         plain_function, bound_arguments, bound_keywords = split_callable(function)
         # A different function object with the same code, such as a closure, is sent with the call.
@@ -287,6 +295,10 @@ class RemoteFunction(FunctionSnapshot):
         return calls
 
     def _encode_call(self, local: PoolCall, variant: Any, arguments: Arguments) -> RemoteCall:
+        """Return the *local* call encoded for hosts.  If that fails, its future has the error.
+
+        *variant* is the function object to call, or None for the one in the archive.
+        """
         call = RemoteCall(local.content, local.key, local.future, local_call=local)
         call.array_bytes = local.array_bytes
         if local.future.done():  # it could not even be pickled
@@ -297,7 +309,9 @@ class RemoteFunction(FunctionSnapshot):
             return call  # a tuple of numbers needs no encoding, neither locally nor for hosts
         try:
             digests = local.reseeded
-            states = [digests.get(id(g), "") for g in generators_in(arguments)] if digests else []
+            states = []
+            if digests:
+                states = [digests.get(id(generator), "") for generator in generators_in(arguments)]
             encoded = self.encoder.encode(arguments, self.name, variant, states)
         except EncodeError as error:
             call.future.set_exception(error)
@@ -338,10 +352,12 @@ class _ArgumentCredentials:
         names = self._parameters[: len(positional)]
         named = [*zip_longest(names, positional, fillvalue=""), *keywords.items()]
         for number, (name, value) in enumerate(named, 1):
-            place = f"the argument {name or number} of {self._name}()"
-            for finding in self.search.in_value(self._name, place, value, name):
-                self.found.setdefault(place, finding)
-        pickles = (each for each in values if each.is_pickle and each.name not in self._searched)
+            label = f"the argument {name or number} of {self._name}()"
+            for finding in self.search.in_value(self._name, label, value, name):
+                self.found.setdefault(label, finding)
+        pickles = (
+            value for value in values if value.is_pickle and value.name not in self._searched
+        )
         for value in with_parts(pickles).values():
             if value.name not in self._searched:
                 self._add_bytes_of(value)
@@ -349,14 +365,15 @@ class _ArgumentCredentials:
     def _add_bytes_of(self, value: SeparateValue) -> None:
         """Search the pickle of *value*, which shows the state that a library's object may hide."""
         self._searched.add(value.name)
-        place = f"an argument of {self._name}()"
-        findings = self.search.in_pickle(self._name, place, _text_in(value))
+        label = f"an argument of {self._name}()"
+        findings = self.search.in_pickle(self._name, label, _text_in(value))
         if not self.found and (finding := next(findings, None)):
-            self.found[place] = finding
+            self.found[label] = finding
 
 
 def _text_in(value: SeparateValue) -> bytes:
-    """Return the bytes of *value* to search for credentials."""
+    """Return the bytes of *value* to search for credentials; none for a NumPy array."""
+    # A separate value's name begins with its type.
     return b"" if value.name.startswith("ndarray-") else value.read(MAX_BYTES_SEARCHED)
 
 
@@ -367,7 +384,7 @@ def _overlaps_any(secret: str, others: Iterable[str]) -> bool:
 def _was_imported(name: str) -> bool:
     """Whether the module *name* was really imported; Cython adds others to ``sys.modules``."""
     attributes = getattr(sys.modules.get(name), "__dict__", {})
-    return any(attributes.get(each) is not None for each in ("__spec__", "__file__", "__path__"))
+    return any(attributes.get(key) is not None for key in ("__spec__", "__file__", "__path__"))
 
 
 def _is_installed(package: str) -> bool:

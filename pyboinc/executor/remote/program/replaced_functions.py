@@ -7,10 +7,13 @@ a name to another function, the host would silently run the original::
         model = with_noise(model)
         physics.energy = fast_energy
 
-To detect that, the trial imports the modules as a host would, and writes a *listing* with a short
-description of each function, such as ``energy:12`` for its name and line.  A difference from the
-running program is only a warning, because a wrapper such as a timer gives the same results.  Global
-numbers that are read only by an argument's methods are not sent either, and are compared likewise.
+To detect that, a local test run (the *trial*) imports the modules as a host would, and writes a
+*listing* with a short description of each function, such as ``energy:12`` for its name and line.  A
+difference from the running program is only a warning, because a wrapper such as a timer gives the
+same results.
+
+Global numbers that only an argument's methods read are not sent, so they are compared in the same
+way.
 
 These changes are not noticed:
 
@@ -36,8 +39,8 @@ from pyboinc.reuse.keys.stand_ins import is_clock_reading
 from pyboinc.utils.introspection.lazy_imports import is_lazy_import
 
 _FILE_NAME = "imported_functions"
-_NUMBER_PREFIX = "= "
-_LAZY = "a lazy import"
+_NUMBER_PREFIX = "= "  # begins the description of a number, and never that of a function
+_LAZY = "a lazy import"  # the description of a value that is not known yet
 
 _MAX_WRAPPERS = 100
 """A limit that ends the search for wrapped functions if ``__wrapped__`` forms a cycle."""
@@ -123,7 +126,7 @@ def find_replaced(descriptions: Mapping[DottedName, str], listing: ImportListing
 def _describe_attributes(owner: Any) -> dict[str, str]:
     """Describe the attributes of a module, or those of a class including the inherited ones."""
     owners = reversed(owner.__mro__) if issubclass(type(owner), type) else [owner]
-    attributes = {name: value for each in owners for name, value in list(vars(each).items())}
+    attributes = {name: value for base in owners for name, value in list(vars(base).items())}
     return {str(name): _describe_attribute(value) for name, value in attributes.items()}
 
 

@@ -1,8 +1,11 @@
 """Encodes the values that are sent apart from the calls and variables that refer to them.
 
-A *separate value* is named by its hash, so it is stored and sent once, however many calls share it.
-``slave/calls/job_values.py`` describes its formats, and ``packing/value_packer.py`` decides how it
-is sent.
+A *separate value* is named by its type and hash, so it is stored and sent once, however many calls
+share it.  ``slave/calls/job_values.py`` describes its formats, and ``packing/value_packer.py``
+decides how it is sent.
+
+Values are encoded with the *codec*, PyBOINC's safe serializer, or else with pickle.  *Plain data*
+is an array, a table, a string, or a container of numbers and strings.
 """
 
 from __future__ import annotations
@@ -82,10 +85,11 @@ class PickleReferences:
     def __init__(self) -> None:
         self.values: dict[str, SeparateValue] = {}
         self.files: set[str] = set()
-        self.originals: dict[str, Any] = {}
+        self.originals: dict[str, Any] = {}  # the objects, by the references that stand for them
         self._by_id: dict[int, str] = {}
 
     def find(self, item: Any) -> str | None:
+        """Return the reference that :meth:`add` has given *item*, or None."""
         return self._by_id.get(id(item))
 
     def add(self, item: Any, value: SeparateValue) -> str:
@@ -139,7 +143,7 @@ class ValueEncoder:
         fits_codec = plain_size(item) <= CALLS_BUDGET.bytes
         if fits_codec and (data := codec.try_encode(item, registry, CALLS_BUDGET)):
             return self.from_content(item, data, registry.references)
-        if array_bytes(item):  # it may have objects, which may be shared with its owner
+        if array_bytes(item):  # an array of objects, which other values may refer to as well
             return None
 
         def dump(file: IO[bytes]) -> PickleReferences:
@@ -171,6 +175,7 @@ class ValueEncoder:
         refers_to: PickleReferences,
         is_pickle: bool = False,
     ) -> SeparateValue:
+        """Return the separate value for *item*, which has been encoded as *content*."""
         if isinstance(content, bytes):
             digest = sha256(content).hexdigest()
             size = len(content)
@@ -189,6 +194,7 @@ class ValueEncoder:
         return value
 
     def on_disk(self, value: SeparateValue) -> SeparateValue:
+        """Return *value* with its content in the store, rather than in memory."""
         if isinstance(value.content, StoredValue):
             return value
         return replace(value, content=self._store.store(lambda file: file.write(value.content)))
@@ -233,8 +239,10 @@ def pickle_variables(
     )
     # A variable that turned out to be unpicklable may have left values behind.
     values = {name: value for name, value in references.values.items() if name.encode() in data}
+
     if len(data) < LARGE_VALUE_BYTES:
         return PickledVariables(data, data, values, unpicklable)
+    # The pickle itself is large, so it becomes a separate value too.
     whole = encoder.from_content(data, data, PickleReferences())
     return PickledVariables(data, whole.name.encode(), values | {whole.name: whole}, unpicklable)
 
@@ -285,6 +293,7 @@ class _SmallBuffer(BytesIO):
 
 
 def _bytes_if_small(write: Callable[[IO[bytes]], None]) -> bytes | None:
+    """Return what *write* writes to a file, or None as soon as that becomes large."""
     buffer = _SmallBuffer()
     try:
         write(buffer)

@@ -27,7 +27,11 @@ _MAX_HEADER_LINES = 100
 
 
 class Appends:
-    """Appends to files idempotently.  *positions* is a persistent map from keys to offsets."""
+    """Appends to files idempotently.
+
+    Each append has a *key*, which is the same in every run.  *positions* is the persistent log of
+    each key's offset.
+    """
 
     def __init__(self, positions: TextLog) -> None:
         self._positions = positions
@@ -57,7 +61,10 @@ class Appends:
         self._used_offsets[path].add(0)
 
     def claim_start(self, key: str, path: Path, content: bytes) -> bool:
-        """Whether an earlier run created *path* from this append, and *content* is still there."""
+        """Whether an earlier run created *path* from this append, and *content* is still there.
+
+        If so, the start of the file now counts as this append's, and no other can claim it.
+        """
         if self._positions.get(key) != _START or 0 in self._used_offsets[path]:
             return False
         if not path.is_file() or _read_start(path, len(content)) != content:
@@ -93,7 +100,7 @@ class Appends:
 
 
 def split_header(path: Path, content: bytes) -> tuple[bytes, bytes]:
-    """Split a file that a call has created into header and rows, if no trial has shown them.
+    """Split a file that a call has created into header and rows, if its header is not known.
 
     The header is the part with which the user's file *path* begins too.  Two calls may write equal
     rows, so any line after the first must also look like a header: a comment, or without numbers.

@@ -1,8 +1,12 @@
-"""Checks whether a returned file may be written to its path, following ``placement_policy.py``.
+"""Checks whether a file that a host has returned may be written to its path on this computer.
 
-The log ``.pyboinc/returned`` records which files calls have put in place, as a JSON line
-``[path, SHA-256]`` for each.  After an append, it has the file's size and time instead.  If the job
-directory is moved or cleaned, earlier outputs therefore count as the user's own files.
+``placement_policy.py`` has the rules.  This module looks up the facts for them: whether an output
+pattern covers the file, and what exists at its path already.
+
+The log ``.pyboinc/returned`` records which files calls have written here, as a JSON line
+``[path, SHA-256]`` for each.  After an append, it has the file's size and time (its *stamp*)
+instead.  If the job directory is moved or cleaned, earlier outputs therefore count as the user's
+own files.
 """
 
 from __future__ import annotations
@@ -44,6 +48,7 @@ _STANDARD_ENTRIES = frozenset(
     {"bin", "lib", "lib64", "libexec", "include", "share", "etc", "ssl"}
     | {"conda-meta", "condabin", "condarc", "pkgs", "pip.conf"}
 )
+"""The entries of a directory such as ``/usr`` that belong to the installation in it."""
 
 
 class Destinations:
@@ -56,14 +61,16 @@ class Destinations:
         self._linked_settings = cache(_linked_settings)
 
     def protect_inputs_of(self, job: SentJob) -> None:
+        """Remember the files that *job* was sent with, so that no returned file replaces one."""
         paths = (absolute_path(name, job.job_directory) for name in job.requirements.paths)
         self._inputs_of_archives.update(paths)
 
     def problem_with(self, file: ReceivedFile) -> str | None:
-        """Return why *file* must not be put in place, or None if it may be."""
+        """Return why *file* must not be written, or None if it may be."""
         return self._forbidden_name(file) or reason_to_add_pattern(file) or self._conflict(file)
 
     def _forbidden_name(self, file: ReceivedFile) -> str | None:
+        """Return why no file may have the name of *file*, or None."""
         name = file.match.name
         if problem := problem_with_name(name, allows_hidden=file.job.requirements.returns_any_file):
             return problem
@@ -100,6 +107,7 @@ class Destinations:
         return reason_not_to_change(existing, has_same_content=is_same)
 
     def _existing(self, file: ReceivedFile) -> Existing:
+        """Classify what is at the path of *file* now."""
         path = file.path
         if not os.path.lexists(path):
             return Existing.NOTHING
@@ -119,8 +127,8 @@ class Destinations:
         For example, the program reads ``done.csv`` to skip the calls whose rows are there.
         """
         is_seen_in_trial = any(
-            file.name in each.headers or glob.escape(file.name) in each.appended
-            for each in file.derived
+            file.name in outputs.headers or glob.escape(file.name) in outputs.appended
+            for outputs in file.derived
         )
         if is_seen_in_trial:
             return True
@@ -187,11 +195,15 @@ def reason_to_add_pattern(file: ReceivedFile) -> str | None:
 
 
 def _literal_depth(pattern: str) -> int:
+    """Return how many leading components of *pattern* have no wildcard."""
     return len(list(takewhile(lambda part: not glob.has_magic(part), parts_of(pattern))))
 
 
 def _problem_with_links(path: Path, levels: int) -> str | None:
-    """Return why a link among the innermost *levels*, which the host chose, is refused, or None."""
+    """Refuse a link among the innermost *levels* directories of *path*; return why, or None.
+
+    The host has chosen those directories, so a link there could lead its file anywhere.
+    """
     for directory in reversed(path.parents[: max(levels, 0)]):
         if directory.is_symlink():
             return f"is behind the link {directory.name}, which the setting outputs does not name"
@@ -224,7 +236,7 @@ def is_in_installation(path: str, program_directories: Sequence[str]) -> bool:
     a directory, only the standard entries count, such as ``lib``.
     """
     real_path = Path(os.path.realpath(path))
-    # The root directory seems to be one where /lib is a link to /usr/lib.
+    # Skip the root directory, which looks like an installation where /lib links to /usr/lib.
     for prefix in filter(_is_installation, real_path.parents[:-1]):
         entry = prefix / real_path.relative_to(prefix).parts[0]
         part = entry if entry.name.lower() in _STANDARD_ENTRIES else prefix

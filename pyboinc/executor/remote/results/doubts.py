@@ -1,4 +1,6 @@
-"""Records *doubts*: ways in which an archive's jobs have differed from the same calls here.
+"""Records *doubts*: ways in which jobs on hosts have differed from the same calls here.
+
+Doubts are stored for each *archive*, which is the zip file that a function's jobs share.
 
 A later run uses them to decide whether a new setting outdates the results, and repeats their
 warnings if it reuses them.  For example, a job has left ``plot.png`` on its host.  That is recorded
@@ -29,7 +31,10 @@ class Doubt(Enum):
     MISSING_INPUTS = "lacked"
     UNOBSERVED_INPUTS = "unobserved"
     UNLISTED_INPUTS = "unlisted"
-    """A program may have missed a file that no outline has, such as a hidden one.  No warning."""
+    """A subprocess may have missed a file that hosts do not watch, such as a hidden one.
+
+    This doubt has no warning.
+    """
     UNSET_VARIABLES = "unset"
     ABSENT_PROGRAMS = "programs"
     SYMPTOM = "symptom"
@@ -55,6 +60,7 @@ class ArchiveDoubts:
         return Doubt.LEFT_FILES in self or Doubt.DISPUTED_FILES in self
 
     def warnings(self) -> dict[Doubt, str]:
+        """Return the stored warning of each recorded doubt."""
         warnings = {}
         for doubt in Doubt:
             with suppress(FileNotFoundError):
@@ -66,6 +72,7 @@ class ArchiveDoubts:
         self.update({doubt: text for doubt, text in warnings.items() if doubt not in self})
 
     def update(self, warnings: Mapping[Doubt, str]) -> None:
+        """Record these doubts, replacing any earlier warnings."""
         for doubt, text in warnings.items():
             disk.make_directory(self._directory)
             disk.publish(self._path_of(doubt), text.encode("utf-8", "replace"))

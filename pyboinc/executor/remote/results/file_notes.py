@@ -1,4 +1,4 @@
-"""The messages about returned files that replace others, or that are not put in place."""
+"""Words the messages about files from hosts that replace others here, or that are left out."""
 
 from __future__ import annotations
 
@@ -36,6 +36,7 @@ class FileNotes:
             self._warn(message)
 
     def collision(self, file: ReceivedFile, copy: Path) -> None:
+        """Warn that *file* has replaced another call's, which is kept as *copy*."""
         name = file.match.name
         warning = Alert(
             f"two calls have returned {name}: the file of {file.function.name}() has replaced the "
@@ -47,6 +48,7 @@ class FileNotes:
         self._warn_once(file, "collision", warning)
 
     def equal_files(self, file: ReceivedFile) -> None:
+        """Warn that another call has returned the same file, with the same content."""
         warning = Alert(
             f"two calls have returned {file.match.name}, with the same content: if "
             f"{file.function.name}() appends to it, it has only one call's part; give each call "
@@ -55,10 +57,11 @@ class FileNotes:
         self._warn_once(file, "equal files", warning)
 
     def users_file(self, file: ReceivedFile, verb: str, copy: Path) -> None:
-        ending = "" if file.job.digest_of(file.path) else "; the call has run without it"
+        """Report that a call has changed the user's own file; *verb* says how."""
+        addition = "" if file.job.digest_of(file.path) else "; the call has run without it"
         note = Remark(
             f"{file.function.name}() has {verb} your file {file.match.name}, which is kept as "
-            f"{copy}, as are any others like it{ending}"
+            f"{copy}, as are any others like it{addition}"
         )
         self._warn_once(file, "user's file", note)
 
@@ -72,6 +75,7 @@ class FileNotes:
         self._warn_once(file, "previous version", note)
 
     def left_out(self, file: ReceivedFile, problem: str) -> None:
+        """Warn that *file* is not written on this computer, because of a *problem*."""
         text = (
             f"{file.function.name}() has written {excerpt_line(file.display_name)} on a host, "
             f"which is left out: it {problem}"
@@ -80,7 +84,7 @@ class FileNotes:
 
 
 def advise_outputs(files: Iterable[ReceivedFile]) -> str:
-    """Suggest a value for ``outputs`` that puts a call's *files* in place.
+    """Suggest a value for ``outputs`` with which a call's *files* would be accepted.
 
     The value covers them all, because new jobs return nothing else once it is set.
     """

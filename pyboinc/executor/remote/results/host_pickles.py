@@ -6,6 +6,9 @@ only in the user's own program.  A pickle is loaded only if all of these hold:
 * this run has the setting, and its hosts are private;
 * the job was made with the setting, for private hosts;
 * no run since then has had public hosts, which might have computed the job.
+
+*Private* hosts belong to the user or the lab, and all others are *public*.  A job is *exposed* once
+public hosts could have computed it.
 """
 
 from __future__ import annotations
@@ -53,6 +56,7 @@ class HostPickles:
             )
 
     def load_if_trusted(self, sequence: int, output: JobOutput) -> JobOutput:
+        """Return the *output* of job number *sequence*, with its pickles loaded if that is safe."""
         if output.pickles and self._is_trusted(sequence):
             return load_pickles(output, str(self._directory.path))
         return output
@@ -72,6 +76,8 @@ def load_pickles(output: JobOutput, job_directory: str) -> JobOutput:
     results = list(output.results)
     exceptions = dict(output.exceptions)
     for position, data in output.pickles.items():
+        # A pickle holds either a result, whose place an `UnloadedPickle` keeps among the
+        # exceptions, or those attributes of a real exception that needed pickle.
         raised = exceptions[position]
         is_result = isinstance(raised, UnloadedPickle)
         try:

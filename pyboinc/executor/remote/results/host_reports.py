@@ -1,7 +1,9 @@
 """Warns when a job's use of files on a host differs from what it would be locally.
 
-Trials cover only a few calls.  For the others, the warnings are derived from their job's
-``FileReport``.  They are stored, so that a run which reuses the results repeats them.
+*Trials* (local test runs) cover only a few calls.  For the others, the warnings are derived from
+their job's ``FileReport``.  Each warning is stored as a *doubt* about the job's *archive* (the zip
+file that a function's jobs share, identified by its digest), so that a run which reuses the results
+repeats it.
 
 A search that misses an output file gets no warning in these cases:
 
@@ -91,10 +93,11 @@ class HostReports:
         return self.store(archive, _changes_not_returned(report))
 
     def of_missing_files(self, archive: str, warning: str) -> list[str]:
+        """Warn that a trial's imitation of a host has not written all of the local run's files."""
         return self.store(archive, {Doubt.MISSING_OUTPUTS: warning})
 
     def of_different_files(self, archive: str, names: Sequence[str]) -> list[str]:
-        """Warn that the files *names* have different content in the sandbox and locally."""
+        """Warn that the files *names* differ between a trial's imitated host and its local run."""
         warning = _DIFFERENT_CONTENT.format(files=shorten_list(names))
         return self.store(archive, {Doubt.DIFFERENT_OUTPUTS: warning})
 
@@ -103,8 +106,8 @@ class HostReports:
     ) -> list[str]:
         """Warn if files similar to *names* exist but are not sent.
 
-        *names* were read by C code or a subprocess during a trial.  A host without placeholders
-        cannot observe such reads, so a missing file would go unnoticed there.
+        *names* were read by C code or a subprocess during a trial.  Not every host can observe such
+        reads, so a missing file could go unnoticed.
         """
         program = self._program
         named = list(self._function.encoder.use_counts) if requirements.sends_named_files else []
@@ -135,6 +138,8 @@ class HostReports:
             warnings[Doubt.DISPUTED_FILES] = _DISPUTED_FILES.format(files=shorten_list(disputed))
         if names := list(report.with_host_paths):
             warnings[Doubt.HOST_PATHS] = _HOST_PATH_IN_FILE.format(files=shorten_list(names))
+
+        # Skip the search for missed files once its warning has been shown and stored.
         is_shown = Doubt.MISSING_INPUTS in self._reported
         is_known = is_shown and Doubt.MISSING_INPUTS in self.doubts_about(archive)
         if calls and not is_known:
@@ -164,9 +169,8 @@ class HostReports:
     ) -> str | None:
         """Describe the local files that a job searched for but did not have, if any."""
         patterns = [*report.searched, *report.exact().absent]
-        missed = self.find_missed_files(
-            requirements, calls, patterns, returned, "searched" in report.widened
-        )
+        are_widened = "searched" in report.widened
+        missed = self.find_missed_files(requirements, calls, patterns, returned, are_widened)
         if not missed:
             return None
         include = repr(os.path.dirname(missed[0]) or missed[0])
@@ -202,7 +206,8 @@ class HostReports:
         on_host += (path for call in calls for path in call.extra_paths)
         returned_before = max(call.returned_before for call in calls)
 
-        def is_input(lists_own_files: bool, path: str) -> bool:
+        def is_input(path: str, *, lists_own_files: bool) -> bool:
+            """Whether the call would have used *path*, which a search on its host has missed."""
             if path in RETURNED_PATHS:  # a call cannot rely on the outputs of concurrent calls
                 return RETURNED_PATHS.is_among_first(returned_before, path)
             if has_failed or not requirements.is_output(path, roots):
@@ -214,13 +219,15 @@ class HostReports:
             return not is_leftover and not are_widened
 
         find = partial(find_missed_files, self._function.directories())
+        # These patterns also match files that the calls have returned themselves.
         output_patterns = {
             pattern
             for pattern in patterns
             if returned and find([pattern], (), returned.__contains__)
         }
-        near_outputs = find(output_patterns, on_host, partial(is_input, True))
-        others = find(set(patterns) - output_patterns, on_host, partial(is_input, False))
+        near_outputs = find(output_patterns, on_host, partial(is_input, lists_own_files=True))
+        other_patterns = set(patterns) - output_patterns
+        others = find(other_patterns, on_host, partial(is_input, lists_own_files=False))
         return sorted({*near_outputs, *others})
 
     def store(self, archive: str, warnings: Mapping[Doubt, str]) -> list[str]:
@@ -241,6 +248,7 @@ class HostReports:
 
 
 def _changes_not_returned(report: FileReport) -> dict[Doubt, str]:
+    """Return warnings about the files that a job has left on its host, or has removed there."""
     warnings = {}
     if report.left_warning:
         warnings[Doubt.LEFT_FILES] = report.left_warning

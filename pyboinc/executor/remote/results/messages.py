@@ -28,7 +28,7 @@ from pyboinc.utils.messages.log import say
 
 _MULTILINE_ATTRIBUTES = "msg", "exc_text", "stack_info"
 _FIXED_ATTRIBUTES = frozenset({*dir(logging.LogRecord), "args", "exc_info", "message", "asctime"})
-_MAX_NUMBER = 1e11  # as a time, the year 5138
+_MAX_NUMBER = 1e11  # the limit for a record's standard numbers; as a time, it is the year 5138
 
 _RECORD_LOST = (
     "pyboinc: warning: a record of the logger '{logger}' is lost, "
@@ -100,11 +100,11 @@ class _RecordDispatcher:
             return record
         if logger.disabled:
             return None
-        names = list(applied) if type(applied) is list else []
+        applied_names = list(applied) if type(applied) is list else []
         remaining = logging.Filterer()
         for log_filter in logger.filters:
-            if filter_name(log_filter) in names:
-                names.remove(filter_name(log_filter))
+            if filter_name(log_filter) in applied_names:
+                applied_names.remove(filter_name(log_filter))
             else:
                 remaining.addFilter(log_filter)
         verdict: object = remaining.filter(record)
@@ -146,7 +146,9 @@ def readable_text(text: str) -> str:
 
 def _build_record(attributes: Mapping[str, Any], job_directory: str) -> logging.LogRecord:
     """Build a log record from untrusted *attributes*, dropping invalid values."""
-    record = logging.LogRecord("root", logging.NOTSET, "", 0, "", (), None, "")
+    record = logging.LogRecord(
+        "root", logging.NOTSET, pathname="", lineno=0, msg="", args=(), exc_info=None, func=""
+    )
     record.exc_text = ""
     record.stack_info = ""
     defaults = dict(vars(record))
@@ -157,6 +159,7 @@ def _build_record(attributes: Mapping[str, Any], job_directory: str) -> logging.
             value = decode_value(encoded, lambda text: readable_text(restore(text, job_directory)))
         except ValueError:
             continue
+        # A standard attribute must keep its type, or a formatter could fail.
         is_standard = defaults.get(name) is not None
         if is_standard and type(value) is not type(defaults[name]):
             continue

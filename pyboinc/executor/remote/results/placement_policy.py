@@ -1,7 +1,10 @@
-"""Decides whether a file that a host has returned may be put in place on this computer.
+"""Decides whether a file that a host has returned may be written on this computer.
 
-This is the counterpart of ``shipping/analysis/send_policy.py``, and does no I/O.  A file needs a
-"yes" from both tables.  The first is about its name:
+This is the counterpart of ``shipping/analysis/send_policy.py``, and does no I/O.  A *pattern* comes
+from the setting ``outputs``, or from a local test run.  A *private* host belongs to the user or the
+lab.  The *work directories* are those that the program works in or names.
+
+A file needs a "yes" from both tables.  The first is about its name:
 
 =====================================================  ==========  ============  ===========
 the file                                               a pattern   no pattern,   no pattern,
@@ -81,7 +84,7 @@ FROM_PUBLIC_HOSTS = PlacementRules(places_without_pattern=False, loads_pickles=F
 
 
 class Existing(Enum):
-    """What is at the path of a returned file."""
+    """What is at the path of a returned file; see the second table above."""
 
     NOTHING = auto()
     SPECIAL = auto()
@@ -97,7 +100,7 @@ def reason_to_need_pattern(
     rules: PlacementRules = FROM_PRIVATE_HOSTS,
     is_in_installation: bool = False,
 ) -> str | None:
-    """Return why a file that no pattern covers is not put in place, or None if it is.
+    """Return why a file that no pattern covers must not be written, or None if it may be.
 
     *name* is its path within a work directory, or None if it is in none.
 

@@ -1,4 +1,8 @@
-"""Tells the user which of their directories hosts have written to without a pattern."""
+"""Tells the user which of their directories have received files that no output pattern covers.
+
+Such files are accepted from the user's own hosts, but neither the user nor a local test run has
+predicted them.
+"""
 
 from __future__ import annotations
 
@@ -20,21 +24,23 @@ class PlacementSummary:
         """Describe the files added since the last call; return None if there are none."""
         if not self._names:
             return None
-        places = shorten_list(sorted(set(map(_place_of, self._names))))
-        line = f"{pluralize(len(self._names), 'file')} came back without a pattern, in {places}"
+        directories = shorten_list(sorted(set(map(_first_directory, self._names))))
+        line = (
+            f"{pluralize(len(self._names), 'file')} came back without a pattern, in {directories}"
+        )
         self._names.clear()
         return printable_line(line)
 
 
-def _place_of(name: str) -> str:
+def _first_directory(name: str) -> str:
     """Return the first directory of *name* that is not ``..``.
 
-    >>> [_place_of(name) for name in ("a.csv", "runs/1/a.csv", "../results/1/a.csv")]
+    >>> [_first_directory(name) for name in ("a.csv", "runs/1/a.csv", "../results/1/a.csv")]
     ['./', 'runs/', '../results/']
     """
-    place = ""
+    directory = ""
     for part in name.split("/")[:-1]:
-        place += f"{part}/"
+        directory += f"{part}/"
         if part != os.pardir:
             break
-    return place or "./"
+    return directory or "./"

@@ -1,4 +1,9 @@
-"""Describes a file that a call has returned: where it belongs, and which patterns cover it."""
+"""Describes a file that a call has returned: where it belongs, and which patterns cover it.
+
+A pattern is *declared* in the setting ``outputs``, or *derived* from a *trial*, which is a local
+test run.  A file's *kind* says how the call has written it: ``WRITTEN`` whole, ``APPENDED`` to, or
+``BEGUN``, which means that the call has found it missing and has then appended to it.
+"""
 
 from __future__ import annotations
 
@@ -56,11 +61,14 @@ class ReceivedFile:
 
     @property
     def kind(self) -> int:
-        return self.file[0]
+        kind, _, _ = self.file
+        return kind
 
     @cached_property
     def content(self) -> bytes:
-        return restore_in_bytes(self.file[2], self.job.job_directory)
+        """The file's content, with the host's paths replaced by those of this computer."""
+        _, _, content = self.file
+        return restore_in_bytes(content, self.job.job_directory)
 
     @cached_property
     def path(self) -> Path:
@@ -89,18 +97,20 @@ class ReceivedFile:
 
     @cached_property
     def match(self) -> PatternMatch:
+        """The declared patterns that cover the file, or else the derived ones."""
         requirements = self.job.requirements
         outputs = self.outputs if requirements.returns_any_file else requirements.outputs
         if declared := list(matching_patterns(str(self.path), self.roots, outputs)):
             _, name = declared[0]
             return PatternMatch([pattern for pattern, other in declared if other == name], name)
-        derived = {pattern for each in self.derived for pattern in each.patterns}
-        covering = [split_parents(each)[1] for each in derived if covers(each, self.name)]
+        derived = {pattern for outputs in self.derived for pattern in outputs.patterns}
+        covering = [_without_parents(pattern) for pattern in derived if covers(pattern, self.name)]
         patterns = covering if requirements.returns_any_file else []
-        return PatternMatch(patterns, split_parents(self.name)[1])
+        return PatternMatch(patterns, _without_parents(self.name))
 
     @cached_property
     def name_in_work_directory(self) -> str | None:
+        """The file's path within a directory that the program works in or names, or None."""
         names = self.job.options.work_directories
         directories = (absolute_path(name, self.job.job_directory) for name in names)
         return name_below(directories, str(self.path))
@@ -109,23 +119,24 @@ class ReceivedFile:
     def is_append(self) -> bool:
         """Whether the content is to be appended to the user's file, rather than replace it.
 
-        A call that has appended on its host might have removed the file first, had it found one.
+        The file's kind is not enough: a call that has appended on its host might have removed the
+        file first, had it found one.
         """
         if self.kind not in (APPENDED, BEGUN):
             return False
-        if any(each.is_appended(self.name) for each in self.derived):
+        if any(outputs.is_appended(self.name) for outputs in self.derived):
             return True
         if str(self.path) in RETURNED_PATHS:
             return self.kind == APPENDED or not self.is_scratch
-        if any(each.is_rewritten(self.name) for each in self.derived):
+        if any(outputs.is_rewritten(self.name) for outputs in self.derived):
             return False
-        # In doubtful cases, the review has resent the call with the user's file, if it may.
+        # If the user has such a file, the call has been resent with it, where that is allowed.
         return self.kind == APPENDED or self.job.requirements.relies_on_requests
 
     @property
     def is_scratch(self) -> bool:
         """Whether calls overwrite the file without reading it, so that no content is lost."""
-        is_known = any(self.name in each.overwritten for each in self.derived)
+        is_known = any(self.name in outputs.overwritten for outputs in self.derived)
         return is_known or (self.kind != BEGUN and self.name in self.report.overwritten)
 
     @property
@@ -140,3 +151,9 @@ class ReceivedFile:
         path = str(self.path)
         is_named = self.function.is_named_by_calls(path)
         return is_named and requirements.sends_named_file(path, self.roots)
+
+
+def _without_parents(name: str) -> str:
+    """Strip each leading ``../`` from a name or a pattern."""
+    _, rest = split_parents(name)
+    return rest

@@ -5,6 +5,9 @@ Their names and contents are untrusted, so ``destinations.py`` checks each one. 
 just stays in the stored result, because it may be a scratch file of a correct call.
 
 A replaced file is kept in ``.pyboinc/replaced``; for earlier runs' outputs, only the last version.
+
+A *collision* occurs if two calls of one run return the same file, and the second did not mean to
+replace the first.
 """
 
 from __future__ import annotations
@@ -67,7 +70,8 @@ class ReturnedFiles:
         for file in files:
             received = ReceivedFile(file, job, function, CallReport(), job.requirements.outputs)
             if problem := self._destinations.problem_with(received):
-                raise RejectedResult(f"its file {file[1]!r} {problem}")
+                _, name, _ = file
+                raise RejectedResult(f"its file {name!r} {problem}")
 
     def keep_files_replaced_by(self, sequence: int) -> None:
         """Keep lasting copies of the files that a job replaces, since it meant to extend them."""
@@ -82,7 +86,7 @@ class ReturnedFiles:
         """
         left_out = {}
         for file in files:
-            is_checked = not file.job.requirements.returns_any_file
+            is_checked = not file.job.requirements.returns_any_file  # by `check`
             problem = None if is_checked else self._destinations.problem_with(file)
             if problem is None:
                 self._place(file, position, is_new)
@@ -96,8 +100,10 @@ class ReturnedFiles:
         return left_out
 
     def _place(self, file: ReceivedFile, position: int, is_new: bool) -> None:
+        """Write or append an accepted *file*, without repeating an earlier run's append."""
         path = file.path
         self._record_new_entries(file)
+        # This identifies the append in every run of the batch.
         key = f"{self._directory.run_record.token[:8]} {file.job.sequence} {position} {file.name}"
         may_continue = file.kind in (APPENDED, BEGUN)
         if may_continue and self._appends.claim_start(key, path, file.content):
@@ -116,14 +122,18 @@ class ReturnedFiles:
         RETURNED_PATHS.add(str(path), file.job.sequence, is_from_hosts)
 
     def _record_new_entries(self, file: ReceivedFile) -> None:
-        for entry in takewhile(lambda each: not each.exists(), [file.path, *file.path.parents]):
+        """Log which job and function create *file*, and each of its missing directories."""
+        for entry in takewhile(lambda path: not path.exists(), [file.path, *file.path.parents]):
             self._directory.creators.set(str(entry), str(file.job.sequence))
             if entry != file.path:
                 self._writers.set(f"{entry}/", file.function.name)
 
     def _append(self, key: str, file: ReceivedFile, is_new: bool, is_from_hosts: bool) -> None:
+        """Append *file*.  *is_from_hosts* means that the existing one has only calls' content."""
         path = file.path
-        is_expected = is_from_hosts or any(each.is_appended(file.name) for each in file.derived)
+        is_expected = is_from_hosts or any(
+            outputs.is_appended(file.name) for outputs in file.derived
+        )
         if is_new and not is_expected and str(path) not in RETURNED_PATHS:
             self._notes.users_file(file, "appended to", self._keep(path))
         header, rows = _header_and_rows(file)
@@ -133,6 +143,7 @@ class ReturnedFiles:
             self._destinations.record_append(path)
 
     def _write(self, file: ReceivedFile, is_new: bool) -> None:
+        """Write the whole *file*, after keeping a copy of whatever it replaces."""
         if obstacle := obstacle_to(file.path, file.match.name):
             self._notes.collision(file, self._move_aside(obstacle))
         if has_content(file.path, file.content):
@@ -161,6 +172,7 @@ class ReturnedFiles:
     # Copies of what is replaced.
 
     def _keep_existing(self, file: ReceivedFile, is_new: bool) -> None:
+        """Keep a copy of the file that *file* is about to replace, and tell the user if needed."""
         path = file.path
         if self._is_collision(file):
             self._notes.collision(file, self._keep(path))
@@ -205,11 +217,11 @@ class ReturnedFiles:
 
 def _header_and_rows(file: ReceivedFile) -> tuple[bytes, bytes]:
     """Split an append into its header, which only an empty file gets, and its rows."""
-    known = (each.header_for(file.name) for each in file.derived)
+    known = (outputs.header_for(file.name) for outputs in file.derived)
     text = next((header for header in known if header is not None), "")
     header = restore_in_bytes(text.encode("latin-1"), file.job.job_directory)
     rows = file.content.removeprefix(header)
     # A host whose copy was given the header returns only rows.
-    if rows != file.content or any(file.name in each.headers for each in file.derived):
+    if rows != file.content or any(file.name in outputs.headers for outputs in file.derived):
         return header, rows
     return split_header(file.path, rows) if file.kind == BEGUN else (b"", rows)

@@ -2,6 +2,10 @@
 
 A result is judged by these, not by the current run's settings.  For example, a local run may reuse
 the result of a lab's job, and must then put its files where the lab's run would have.
+
+The *archive* is the zip file that a function's jobs share, and its *requirements* list the files
+and variables in it.  A *prefetched* file was sent on a guess.  A file's *recorded name* is relative
+to the job directory if it is inside, and otherwise absolute.
 """
 
 from __future__ import annotations
@@ -29,7 +33,7 @@ from pyboinc.slave.calls.results.call_report import CallReport
 
 @dataclass
 class SentJob:
-    """The job *sequence* in *job_directory*, whose *archive* was packed with *requirements*."""
+    """Job number *sequence* in *job_directory*.  *archive* is the digest of its archive."""
 
     sequence: int
     job_directory: str
@@ -40,7 +44,7 @@ class SentJob:
 
     @property
     def is_provisional(self) -> bool:
-        """Whether the job was sent while its function's trial was still running."""
+        """Whether the job was sent while its function's local test run was still in progress."""
         return self.requirements.trial is TrialState.RUNNING
 
     @cached_property
@@ -54,6 +58,7 @@ class SentJob:
 
     @cached_property
     def outline(self) -> Outline | None:
+        """The list of unsent files whose use the job's host has watched, if there was one."""
         return Outline.of(self.attachments)
 
     @cached_property
@@ -65,6 +70,7 @@ class SentJob:
     def full_requirements(self) -> Requirements:
         """The archive's requirements, plus the files and directories in the job's input."""
         directories = attached_directories(self.attachments)
+        # A directory has no digest.
         return self.requirements.with_files(self.digests | dict.fromkeys(directories, ""))
 
     @cached_property
@@ -113,7 +119,7 @@ class SentJobs:
         directory = self._directory
         job = directory.spool.call(sequence)
         archive = read_archive(directory.bundle_path(job.bundle))
-        if "needs" not in archive.manifest:
+        if "needs" not in archive.manifest:  # only an archive for hosts stores its requirements
             return None
         version = archive.version
         if version not in self._derived:

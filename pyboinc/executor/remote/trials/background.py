@@ -1,4 +1,6 @@
-"""Lets a trial wait for its processes while the pool's master does other work.
+"""Lets a *trial* (a local test run of calls) wait for its processes while the pool does other work.
+
+The pool's work is done by one thread, its *master*.
 
 A :class:`BackgroundTask` is a coroutine.  It has a thread only to keep its stack: the task and the
 master never run at the same time, so they share objects without locks.  For example::
@@ -62,6 +64,7 @@ class BackgroundTask(Generic[_T]):
             self._thread.join()
 
     def cancel(self) -> None:
+        """Unwind the task by an exception where it was suspended, and wait until it has ended."""
         self._is_cancelled = True
         self.advance(until=lambda: False)
 

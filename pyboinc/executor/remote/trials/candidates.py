@@ -1,4 +1,9 @@
-"""Proposes what a function's archive must contain, from a local run of its first call."""
+"""Proposes what a function's archive must contain, from a local run of its first call.
+
+The *archive* is the zip file that hosts get.  Each proposal is a set of *requirements*: the files,
+variables and arguments to pack.  The caller tests one after another in a sandbox that imitates a
+host, until the call gives the same result there.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +39,7 @@ def candidate_requirements(
     if call.files and not requirements.sends_named_files:  # a C library may have read them
         requirements = replace(requirements, sends_named_files=True)
         yield requirements
+    # An argument may name a file that looks like an output, although the call reads it.
     roots = function.program.output_roots
     if not all(requirements.sends_named_file(path, roots) for path in call.files):
         requirements = replace(requirements, reads_outputs=True)
@@ -46,16 +52,19 @@ def candidate_requirements(
     # A variable that cannot be pickled, such as a database connection, is created again on the
     # host.  The file that it has open must then exist there.
     if function.unsent_variables and (opened := _open_files(function)):
+        # Packing computes the hashes that are left empty here.
         yield requirements.with_files(dict.fromkeys(opened, "") | requirements.paths)
 
 
 def _observed_requirements(
     context: FunctionContext, call: RemoteCall, local: Trial
 ) -> Requirements:
+    """Return the requirements that the *local* run of *call* has shown directly."""
     function = context.function
     program = function.program
     requirements = context.minimal_requirements()
     reads = trial_files.without_own_outputs(function, requirements, local)
+
     arguments_read = []
     for path in call.files:
         dependency = Dependency(ReadKind.PATH, program.recorded_name(path))
@@ -63,6 +72,7 @@ def _observed_requirements(
             arguments_read.append(path)
             if function.encoder.use_counts[path] == 1:  # it goes with this call, not in the archive
                 del reads[dependency]
+
     directories = trial_files.directories_written_to(function, local)
     roots = program.output_roots
     return replace(
@@ -78,6 +88,7 @@ def _observed_requirements(
 
 
 def _open_files(function: RemoteFunction) -> list[str]:
+    """Return the data files that this process has open for reading."""
     paths = {file.path for file in list_open_files(os.O_RDONLY, os.O_RDWR)}
     return sorted(map(function.program.recorded_name, filter(may_be_data, paths)))
 
@@ -85,7 +96,7 @@ def _open_files(function: RemoteFunction) -> list[str]:
 def with_inherited(
     function: RemoteFunction, requirements: Requirements, inherited: Requirements
 ) -> Requirements:
-    """Return *requirements* plus the *inherited* ones whose files still exist."""
+    """Return *requirements* plus those of an earlier archive, *inherited*, that still apply."""
     path_for = function.program.path_for
     reads = {
         read: state

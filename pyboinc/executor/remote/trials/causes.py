@@ -1,5 +1,8 @@
 """Explains why calls behave differently in the sandbox than in the user's program.
 
+The *sandbox* runs calls on this computer with only what a host would get.  A pair of *trials* is
+one run there (``remote``) and one in a fork of the program (``local``).
+
 Confirmed causes, such as a hard-coded absolute path, are listed before the difference itself.
 Possible causes are listed after it, and only if no path or variable explains the difference.
 """
@@ -58,6 +61,7 @@ def explain_problem(
         return "\n".join([*confirmed, without_advice(str(problem))])
     if refusal := trials.describe_refusal():
         return refusal
+
     withheld = archive.needs.select_data(archive.requirements.paths).withheld
     missing = [describe_withheld(function, withheld)] if withheld else []
     unsendable = explain_unsendable(function.unsent_values(), _VARIABLE_ADVICE)
@@ -111,19 +115,20 @@ def _missing_variables(function: RemoteFunction, trials: TrialPair) -> Iterator[
     """Describe the variables that cannot be sent, and that a host's import does not replace."""
     for variable in sorted(function.unsent_variables):
         value = function.live.dependencies.variables[variable]
-        place = f"the variable {shown_name(*variable)}"
+        label = f"the variable {shown_name(*variable)}"
         is_missing = not trials.has_same_type(".".join(variable))
         is_file = isinstance(value, io.IOBase) and not value.closed
         if is_file and (is_missing or not trials.remote.output.exceptions):
             mode = ', with the mode "a" to add to it' if value.writable() else ""
-            yield _OPEN_FILE.format(place=place, function=function.name, mode=mode)
-        elif is_missing and (explanation := explain_unsendable({place: value}, _VARIABLE_ADVICE)):
+            yield _OPEN_FILE.format(place=label, function=function.name, mode=mode)
+        elif is_missing and (explanation := explain_unsendable({label: value}, _VARIABLE_ADVICE)):
             yield explanation
 
 
 def _causes_in_files(
     archive: FunctionArchive, tried: TriedCalls, reports: HostReports
 ) -> Iterator[str]:
+    """Yield the possible causes that concern files which the sandbox did not have."""
     calls = tried.calls
     trials = tried.comparison.trials
     report = FileReport.read(trials.remote.stderr)

@@ -1,5 +1,8 @@
 """Runs calls both locally and in a sandbox that imitates a host, and compares the outcomes.
 
+Each run is a *trial*.  The local one is a fork of the program.  The sandbox has only the function's
+*archive* (the zip file for hosts) and the job's input.
+
 If the outcomes may differ, the sandbox is rerun with the files that the calls read locally or
 failed to find in the sandbox.  Adding files only at that point avoids sending unnecessary ones.
 """
@@ -46,7 +49,9 @@ from pyboinc.slave.files_left import may_be_result
 from pyboinc.utils.messages.formatting import shorten_list
 
 _MAX_REPEATS = 8
-_EARLY_SHARE = 0.25  # of the time after which the local run was interrupted
+
+_EARLY_SHARE = 0.25
+"""A sandbox has ended early if it took less than this share of an interrupted local run's time."""
 
 _ENDS_EARLY = (
     "takes long here, but ends at once there, so its program probably lacks a file; name that with "
@@ -86,10 +91,13 @@ class CallComparison(NamedTuple):
     """For each call, the extra paths that it had in the sandbox."""
 
     def observation_of(self, calls: Sequence[RemoteCall]) -> Observation:
+        """Return the observation that each of *calls* needs its extra paths."""
         return Observation(paths_by_call=dict(zip(calls, self.paths, strict=False)))
 
 
 class TriedCalls(NamedTuple):
+    """Some *calls*, with the *comparison* of their trials."""
+
     calls: Sequence[RemoteCall]
     comparison: CallComparison
 
@@ -112,7 +120,7 @@ class CallComparer:
     def early_sandbox(
         self, calls: Sequence[RemoteCall], guess: Callable[[], FunctionArchive]
     ) -> EarlySandbox:
-        """Return the sandbox that :meth:`run_locally` may start, with the archive from *guess*."""
+        """Return a sandbox to run beside :meth:`run_locally`, with an archive from *guess*."""
         return EarlySandbox(list(calls), guess, self._start_early, self.context.reports)
 
     def _start_early(
@@ -136,6 +144,7 @@ class CallComparer:
         self._record_duration(trial)
         if len(calls) == 1 and trial.seconds >= SAMPLE_SECONDS:
             calls[0].seconds_here = trial.seconds
+
         # Retry without the sandbox, in case its C code locked a file that both trials use.
         has_raised = trial.output.exceptions and not trial.was_cut_short
         if beside and beside.starts and has_raised and not beside.raises_like(trial):
@@ -150,6 +159,7 @@ class CallComparer:
         return self._observe(trial)
 
     def _observe(self, trial: Trial) -> Trial:
+        """Record the files that a local *trial* has used; return it without its doubtful reads."""
         is_allowed = self.context.requests.is_allowed
         trial, seen = trial_files.observe_local_run(self.needs, trial, is_allowed)
         self.needs.add(seen)
@@ -193,6 +203,7 @@ class CallComparer:
         return self.launcher.run_in_sandbox(self._archive_of(job), job.input, {option: value})
 
     def _run_job(self, archive: FunctionArchive, job: PreparedJob) -> Trial:
+        """Run *job* in a sandbox, unless a simulation has kept an equal run."""
         launcher = self.launcher
         place = launcher.kept.place_of_sandbox(archive.requirements, job, launcher.readable_paths)
         return launcher.run_in_sandbox(self._archive_of(job), job.input, place=place)
@@ -211,7 +222,8 @@ class CallComparer:
     ) -> CallComparison:
         """Run copies of *calls* in the sandbox, adding missed files, and compare with *local*.
 
-        A run is skipped if the *early* sandbox, or an earlier master of a simulation, has made it.
+        The result of the *early* sandbox, which has run beside *local*, is used if it had the same
+        inputs.
         """
         directories = trial_files.directories_written_to(self.function, local)
         calls = _copy_calls(calls, [directories])
@@ -221,12 +233,11 @@ class CallComparer:
         for _ in range(_MAX_REPEATS):
             if not (missing.names and self._should_supply(archive, trials, calls, missing)):
                 break
-            larger = _copy_calls(
-                calls, (map(self.program.path_for, each) for each in missing.by_call)
-            )
-            if (larger_job := self._job_with(archive, larger, missing)) is None:
+            missing_paths = (map(self.program.path_for, names) for names in missing.by_call)
+            with_missing = _copy_calls(calls, missing_paths)
+            if (larger_job := self._job_with(archive, with_missing, missing)) is None:
                 break
-            calls = larger
+            calls = with_missing
             supplied = supplied.joined(missing)
             trials, missing = self._run_sandbox(archive, local, calls, larger_job, early)
 
@@ -278,8 +289,9 @@ class CallComparer:
         self, archive: FunctionArchive, calls: Sequence[RemoteCall], missing: MissingFiles
     ) -> PreparedJob | None:
         """Return a job of *calls*, which have the *missing* files; None if those cannot be sent."""
-        only_listed = self.needs.size_of(missing.listed)
-        if only_listed > MAX_BYTES_FOR_EACH_HOST or len(missing.listed) > MAX_MEMBERS:
+        # The listed files have only matched a search, so the calls may not need them.
+        listed_bytes = self.needs.size_of(missing.listed)
+        if listed_bytes > MAX_BYTES_FOR_EACH_HOST or len(missing.listed) > MAX_MEMBERS:
             return None
         try:
             return self.context.jobs.for_trial(archive, calls)
@@ -318,7 +330,10 @@ class CallComparer:
     def _problem_with_quorum(
         self, archive: FunctionArchive, trials: TrialPair, calls: Sequence[RemoteCall]
     ) -> str | None:
-        """Describe pickled results that vary.  A server compares their bytes, never values."""
+        """Describe pickled results that vary, if several hosts must agree on them.
+
+        A server compares the bytes of pickles, never their values.
+        """
         pickles = trials.remote.output.pickles
         if not (pickles and self.context.jobs.has_quorum):
             return None
@@ -379,12 +394,14 @@ class CallComparer:
         if missing or different:  # those that differ between local runs too do not count
             again = self.run_locally(calls[:1])
             missing, different = self.file_differences(archive.requirements, trials, again)
+
         notes = []
         if missing:
             text = _MISSING_OUTPUTS.format(files=shorten_list(missing))
             if archive.requirements.outputs or trials.local.output.results[0] is None:
                 return f"{self.function.name}() {text}"
             notes += self.context.reports.of_missing_files(archive.packed.digest, text)
+
         if hidden := trial_files.hidden_home_files_written(self.function, trials.local):
             text = _HIDDEN_OUTPUTS.format(files=shorten_list(hidden))
             remote = trials.remote.output
@@ -392,6 +409,7 @@ class CallComparer:
             if archive.requirements.returns_any_file and returns_none and not remote.returned_files:
                 return f"{self.function.name}() returns None and {text}"
             notes += self.context.reports.of_missing_files(archive.packed.digest, text)
+
         if different:
             notes += self.context.reports.of_different_files(archive.packed.digest, different)
         archive.add_notes(notes)
@@ -407,8 +425,10 @@ class CallComparer:
         local = trials.local.output
         remote = trials.remote.output
         are_complete = local.results and remote.results and not trials.local.was_cut_short
-        if not are_complete or 0 in local.exceptions or 0 in remote.exceptions:
+        first_call_has_raised = 0 in local.exceptions or 0 in remote.exceptions
+        if not are_complete or first_call_has_raised:
             return FileDifferences([], [])
+
         written = partial(trial_files.written_locally, self.function, requirements)
         expected = written(trials.local)
         if again is not None:
@@ -418,6 +438,7 @@ class CallComparer:
                 for path, digest in expected.items()
                 if path in repeated
             }
+
         program = self.program
         returned = trial_files.returned_by_host(self.function, remote)
         returned |= dict.fromkeys(map(program.path_for, remote.report(0).unreturned_files))

@@ -1,7 +1,12 @@
 """Decides how much of a trial a function's new archive gets, and runs that trial.
 
-If the trial takes long, hosts start with a *provisional* archive, and the trial continues in the
-background.  ``dispatch/pending_jobs.py`` holds back their results until it has ended.
+The *archive* is the zip file that the function's jobs share.  A *trial* tests it by running a few
+calls on this computer.  A *probe* runs only the beginning of a call, and a *draft* is an untested
+archive.  The *findings* of an earlier pool's trial can make another one unnecessary.
+
+If the trial takes long, hosts start with a draft, the *provisional* archive, and the trial
+continues in the background.  ``dispatch/pending_jobs.py`` holds back their results until it has
+ended.
 """
 
 from __future__ import annotations
@@ -54,7 +59,11 @@ class TrialCoordinator:
         other_calls: Sequence[RemoteCall],
         inherited: Requirements | None,
     ) -> FunctionArchive:
-        """Return an archive for *calls*; raise ``ConfigurationError`` if a trial fails at once."""
+        """Return an archive for *calls*; raise ``ConfigurationError`` if a trial fails at once.
+
+        A sample of *other_calls* is tried too.  *inherited* are the requirements of an archive that
+        the new one replaces.
+        """
         context = self.comparer.context
         trial = FunctionTrial(
             self.builder, self.comparer, self.outputs, calls[0], other_calls, inherited
@@ -96,6 +105,7 @@ class TrialCoordinator:
             self.comparer.run_locally(sample(calls))
 
     def _in_simulation(self, trial: FunctionTrial, call_count: int) -> FunctionArchive:
+        """Run *trial* to its end, or only probe slow calls if the simulation takes samples."""
         launcher = self.comparer.launcher
         if simulation_hooks.is_sampling:
             trial.probe()
@@ -109,7 +119,10 @@ class TrialCoordinator:
             launcher.on_slow_run = None
 
     def _run_with_kept_runs(self, trial: FunctionTrial) -> FunctionArchive:
-        """Run *trial*; if reused runs lead to a refusal, repeat them, as they may be outdated."""
+        """Run *trial*, which may reuse runs that the simulation has kept.
+
+        Those may be outdated, so if the trial then fails, it is repeated without them.
+        """
         try:
             return trial.run()
         except ConfigurationError:
@@ -120,7 +133,7 @@ class TrialCoordinator:
 
     def _without_trial(self, trial: FunctionTrial) -> FunctionArchive:
         function = trial.function
-        if trial.hosts.are_managed:  # nothing shows whether calls can do without them
+        if trial.hosts.are_managed:  # without a trial, calls must be assumed to need these
             function.late_files.add_compiled_files()
         archive = trial.draft()
         archive.add_notes(trial_notes.about_function(trial.context))
@@ -128,6 +141,7 @@ class TrialCoordinator:
         return archive
 
     def _from_findings(self, trial: FunctionTrial, findings: TrialFindings) -> FunctionArchive:
+        """Return a draft that starts from what an earlier pool's trial has found."""
         findings.pass_on(trial.needs, self.comparer.call_time)
         trial.inherited = findings.archive.requirements
         if findings.repeat is Repeat.PROBE:

@@ -1,4 +1,7 @@
-"""Lets a sandbox end before its calls do, without that counting as a crash."""
+"""Lets the sandbox of a test run end before its calls do, without that counting as a crash.
+
+The sandbox leaves a marker file in its *slot*, which is its job's scratch directory.
+"""
 
 from __future__ import annotations
 

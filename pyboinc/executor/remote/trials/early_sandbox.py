@@ -1,9 +1,12 @@
-"""Saves time by running the sandboxed trial in parallel with the local trial.
+"""Saves time by running calls in a sandbox while they still run locally.
 
-The required files are only known after the local trial, so an *early sandbox* starts with a guess,
-and restarts with more files if its calls fail.  Its result is used only if it had the same inputs
-as the regular sandbox would, and raised the same exceptions as the local trial.  Any problem that
-it finds is confirmed in a regular sandbox before being reported.
+A *trial* runs the same calls twice: locally, in a fork of the program, and in a *sandbox* that has
+only an *archive* of what a host would get.  The required files are only known after the local
+trial, so an *early sandbox* starts with a guess, and restarts with more files if its calls fail.
+
+Its result is used only if it had the same inputs as the regular sandbox would, and raised the same
+exceptions as the local trial.  Any problem that it finds is confirmed in a regular sandbox before
+being reported.
 """
 
 from __future__ import annotations
@@ -45,7 +48,8 @@ class EarlySandbox:
     _stack: ExitStack = field(default_factory=ExitStack, init=False)
 
     def __post_init__(self) -> None:
-        self.calls = [call.with_paths(()) for call in self.calls]  # guessed files must not be sent
+        # Work on copies, so that the files which are guessed here are not sent to hosts.
+        self.calls = [call.with_paths(()) for call in self.calls]
 
     def __enter__(self) -> Self:
         return self
@@ -62,7 +66,7 @@ class EarlySandbox:
         running = self._running
         if (running and not running.has_ended()) or self._is_final:
             return
-        self._is_final = True
+        self._is_final = True  # unless a start succeeds below
         # A real error will recur in the regular sandbox, which reports it.
         with suppress(PyboincError, OSError):
             if running is None or self._add_missed_files(running.wait()):
@@ -96,12 +100,14 @@ class EarlySandbox:
             return False
         if trial is None or not (trial.output.results or local.was_cut_short):
             return False
+
         raised = set(trial.output.exceptions)
         if not local.was_cut_short:
             raised.update(local.output.exceptions)
         if any(position >= len(local.output.results) for position in trial.output.exceptions):
             return False
-        return TrialPair("", local, trial).describe_difference(only_at=raised) is None
+        trials = TrialPair(name="", local=local, remote=trial)
+        return trials.describe_difference(only_at=raised) is None
 
     def take(
         self, archive: FunctionArchive, calls: Sequence[RemoteCall], local: Trial

@@ -1,7 +1,8 @@
-"""Remembers what a function's trial has shown, so that a run tries each function only once.
+"""Remembers what a function's *trial* (its local test run) has shown, so that one is enough.
 
 An optimizer, for example, opens a new pool for each generation.  The variables and arguments
-differ, so each pool needs its own archive, but that archive can start from the first one's needs.
+differ, so each pool needs its own *archive* (the zip file for hosts).  But that archive can start
+from the files and programs that the first one has needed.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class Repeat(Enum):
 
     NOTHING = auto()
     PROBE = auto()
-    """The calls are slow, and a host could not request the files that they would miss."""
+    """Run only the calls' beginning: they are slow, but a host could not request their files."""
     TRIAL = auto()
     """The calls use files, and are so quick that a trial costs less than a request."""
 
@@ -52,6 +53,7 @@ class TrialFindings:
         return cls(archive, trial.comparer.call_time, _repeat_after(trial), settings)
 
     def hold_for(self, function: RemoteFunction) -> bool:
+        """Whether *function* can do without a full trial, because these findings apply to it."""
         current = _library_settings(function)
         are_same = all(current.get(name) == value for name, value in self.settings.items())
         return are_same and self.repeat is not Repeat.TRIAL
@@ -87,7 +89,8 @@ def key_of_code(function: RemoteFunction) -> Hashable:
     return (
         function.name,
         function.working_directory,
-        frozenset(each.__code__ for each in functions),
+        frozenset(used.__code__ for used in functions),
+        # Only the definitions that can be imported have a colon.  The others differ in each pool.
         frozenset(name for name in function.encoder.definitions.copy() if ":" in name),
         frozenset(function.encoder.classes()),
         frozenset(function.encoder.method_names),
@@ -95,12 +98,14 @@ def key_of_code(function: RemoteFunction) -> Hashable:
 
 
 def _library_settings(function: RemoteFunction) -> dict[Any, str]:
+    """Return the current settings of the process, and of the packages that *function* uses."""
     variables = package_variables(function.definitions.packages)
     settings = *hash_process_settings().items(), *variables.items()
     return {name: repr(value) for name, value in settings}
 
 
 def _repeat_after(trial: FunctionTrial) -> Repeat:
+    """Decide how much of a finished *trial* later archives must repeat."""
     function = trial.function
     runs = trial.local_runs
     if not trial.launcher.has_slow_calls:
@@ -123,4 +128,4 @@ def _has_unrequestable_inputs(needs: Needs, call: RemoteCall, run: Trial) -> boo
             return os.path.isdir(path) or not needs.rules.grants_requests
         return read.kind is ReadKind.MATCHES
 
-    return any(is_hidden_from_hosts(read) for each in run.output.records for read in each.reads)
+    return any(is_hidden_from_hosts(read) for record in run.output.records for read in record.reads)

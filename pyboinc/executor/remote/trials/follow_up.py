@@ -3,8 +3,9 @@
 For example, a public host returns ``odd.json``, which no pattern covers.  If the same call writes
 that file here, a pattern is added for it, and the host's copy is accepted.
 
-Such a *follow-up trial* runs in the background, one at a time.  For private hosts it has the usual
-time limit.  For public hosts it has none, since nothing else can confirm their files.
+Such a *follow-up trial* runs in the background, one at a time.  It uses a *sandbox*, which has only
+what a host gets.  For *private* hosts (the user's or the lab's own), it has the usual time limit.
+For public hosts it has none, since nothing else can confirm their files.
 """
 
 from __future__ import annotations
@@ -105,6 +106,7 @@ class FollowUpTrials:
         return must_resend
 
     def _run(self, archive: FunctionArchive, returned: ReturnedCall) -> None:
+        """Run one follow-up trial; mark the call to be resent, or count a fruitless trial."""
         needed_pattern = self.review.needs_pattern(returned)
         try:
             with time_limit(math.inf, may_exceed_trial=not _has_time_limit(archive)):
@@ -113,7 +115,7 @@ class FollowUpTrials:
             has_new_inputs = False
         if has_new_inputs:
             self._calls_to_resend.add(returned.call)
-        elif not needed_pattern or self.review.needs_pattern(returned):
+        elif not needed_pattern or self.review.needs_pattern(returned):  # no pattern was learnt
             self._fruitless_trials += 1
 
     def _decide_on_programs(self, names: set[str], returned: ReturnedCall) -> None:
@@ -132,12 +134,13 @@ class FollowUpTrials:
         comparer = self.comparer
         call = returned.call
         if not (returned.requirements.starts_program or self.review.may_lack_file(returned)):
+            # Only its outputs are in doubt, and the sandbox alone shows those.
             self._learn_outputs(archive, call, comparer.run_in_sandbox(archive, [call]))
             return False
 
         local = comparer.run_locally([call])
         comparison = comparer.compare(archive, local, [call])
-        trials, problem, supplied, [paths] = comparison
+        trials, problem, supplied, [paths] = comparison  # one set of paths, for the one call
         has_raised = bool(trials.remote.output.exceptions)
         if not has_raised:
             self._learn_outputs(archive, call.with_paths(paths), trials.remote)
@@ -146,7 +149,7 @@ class FollowUpTrials:
             return False
 
         has_new_paths = not paths <= call.extra_paths
-        read = trial_files.data_files_read(self.needs, local, 0)
+        read = trial_files.data_files_read(self.needs, local, position=0)
         seen = Observation.of_inputs(supplied.names | read)
         patterns = merge(self.needs.known, seen).patterns_for(supplied.names)
         self.needs.add(replace(seen, paths_by_call={call: paths}, input_patterns=set(patterns)))
@@ -159,6 +162,7 @@ class FollowUpTrials:
         self.outputs.learn(archive, list(SandboxedCall.all_of(trial, [call])))
 
     def _blame_hosts_if_written(self, sandbox: Trial) -> None:
+        """If the call has written its usual files here, fail the calls that write none on hosts."""
         derived = self.needs.outputs
         for _, name, _ in sandbox.output.returned_files.get(0, ()):
             if derived.covers(name) and name not in derived.skipped and may_be_result(name):
@@ -167,4 +171,5 @@ class FollowUpTrials:
 
 
 def _has_time_limit(archive: FunctionArchive) -> bool:
+    """Whether a follow-up trial has a time limit, which is so for private hosts."""
     return archive.requirements.placement_rules.places_without_pattern

@@ -1,9 +1,10 @@
 """Finds out by experiment what a function needs on hosts, and tests its archive.
 
-The source of a function does not show which files or environment variables it needs.  So its first
-call runs twice on this computer.  The *local* run is a fork of the program, and shows what the call
-reads and writes.  The *sandboxed* run has only the archive, like a host.  As long as the results
-differ, more is added to the archive.  Then a sample of the other calls is compared in the same way.
+The source of a function does not show which files or environment variables it needs.  So in a
+*trial*, its first call runs twice on this computer.  The *local* run is a fork of the program, and
+shows what the call reads and writes.  The *sandboxed* run has only the *archive*, the zip file that
+hosts get.  As long as the results differ, more is added to the archive's *requirements*: the list
+of what it is packed with.  Then a sample of the other calls is compared in the same way.
 
 That can take minutes, so the first local run is a *probe*, which is interrupted after seconds.
 :meth:`FunctionTrial.draft` makes an untested archive from it, with which hosts can start.
@@ -123,6 +124,7 @@ class FunctionTrial:
         return self._with_adjusted_contents(partial(self._draft, state))
 
     def _with_adjusted_contents(self, build: Callable[[], FunctionArchive]) -> FunctionArchive:
+        """Call *build*, and again after each error that other contents of the archive may cure."""
         while True:
             try:
                 return build()
@@ -161,22 +163,25 @@ class FunctionTrial:
     def _untested(
         self, archive: FunctionArchive, calls: Sequence[RemoteCall], local: Trial
     ) -> TriedCalls:
-        """Return a stand-in for a comparison, assuming that *calls* need all that they read."""
-        read = (trial_files.data_files_read(self.needs, local, n) for n in range(len(calls)))
+        """Return a comparison without a sandbox, assuming that *calls* need all that they read."""
+        positions = range(len(calls))
+        read = (trial_files.data_files_read(self.needs, local, position) for position in positions)
         unneeded = archive.names_sent(calls) | trial_files.written_unread(self.function, local)
-        supplied = MissingFiles([names - unneeded for names in read], frozenset())
+        supplied = MissingFiles([names - unneeded for names in read], listed=frozenset())
         trials = TrialPair(self.function.name, local, Trial.empty())
-        return TriedCalls(calls, CallComparison(trials, None, supplied))
+        return TriedCalls(calls, CallComparison(trials, problem=None, supplied=supplied))
 
     # The tested archive.
 
     def _run(self) -> FunctionArchive:
+        """Run the whole trial: compare the calls, and then complete the archive."""
         # The program may submit further functions meanwhile, which this archive need not have.
         imported_values = self.definitions.imported_values
         archive, first = self._try_first_call()
         tried = [TriedCalls([self.first_call], first)]
         if not first.problem and (sample := self._try_sample(archive, first.trials.local)):
             tried.append(sample)
+
         replaced = find_replaced(imported_values, first.trials.remote.imports)
         hints = [
             *trial_notes.about_dates(self.context, archive, first.trials.local),
@@ -197,11 +202,13 @@ class FunctionTrial:
             self.needs.add(required)
             hints += warnings
         archive = self.builder.repack_if_needs_grew(archive)
+
         if not all(self.launcher.is_complete(run) for run in self.local_runs.values()):
             # No result shows whether the settings of packages matter, so they are sent in any case.
             self.definitions.add_package_settings(first.trials.portable_package_settings())
             cut_short = replace(archive.requirements, trial=TrialState.CUT_SHORT)
             archive = self.builder.repack(archive, cut_short)
+
         self.builder.save_replaced_names(archive, replaced)
         archive.add_notes(trial_notes.about(self.comparer, archive, tried, len(self.other_calls)))
         archive.add_notes([*hints, *self._paths.notes])
@@ -216,6 +223,7 @@ class FunctionTrial:
         requirements = self.context.minimal_requirements()
 
         def attempt(requirements: Requirements) -> tuple[FunctionArchive, CallComparison]:
+            """Pack an archive with these *requirements*, and compare the call with it."""
             nonlocal supplied
             archive = self.builder.pack(requirements)
             comparison = self.comparer.compare(archive, local, calls, early)
@@ -224,6 +232,7 @@ class FunctionTrial:
             return archive, comparison._replace(supplied=supplied)
 
         def attempt_candidates() -> tuple[FunctionArchive, CallComparison]:
+            """Attempt ever larger requirements, until the call passes or none is left."""
             nonlocal requirements, supplied
             supplied = MissingFiles.none()
             for requirements in self._candidates(local):
@@ -237,25 +246,28 @@ class FunctionTrial:
             if local.output.results:  # empty if the call was killed
                 definitions.allow_classes_in(local.output.results[0])
             archive, comparison = self._paths.compare(calls, attempt_candidates)
+
             # The program may have changed variables of installed packages.  Send those that differ.
             while comparison.problem and definitions.add_package_settings(
                 comparison.trials.differing_package_settings()
             ):
                 archive, comparison = attempt(requirements)
+
             # A directory is not sent just because a command names it, but hosts may share it.
             if comparison.problem and requirements.starts_program and _HOME in requirements.reads:
-                shared = attempt(replace(requirements, home="", shares_home=True))
-                if _passes_with_shared_home(shared[1]):
-                    return shared
+                with_home, retried = attempt(replace(requirements, home="", shares_home=True))
+                if _passes_with_shared_home(retried):
+                    return with_home, retried
             return self._paths.retry_with_shared_disk(archive, comparison, attempt_candidates)
 
     def _run_first_call(self, early: EarlySandbox) -> Trial:
+        """Run the first call locally.  If a probe shows that it is slow, let hosts start first."""
         if not self.hosts.are_simulated:  # a simulation must not depend on real time
             probe = self._probe(self.first_call, early)
             if not probe.was_cut_short:
                 return probe
             self._probe_last_call(probe)
-            self._deadline = time.monotonic()
+            self._deadline = time.monotonic()  # hosts need not wait any longer
             suspend()
         return self._run_locally([self.first_call], early)
 
@@ -284,6 +296,7 @@ class FunctionTrial:
             count = 1 if has_outputs or trial_files.uses_files(self.function, first_run) else 0
         if not (calls := self._sample(count)):
             return None
+
         # What the first call was given goes into the archive in the end, so these have it too.
         with_common = [calls[0].with_paths(self.first_call.extra_paths), *calls[1:]]
         with self.comparer.early_sandbox(with_common, lambda: archive) as early:
@@ -304,7 +317,8 @@ class FunctionTrial:
     def _uses_other_files(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> bool:
         """Whether the local run of *calls* has written files, or read any that they would lack."""
         local = self.local_runs[calls[0]]
-        unsent = trial_files.data_files_read(self.needs, local, 0) - archive.names_sent(calls)
+        read = trial_files.data_files_read(self.needs, local, position=0)
+        unsent = read - archive.names_sent(calls)
         written = trial_files.paths_written(self.function, local)
         return bool(unsent or written or archive.requirements.outputs)
 
@@ -314,11 +328,12 @@ class FunctionTrial:
     # Packing.
 
     def _candidates(self, local: Trial | None) -> Iterable[Requirements]:
+        """Return growing guesses at the requirements, given the first call's *local* run."""
         candidates: Iterable[Requirements] = [self.context.minimal_requirements()]
         if local:
             candidates = candidate_requirements(self.context, self.first_call, local)
         if inherited := self.inherited:
-            return (with_inherited(self.function, each, inherited) for each in candidates)
+            return (with_inherited(self.function, guess, inherited) for guess in candidates)
         return candidates
 
     def _with_derived_inputs(
@@ -332,6 +347,7 @@ class FunctionTrial:
         requirements = with_common_inputs(archive, tried)
         if self.needs.size_of(self.needs.inputs_for_every_host()) > MAX_BYTES_FOR_EACH_HOST:
             self._send_inputs_on_demand(archive, tried)
+
         before = archive.requirements
         if (
             requirements.reads == before.reads
@@ -340,6 +356,7 @@ class FunctionTrial:
         ):
             archive.requirements = requirements
             return archive
+
         try:
             return self.builder.repack(archive, requirements)
         except ConfigurationError:  # the matches are too many, or one of them has a credential
@@ -354,6 +371,7 @@ class FunctionTrial:
             raise self._refusal(problem)
 
     def _with_imported_variables(self, archive: FunctionArchive, sandbox: Trial) -> FunctionArchive:
+        """Return an archive whose GPU jobs compute the variables that the import sets."""
         imported = list(sandbox.imported_variables)
         # A simulation's hosts are like this computer, and its later runs skip the sandbox.
         if not imported or self.hosts.are_simulated:

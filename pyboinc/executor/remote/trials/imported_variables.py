@@ -4,8 +4,9 @@ A script usually chooses its device when it is imported::
 
     device = "cuda" if torch.cuda.is_available() else "cpu"
 
-A host that got the value of the user's laptop would leave its GPU idle.  So the sandbox records
-which variables get the program's value from its own import, and hosts compute those themselves.
+A host that got the value of the user's laptop would leave its GPU idle.  So a local test run, in a
+sandbox that imitates a host, records which variables get the program's value from the import alone.
+Hosts compute those themselves.  The record is a file in the job's scratch directory, its *slot*.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ _FILE_NAME = "imported_variables"
 def record_imported_variables(
     slot: str, imported: Mapping[VariableName, Any], sent: Mapping[VariableName, Any]
 ) -> None:
+    """Add the variables whose *imported* value equals the one that the program has *sent*."""
     same = [".".join(name) for name in imported if is_same_value(imported[name], sent[name])]
     names = sorted({*read_imported_variables(slot), *same})
     Path(slot, _FILE_NAME).write_text(json.dumps(names), "ascii")

@@ -1,8 +1,12 @@
-"""Decides which input files to send to every host, based on the files that trial calls needed.
+"""Decides which input files to send to every host, from the files that a few tried calls needed.
 
 For example, two tried calls both read ``grid.txt``, and one each ``in/1.csv`` and ``in/8.csv``.
-Private hosts then get ``grid.txt`` and all that match ``in/[0-9]*.csv``.  Public hosts never get
-files that were only predicted, so the user is asked to name them with ``include``.
+*Private* hosts (the user's or the lab's own) then get ``grid.txt`` and all that match
+``in/[0-9]*.csv``.  Public hosts never get files that were only predicted, so the user is asked to
+name them with ``include``.
+
+The argument *tried* holds the first call, and then a sample of the others.  Each has run locally,
+and in a sandbox that was *supplied* with the files that it missed.
 """
 
 from __future__ import annotations
@@ -50,13 +54,17 @@ def observe_inputs(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> Obs
 
 
 def _missed_by_others(tried: Sequence[TriedCalls]) -> set[str]:
+    """Return the files that the sandbox has missed for the calls after the first."""
     return {name for _, comparison in tried[1:] for name in comparison.supplied.names}
 
 
 def describe_unread_inputs(
     archive: FunctionArchive, tried: Sequence[TriedCalls], seen: Observation
 ) -> str | None:
-    """Return an error text if calls need predicted files, which public hosts do not get."""
+    """Return an error text if calls need predicted files, which public hosts do not get.
+
+    *seen* is the result of :func:`observe_inputs`.
+    """
     needs = archive.needs
     if needs.rules.sends_guesses:
         return None
@@ -75,6 +83,7 @@ def with_common_inputs(archive: FunctionArchive, tried: Sequence[TriedCalls]) ->
     if not needs.rules.sends_guesses:
         common |= _missed_by_others(tried)
     files = set(filter(_file_predicate(archive.function), common))
+    # Packing computes the hashes that are left empty here.
     reads = {program.recorded_name(program.path_for(name)): "" for name in sorted(files)}
     requirements = _with_reads_of_outputs(archive, tried[0])
     unobserved = (
@@ -103,7 +112,8 @@ def _widened_where_unobserved(
         for calls, comparison in tried[1:]
         for name in trial_files.unobserved_inputs(archive, calls[0], comparison.trials.local)
     }
-    read_by_first = trial_files.data_files_read(archive.needs, tried[0].comparison.trials.local, 0)
+    first_run = tried[0].comparison.trials.local
+    read_by_first = trial_files.data_files_read(archive.needs, first_run, position=0)
     first_stems = {posixpath.splitext(name)[0] for name in read_by_first - unobserved}
     stems = {posixpath.splitext(name)[0] for name in unobserved - read_by_first} & first_stems
     widened = [
@@ -116,6 +126,7 @@ def _widened_where_unobserved(
 
 
 def _file_predicate(function: RemoteFunction) -> Callable[[str], bool]:
+    """Return a function that tells whether a name is that of an existing file."""
     return lambda name: os.path.isfile(function.program.path_for(name))
 
 

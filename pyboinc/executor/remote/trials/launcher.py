@@ -3,6 +3,10 @@
 The same calls run twice on this computer.  The *local* trial runs in a fork of the user's program.
 The *remote* trial runs in a sandbox that has only what a host would receive.  Messages for the
 user call the former "here" and the latter "there".
+
+Each job has a scratch directory, its *slot*, from which the trial is read afterwards.  A trial is
+*cut short* if its time limit interrupts it.  A simulation *keeps* slots, so that it need not repeat
+the same run (``simulated_trials.py``).
 """
 
 from __future__ import annotations
@@ -93,7 +97,7 @@ _MAX_REDACTED_LENGTH = 100_000
 _ADDRESS_PATTERN = re.compile(r"0x[0-9a-fA-F]+")
 
 _POLL_SECONDS = 0.05
-_BRIEF_SECONDS = 0.3
+_BRIEF_SECONDS = 0.3  # nothing is started beside a job until it has run for this long
 _UNLIMITED_BUDGET = results_budget(sys.maxsize)
 """A decoding budget without a size limit.  Trials run here, so their outputs are trusted."""
 
@@ -120,16 +124,17 @@ class Trial(NamedTuple):
     found_programs: Sequence[str] = ()
     """The programs that the calls have found with ``shutil.which``."""
     found_by_imports: Sequence[str] = ()
+    """The programs that the script's import has found in that way."""
     imported_variables: Sequence[str] = ()
     """The variables to which the import in a GPU job's sandbox has given the program's value."""
     had_hosts_view: bool = False
     """Whether the kernel has hidden the user's files from a sandbox."""
     symptoms: Set[str] = frozenset()
-    """The identities of the symptoms that the calls of a local trial have shown."""
+    """The ``identity`` of each sign of trouble, such as a logged error, in a local trial."""
 
     @classmethod
     def empty(cls) -> Trial:
-        return cls(JobOutput(), {}, 0.0, "", {})
+        return cls(JobOutput(), dependency_hashes={}, seconds=0.0, stderr="", imports={})
 
     @property
     def has_only_results(self) -> bool:
@@ -316,7 +321,10 @@ _time_limit: ContextVar[float] = ContextVar("time limit")
 
 @contextmanager
 def time_limit(seconds: float, may_exceed_trial: bool = False) -> Iterator[None]:
-    """Give the current task's runs a time limit of *seconds*, which may be infinite."""
+    """Give the current task's runs a time limit of *seconds*.
+
+    The limit is at most ``MAX_TRIAL_SECONDS``, unless it *may_exceed_trial*.
+    """
     token = _time_limit.set(seconds if may_exceed_trial else min(seconds, MAX_TRIAL_SECONDS))
     try:
         yield
@@ -346,7 +354,9 @@ class RunningTrial:
         return bool(self._ended)
 
     def _check_time(self) -> None:
+        """Note that a local run is slow, or stop a sandbox that has reached its time limit."""
         now = time.monotonic()
+        # A job writes these hashes just before its first call.
         if self._calls_began_at > now and has_dependency_hashes(self.request.slot):
             self._calls_began_at = now
         seconds = now - self._calls_began_at
@@ -356,7 +366,11 @@ class RunningTrial:
                 self.launcher.on_slow_run(seconds)
         elif self.launcher.stops_sandbox and seconds >= MAX_TRIAL_SECONDS:
             self.worker.close()
-            self._ended = [EndedInstance("try", signal.SIGKILL, True, "time limit", seconds)]
+            self._ended = [
+                EndedInstance(
+                    "try", signal.SIGKILL, signal=True, reason="time limit", elapsed=seconds
+                )
+            ]
 
     def wait(
         self, meanwhile: Callable[[], object] = lambda: None, keep_at: Path | None = None
@@ -364,7 +378,7 @@ class RunningTrial:
         """Return the trial; raise ``ConfigurationError`` if its job has failed.
 
         *meanwhile* is called from time to time, unless the job ends almost at once.  *keep_at* is
-        the place in which a simulation keeps this run.
+        the directory in which a simulation keeps this run.
         """
         quiet_until = time.monotonic() + _BRIEF_SECONDS
         while not self.has_ended():
@@ -375,6 +389,7 @@ class RunningTrial:
             may_suspend = self.is_sandboxed or self._calls_began_at < math.inf
             if not (may_suspend and suspend()):
                 self.worker.wait(_POLL_SECONDS)
+
         launcher = self.launcher
         slot = self.request.slot
         trial = launcher.read_trial(slot, self._ended[0], self.is_sandboxed, launcher.unpack)
@@ -427,19 +442,22 @@ class TrialLauncher:
     ) -> Trial:
         """Run *calls* in a fork of the program; it inherits all memory, so that is not limited.
 
-        Their writes are private in the job and working directories, and in *named_directories*.
+        Their writes are discarded in the job and working directories, and in *named_directories*.
+        *meanwhile* is called while waiting.  The run ends early if it shows the *awaited_symptom*.
         """
         overlaid = self.function.live.runner.writable_directories
         overlaid = list(dict.fromkeys([*overlaid, *map(os.path.realpath, named_directories)]))
         seconds = _seconds_allowed()
-        limit = 0 if seconds == math.inf else int(seconds)
+        limit = 0 if seconds == math.inf else int(seconds)  # 0 means no limit
         options = TrialOptions(overlaid, limit, awaited_symptom)
+
         place = self.kept.place_of_local_run(calls, options)
         if (trial := self._read_kept(place, is_sandboxed=False)) is None:
             options.save(self.function.state_directory)
             job_input = encode_job_input(self.function.name, calls, {})
             with self._start(self.function.local_archive, job_input, is_sandboxed=False) as running:
                 trial = running.wait(meanwhile, keep_at=place)
+
         self.local_symptoms |= trial.symptoms
         if any(isinstance(error, MemoryError) for error in trial.output.exceptions.values()):
             raise OutOfMemory(self.function.name)
@@ -455,17 +473,22 @@ class TrialLauncher:
         variables: Mapping[str, str] = {},
         place: Path | None = None,
     ) -> Trial:
-        """Run a job as on a host, unless an earlier master has kept that run in *place*."""
+        """Run a job as on a host, with these environment *variables*.
+
+        *place* is the directory in which a simulation keeps this run, or has kept it already.
+        """
         if kept := self._read_kept(place, is_sandboxed=True):
             return kept
         with self._start(archive, job_input, is_sandboxed=True, variables=variables) as running:
             return running.wait(keep_at=place)
 
     def _read_kept(self, place: Path | None, is_sandboxed: bool) -> Trial | None:
+        """Return the run that a simulation has kept in *place*, if it is still valid."""
         if place is None or (ended := read_ending(place)) is None:
             return None
 
         def unpack(raw_output: Any) -> JobOutput:
+            # A local run's output is signed, with a key that was kept beside it.
             if not is_sandboxed and isinstance(raw_output[0], bytes):
                 return unseal_output(str(place), raw_output[0])
             return self.unpack(raw_output)
@@ -486,6 +509,7 @@ class TrialLauncher:
         return self._start(archive, job_input, is_sandboxed=True, variables={BESIDE_LOCAL: "1"})
 
     def _directory_for(self, archive: PackedArchive) -> TemporaryDirectory[str]:
+        """Create the temporary directory for a job's slot."""
         parent = None
         # As on a host, large files must be hard links, which cannot lead to another file system.
         state = Path(self.function.state_directory)
@@ -502,6 +526,7 @@ class TrialLauncher:
         is_sandboxed: bool,
         variables: Mapping[str, str] = {},
     ) -> Iterator[RunningTrial]:
+        """Start a trial job on a worker of its own, which is stopped when the block ends."""
         if simulation_hooks.on_trial_run:
             simulation_hooks.on_trial_run()
         sandbox = ["pyboinc.executor.remote.trials.trial_sandbox", *simulation_hooks.trial_modules]
@@ -516,13 +541,14 @@ class TrialLauncher:
         memory = self.settings.limits.memory
         if BESIDE_LOCAL not in variables:  # two large calls at once might not fit
             memory = local_memory(memory)
+
         with (
             self._directory_for(archive) as temporary,
             closing(Worker(isolation, preload, variables=variables)) as worker,
         ):
             directory = os.path.realpath(temporary)  # as the job's own getcwd() will name it
-            # For a local trial, the path must be the one in the job directory: by it, the keeper
-            # finds the program copy that forks the job.
+            # For a local trial, the path must be the one in the job directory.  By that path, the
+            # worker finds the idle fork of the program from which the job is to be forked.
             path = Path(self.function.state_directory, ARCHIVES_DIRECTORY, f"{archive.digest}.zip")
             if is_sandboxed:
                 path = Path(directory, ARCHIVES_DIRECTORY, path.name)
@@ -530,6 +556,7 @@ class TrialLauncher:
                 path.write_bytes(archive.data)
                 stored = Path(self.function.state_directory, LARGE_FILES_DIRECTORY)
                 Path(directory, LARGE_FILES_DIRECTORY).symlink_to(stored)
+
             request = RunRequest(
                 name="try",
                 slot=f"{directory}/slot",
@@ -554,6 +581,7 @@ class TrialLauncher:
         return 2.0 * (MAX_TRIAL_SECONDS if is_sandboxed else seconds)
 
     def _limit_reached(self, ended: EndedInstance) -> str | None:
+        """Return a message about the limit that has ended a job, or None if none has."""
         name = {"memory limit": "memory", "disk limit": "disk"}.get(ended.reason or "")
         if name is None:
             return ended.reason and f"{ended.reason} reached"
@@ -563,6 +591,10 @@ class TrialLauncher:
     def read_trial(
         self, slot: str, ended: EndedInstance, is_sandboxed: bool, unpack: Unpack
     ) -> Trial:
+        """Read a job that has *ended* from its *slot*.
+
+        Raise ``OutOfMemory`` or ``ConfigurationError`` if the job as a whole has failed.
+        """
         trial = Trial(
             output=JobOutput(),
             dependency_hashes=read_dependency_hashes(slot),
@@ -578,6 +610,7 @@ class TrialLauncher:
             had_hosts_view=bool(HOSTS_VIEW.read(slot)),
             symptoms=read_symptoms(slot),
         )
+
         # The interruption fails the whole job if it comes during the pool's initializer.
         was_interrupted = not is_sandboxed and ended.elapsed >= _seconds_allowed()
         if ended.reason == "time limit" or (ended.exit_status and was_interrupted):
@@ -588,9 +621,10 @@ class TrialLauncher:
             raise OutOfMemory(self.function.name)
         # The pool's initializer may fail only because it finds no GPU.
         if ended.exit_status and (ended.reason or not self.lacks_gpu):
-            ending = f"it ends with {'signal' if ended.signal else 'exit code'} {ended.exit_status}"
-            cause = ended.slot_error or self._limit_reached(ended) or trial.stderr or ending
+            status = f"it ends with {'signal' if ended.signal else 'exit code'} {ended.exit_status}"
+            cause = ended.slot_error or self._limit_reached(ended) or trial.stderr or status
             raise ConfigurationError(f"{self.function.name}() fails as a volunteer's job: {cause}")
+
         output = Path(slot, OUTPUT)
         if ended.exit_status or not output.exists():
             return trial

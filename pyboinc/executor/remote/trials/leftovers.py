@@ -1,4 +1,4 @@
-"""Moves aside outputs of an earlier run that would make a local trial fail.
+"""Moves aside outputs of an earlier run that would make a local test run (a *trial*) fail.
 
 For example, a call that copies a template to ``case_5`` always succeeds on a host, which starts
 clean.  But ``case_5`` is returned to this computer, so the next run's local trial would raise
@@ -22,7 +22,7 @@ from pyboinc.utils.messages.log import say
 
 
 def find_leftovers(function: RemoteFunction, writers: TextLog) -> set[str]:
-    """Return the paths of the files that earlier runs of *function* returned."""
+    """Return the files that earlier runs of *function* returned; *writers* logs who wrote each."""
     paths = (path for path, writer in writers.items() if writer == function.name)
     return {path for path in paths if path not in RETURNED_PATHS}
 

@@ -1,8 +1,10 @@
-"""Learns from sandboxed trials which files a function's calls write, and how they share them.
+"""Learns from test runs which files a function's calls write, and how they share them.
 
-A sandbox shows every file that a call writes, also through C code or a subprocess.  If several
-calls write the same file, one call is rerun with that file present, to see whether it appends or
-overwrites.  With a quorum, calls are also rerun to find files that are not reproducible.
+A *trial* runs calls on this computer: locally, in a fork of the program, and in a *sandbox* that
+imitates a host.  A sandbox shows every file that a call writes, also through C code or a
+subprocess.  If several calls write the same file, one call is rerun with that file present, to see
+whether it appends or overwrites.  If several hosts must agree on each job (a *quorum*), calls are
+also rerun to find files that are not reproducible.
 """
 
 from __future__ import annotations
@@ -64,6 +66,7 @@ class SandboxedCall(NamedTuple):
 
     @classmethod
     def all_of(cls, trial: Trial, calls: Sequence[RemoteCall]) -> Iterator[SandboxedCall]:
+        """Yield a record for each of the *calls* that has run in the sandboxed *trial*."""
         output = trial.output
         for position, (call, result) in enumerate(zip(calls, output.results, strict=False)):
             returned = output.returned_files.get(position, ())
@@ -106,7 +109,7 @@ class OutputTrials:
     ) -> set[str]:
         """Record how local trials changed existing files; return the files they appended to."""
         function = self.function
-        unfinished_by_call = []
+        unfinished_by_call = []  # the outputs of interrupted calls
         appended_by_call = []
         rewritten_by_call = []
         for calls, comparison in tried:
@@ -122,6 +125,7 @@ class OutputTrials:
                 rewritten.update(trial_files.removed_locally(function, local))
                 unfinished_by_call.append(self._partial_outputs(archive, local))
             rewritten_by_call.append(rewritten)
+
         # A quorum needs files that never vary, which an unfinished call cannot show.
         if archive.requirements.returns_any_file and not self._has_quorum:
             self._add(DerivedOutputs(patterns=derive_patterns(unfinished_by_call)))
@@ -159,7 +163,7 @@ class OutputTrials:
         *continued* names the existing files that the calls appended to locally.  Return an error
         text if a call's only result is a file that hosts cannot return.
         """
-        lost: dict[str, str] = {}
+        lost: dict[str, str] = {}  # why each file stays on its host
         for run in tried:
             lost |= run.report.unreturned_files
         returns_any_file = archive.requirements.returns_any_file
@@ -185,6 +189,7 @@ class OutputTrials:
         self._add(DerivedOutputs(directories=[pattern.removesuffix("/-") for pattern in patterns]))
 
     def _describe_loss(self, tried: Sequence[SandboxedCall], lost: Mapping[str, str]) -> str | None:
+        """Return an error text if a call returns None, and its result is a *lost* file."""
         function = self.function
         for run in tried:
             for name in sorted(lost.keys() & {*run.files, *run.report.unreturned_files}):
@@ -219,6 +224,7 @@ class OutputTrials:
                 self._add(DerivedOutputs(overwritten=[name]))
             else:
                 unclear[first.call].append(name)
+
         for call, names in unclear.items():
             their_writers = {name: writers[name] for name in names}
             updated = self._classify_by_rerun(archive, call, their_writers)
@@ -231,7 +237,10 @@ class OutputTrials:
         call: RemoteCall,
         writers: Mapping[str, Sequence[SandboxedCall]],
     ) -> list[str]:
-        """Rerun *call* with the files in *writers* present; return those hosts cannot share."""
+        """Rerun *call* with the files in *writers* present; return those hosts cannot share.
+
+        *writers* maps each file's name to the tried calls that have written it.
+        """
         given = {name: _last_content(name, runs) for name, runs in writers.items()}
         try:
             trial = self.comparer.run_in_sandbox(archive, [call], given)
@@ -270,6 +279,8 @@ class OutputTrials:
             if alone.kind == WRITTEN:
                 self._add(DerivedOutputs(appended_unobserved=[name]))
             return True
+
+        # A file of the same length may differ only in a time stamp, unless the call has read it.
         content = again.files.get(name, Written(given, WRITTEN)).content
         may_read = escape(name) in first.report.looked_for
         if content == alone.content or (len(content) == len(alone.content) and not may_read):
@@ -283,12 +294,13 @@ class OutputTrials:
         """Rerun the first and last calls that wrote files; return the files that differ."""
         with_files = [run for run in tried if run.files]
         if with_files:
-            time.sleep(_COARSEST_TIME_STAMP_SECONDS)
+            time.sleep(_COARSEST_TIME_STAMP_SECONDS)  # so that a time in a file will differ
         varying: set[str] = set()
         del with_files[1:-1]
         for run in with_files:
             trial = self.comparer.run_in_sandbox(archive, [run.call])
-            again = next(SandboxedCall.all_of(trial, [run.call]), run._replace(files={})).files
+            without_files = run._replace(files={})  # in case the rerun has no result
+            again = next(SandboxedCall.all_of(trial, [run.call]), without_files).files
             varying.update(
                 name
                 for name, file in run.files.items()

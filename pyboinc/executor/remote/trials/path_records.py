@@ -1,4 +1,7 @@
-"""Lists in which a sandboxed trial records the absolute paths and the programs that it uses.
+"""Defines the lists in which a sandbox records the absolute paths and the programs that it uses.
+
+The *sandbox* tests calls on this computer, with only what a host would get.  Each list is a file in
+its job's scratch directory (the *slot*), which the pool reads afterwards.
 
 A path in a variable or an argument is translated for a host.  So a call that still uses one of the
 user's absolute paths has it in its code, or has got it from the environment or from a file.
@@ -13,7 +16,7 @@ from typing import NamedTuple
 
 
 class PathRecord(NamedTuple):
-    """A list of paths in the file *name* of a job's slot."""
+    """A list of paths in the file *name* of a slot.  Each path ends with a null byte."""
 
     name: str
 
@@ -47,7 +50,7 @@ FOUND_PROGRAMS = PathRecord("found_programs")
 """The names of the programs that calls have found with ``shutil.which``."""
 
 FOUND_BY_IMPORTS = PathRecord("found_by_imports")
-"""The programs that the imports have found.  Hiding one from the calls would show nothing."""
+"""The programs that the script's import has found.  It is too late to hide them from the calls."""
 
 HOSTS_VIEW = PathRecord("hosts_view")
 """A flag: has one entry if the kernel has hidden the user's files from the sandbox."""

@@ -1,4 +1,7 @@
-"""Keeps the Python code in a sandbox from finding or starting one program."""
+"""Keeps Python code from finding or starting one program, to test whether a call needs it.
+
+This runs in a *sandbox*: a job on the user's computer that imitates a host.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +17,9 @@ _OUTWARD_EVENTS = (*process_events.PROGRAM_EVENTS, "socket.connect")
 
 
 class ProgramHider:
-    """Hides *program*, and ends the job if its fallback starts a process or connects anywhere.
+    """Hides *program*, and ends the job if the call then starts a process or connects anywhere.
 
-    Such a fallback might install the program on the user's computer.
+    A call that falls back on either might install the program on the user's computer.
     """
 
     def __init__(self, program: str) -> None:
@@ -28,6 +31,7 @@ class ProgramHider:
         process_hooks.subscribe(self._on_event, *_OUTWARD_EVENTS)
 
     def _access(self, access: Callable[..., bool], path: Any, mode: int, **options: Any) -> bool:
+        """Replace ``os.access``, so that the program does not look executable."""
         return not (mode & os.X_OK and self._hides(path)) and access(path, mode, **options)
 
     def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
@@ -38,6 +42,7 @@ class ProgramHider:
             exit_early()
 
     def _hides(self, path: Any) -> bool:
+        """Whether *path* names the hidden program; if so, record that the call has missed it."""
         is_hidden = os.path.basename(os.fsdecode(path)) == self._name
         self._was_missed |= is_hidden
         return is_hidden

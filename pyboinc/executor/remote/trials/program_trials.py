@@ -1,9 +1,10 @@
 """Finds out whether a call needs a program, by running it in a sandbox that lacks that program.
 
-A call may have a fallback, in which case hosts without the program must still get its jobs.
+The *sandbox* imitates a host on this computer, and each run in it is a *trial*.  A call may have a
+fallback, in which case hosts without the program must still get its jobs.
 
-Only Python code misses the program, and gets an exception.  A shell would carry on without it, and
-``rm -r $(mktemp -d)/*`` would then destroy the user's files.
+The program is hidden only from Python code, which gets an exception.  A shell would carry on
+without it, and ``rm -r $(mktemp -d)/*`` would then destroy the user's files.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ _BUDGET_SECONDS = 10.0
 
 
 def programs_named_in(local: Trial) -> set[str]:
+    """Return the installed programs in the commands of a *local* run."""
     records = local.output.records
     return {name for record in records for name in of_kind(record.reads, ReadKind.PROGRAM)}
 
@@ -76,7 +78,8 @@ def does_the_same(function: RemoteFunction, returned: ReturnedCall, local: Trial
     if local.was_cut_short or not local.has_only_results:
         return False
     output = returned.own_output
-    if TrialPair("", local, Trial.empty()._replace(output=output)).describe_difference():
+    on_host = Trial.empty()._replace(output=output)
+    if TrialPair(name="", local=local, remote=on_host).describe_difference():
         return False
     here = trial_files.written_locally(function, returned.requirements, local)
     there = trial_files.returned_by_host(function, output)
@@ -86,6 +89,7 @@ def does_the_same(function: RemoteFunction, returned: ReturnedCall, local: Trial
 
 
 def _has_other_result(trials: TrialPair, without: Trial) -> bool:
+    """Whether a run *without* a program changes a result that is otherwise repeatable."""
     if not without.output.results:
         return False
     is_repeatable = not (trials.local.was_cut_short or trials.describe_difference())

@@ -1,6 +1,7 @@
 """Runs a call on this computer, to see whether it goes wrong here as it has on a host.
 
-The first row that applies gives the :class:`Recurrence`:
+A *symptom* is a sign of trouble that the host has reported, such as an exception, a logged error or
+a failed subprocess.  The first row that applies gives its :class:`Recurrence`:
 
 =====================================================================  ============
 On this computer, the call                                             The symptom
@@ -47,7 +48,8 @@ _SLOWDOWN = 5
 _CERTAINLY_SOONER = 10
 """A call that ends this many times sooner on its host is not just on a faster computer."""
 
-_ROUNDING = close_to(1e-5, 1e-9)
+_ROUNDING = close_to(relative=1e-5, absolute=1e-9)
+"""Compares results apart from the rounding errors by which computers differ."""
 
 
 class Recurrence(Enum):
@@ -58,7 +60,7 @@ class Recurrence(Enum):
     """The symptom has not recurred, but has made no difference to this call."""
     HOST_ONLY = auto()
     PREMATURE = auto()
-    """The host's call has ended far too soon.  No local runs have ruled out chance."""
+    """The host's call has ended far too soon.  That may be chance, since no local run has ended."""
     UNKNOWN = auto()
 
 
@@ -79,6 +81,7 @@ def unknown(reason: str) -> SymptomVerdict:
 
 
 def reason_not_to_try(comparer: CallComparer, returned: ReturnedCall, symptom: Symptom) -> str:
+    """Return why the call cannot be repeated on this computer, or "" if it can."""
     if comparer.context.skips_trial:
         return "the trial is skipped"
     if comparer.launcher.lacks_gpu:
@@ -95,7 +98,7 @@ def try_symptom(comparer: CallComparer, returned: ReturnedCall, symptom: Symptom
     """Run the *returned* call here, for a bounded time, and judge its *symptom*."""
     needed = _SLOWDOWN * (math.inf if symptom.seconds is None else symptom.seconds)
     if symptom.kind == ENDED:
-        needed = 2 * returned.call.seconds_here
+        needed = 2 * returned.call.seconds_here  # the host's time is too short to go by
     seconds = math.ceil(min(max(needed, MIN_SECONDS), MAX_SECONDS))
     try:
         with time_limit(seconds, may_exceed_trial=True):
@@ -126,13 +129,15 @@ def _has_met_own_outputs(comparer: CallComparer, returned: ReturnedCall, local: 
 def _judge_ended(
     comparer: CallComparer, returned: ReturnedCall, symptom: Symptom, local: Trial
 ) -> SymptomVerdict:
+    """Judge a *symptom* that a complete *local* run has not shown; that may take a second run."""
     has_raised = symptom.kind == RAISED
     if local.output.exceptions and not has_raised:
         return unknown(f"it raises {type(local.output.exceptions[0]).__name__} here")
     if symptom.kind == ENDED and local.seconds < _CERTAINLY_SOONER * (symptom.seconds or 0):
         return HARMLESS
-    if not (has_raised or _host_differs(comparer, returned, local, local)):
+    if not (has_raised or _host_differs(comparer, returned, local, again=local)):
         return _ALIKE
+
     again = comparer.run_for_symptom(returned.call, symptom.identity)
     if symptom.identity in again.symptoms:
         return HARMLESS
@@ -149,7 +154,7 @@ def _local_runs_agree(
     comparer: CallComparer, returned: ReturnedCall, local: Trial, again: Trial
 ) -> bool:
     """Whether two local runs leave the same result and files, or without those print the same."""
-    if TrialPair("", local, again).describe_difference() is not None:
+    if TrialPair(name="", local=local, remote=again).describe_difference() is not None:
         return False
     written = partial(trial_files.written_locally, comparer.function, returned.requirements)
     files, other_files = (
@@ -162,7 +167,11 @@ def _local_runs_agree(
 
 
 def _printed_by(trial: Trial) -> str:
-    return trial.output.records[0].printed[0] if trial.output.records else ""
+    """Return what the first call of a local *trial* has printed to stdout."""
+    if not trial.output.records:
+        return ""
+    stdout, _ = trial.output.records[0].printed
+    return stdout
 
 
 def _host_differs(
@@ -170,17 +179,19 @@ def _host_differs(
 ) -> bool:
     """Whether the host's call differs in something on which two local runs agree."""
     output = returned.own_output
-    result, files = output.results[0], output.returned_files[0]
-    trials = TrialPair("", local, Trial.empty()._replace(output=output))
+    result = output.results[0]
+    files = output.returned_files[0]
+    trials = TrialPair(name="", local=local, remote=Trial.empty()._replace(output=output))
     if any(comparer.file_differences(returned.requirements, trials, again)):
         return True
+
     here = local.output.results[0]
     if (here is None) != (result is None):
         return True
     if here is None:
         there = restore(returned.report.stdout, comparer.program.job_directory)
         return not files and _printed_by(local) == _printed_by(again) != there
-    if TrialPair("", local, again).describe_difference() is not None:
+    if TrialPair(name="", local=local, remote=again).describe_difference() is not None:
         return False  # the result varies in any case
     return trials.describe_difference() is not None and not _are_close(here, result)
 

@@ -1,7 +1,11 @@
-"""Extracts from trial results which files the calls read and wrote.
+"""Extracts from test runs which files the calls read and wrote.
 
 A missing input often causes no exception: a ``glob`` or a shell command simply finds nothing.
 Comparing return values is therefore not enough, and file accesses are compared too.
+
+A *trial* is one test run: either *local*, in a fork of the program, or in a *sandbox* that imitates
+a host.  Most of a local trial's writes are *private*: they go to an overlay, and are recorded as a
+``Change``.  The others are *real*.  A *state* is a string, usually a hash, that describes a file.
 
 In this module, a *path* is absolute and a *name* is relative to the job directory.
 """
@@ -142,8 +146,9 @@ def written_locally(function: RemoteFunction, requirements: Requirements, trial:
 
 
 def _is_returned(function: RemoteFunction, requirements: Requirements, path: str) -> bool:
-    name = split_parents(function.program.name_of(path))[1]
-    if problem_with_name(name) or is_idle_database_file(name, 0):
+    """Whether a host would return the file *path*, if a call wrote it."""
+    _, name = split_parents(function.program.name_of(path))
+    if problem_with_name(name) or is_idle_database_file(name, size=0):
         return False
     if not requirements.returns_any_file:
         return matches_outputs(path, function.program.output_roots, requirements.outputs)
@@ -163,6 +168,7 @@ def _digest_after(change: Change, path: str) -> str:
     if change.offset <= 0:
         return change.content_digest()
     digest = content_hash()
+    # Large content is stored in a file, and `content` is then that file's path.
     added = chunks_of(change.content) if isinstance(change.content, str) else [change.content]
     with suppress(FileNotFoundError):  # the program has just removed it
         for chunk in chain(chunks_of(path), added):
@@ -203,6 +209,7 @@ def _appends_to_existing(change: Change, path: str) -> bool:
 
 
 def _is_append_by_python(change: Change) -> bool:
+    # A change with a digest of the old content only looks like an append, and may be a rewrite.
     return change.is_append and not change.base_digest
 
 
@@ -229,6 +236,7 @@ def written_unread(function: RemoteFunction, trial: Trial) -> set[str]:
 
 
 def _is_written_unread(change: Change) -> bool:
+    # The basis of a change is what the call is known to have seen of the file before.
     if change.basis == "unobserved":
         return not change.is_append
     return change.basis != "read"
@@ -308,7 +316,7 @@ def names_read(trial: Trial) -> set[str]:
 def names_found(trial: Trial) -> set[str]:
     """Like :func:`names_read`, without those that were missing."""
     states = (of_kind(record.reads, ReadKind.PATH) for record in trial.output.records)
-    return {name for each in states for name in each if not each[name].startswith(MISSING)}
+    return {name for of_call in states for name in of_call if not of_call[name].startswith(MISSING)}
 
 
 def observe_local_run(
@@ -318,6 +326,7 @@ def observe_local_run(
 
     A file that was only examined, as with ``is_file()``, may not be needed, and stays a guess.  If
     the send policy withholds it, it is dropped, and the sandbox shows whether it matters.
+    *can_be_requested* tells whether a host could get a file by asking for it.
     """
     function = needs.function
     records = []
@@ -330,6 +339,7 @@ def observe_local_run(
             # would count as inputs, so each call that needs one requests it instead.
             for name in filter(can_be_requested, _unopened_files(reads)):
                 del reads[Dependency(ReadKind.PATH, name)]
+
         states = of_kind(reads, ReadKind.PATH)
         guesses = {name for name in states if states[name].startswith(EXAMINED)}
         if needs.rules.grants_requests:  # hosts get whatever a call asks for by name
@@ -339,6 +349,7 @@ def observe_local_run(
             if needs.select_data([name]).withheld:
                 del reads[Dependency(ReadKind.PATH, name)]
         records.append(record._replace(dependencies=as_record(reads)))
+
     observation = Observation(
         file_reasons=dict.fromkeys(map(function.program.path_for, read), RequestedBy.CALL),
         written_by_trials=_lasting_writes(function, trial),
@@ -347,7 +358,7 @@ def observe_local_run(
 
 
 def _relabel_conda_programs(function: RemoteFunction, reads: Reads) -> None:
-    """Relabel the conda commands among the *reads* as installed programs, which are not sent."""
+    """Change the conda commands in *reads*, in place, into installed programs, which stay here."""
     for name in of_kind(reads, ReadKind.PATH):
         if is_conda_command(function.program.path_for(name)):
             state = reads.pop(Dependency(ReadKind.PATH, name))
@@ -366,10 +377,12 @@ def _found_by_searches(function: RemoteFunction, reads: Reads, names: Set[str]) 
     """Return those *names* that a listing or a glob pattern among the *reads* covers."""
     path_for = function.program.path_for
     listed = set(map(path_for, of_kind(reads, ReadKind.PATH)))
-    globs = [path_for(each).replace("**/", "*") for each in of_kind(reads, ReadKind.MATCHES)]
+    patterns = of_kind(reads, ReadKind.MATCHES)
+    globs = [path_for(pattern).replace("**/", "*") for pattern in patterns]
 
     def is_found(path: str) -> bool:
-        return os.path.dirname(path) in listed or any(fnmatchcase(path, each) for each in globs)
+        is_listed = os.path.dirname(path) in listed
+        return is_listed or any(fnmatchcase(path, pattern) for pattern in globs)
 
     return {name for name in names if is_found(path_for(name))}
 
@@ -474,7 +487,8 @@ def find_missing_files(
         if position not in remote.exceptions:
             names -= outputs
         if len(calls) == 1 and not archive.requirements.sends_named_files:
-            names -= set(map(archive.program.name_of, call.files))  # that field controls these
+            # Whether these are sent is decided by `sends_named_files`, which is tried separately.
+            names -= set(map(archive.program.name_of, call.files))
         by_call.append(names)
     return MissingFiles(by_call, listed=set(chain.from_iterable(by_call)) - needed)
 

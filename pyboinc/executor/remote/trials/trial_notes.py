@@ -1,4 +1,9 @@
-"""Produces the warnings and remarks for a function that has passed its trial."""
+"""Produces the warnings and remarks for a function that has passed its trial.
+
+A *trial* runs a few calls on this computer, both locally and in a *sandbox* that imitates a host.
+The argument *tried* holds the first call, and then a sample of the others.  The *archive* is the
+zip file that hosts get.
+"""
 
 from __future__ import annotations
 
@@ -33,12 +38,15 @@ def about(
     yield from _about_first_call(comparer, first)
     yield from _about_files(comparer.context, archive, tried)
     yield from _about_commands(archive, tried)
+
     knows_all_outputs = requirements.returns_any_file and not requirements.trial.is_incomplete
     if knows_all_outputs and archive.needs.outputs.patterns:
         patterns = [*map(function.program.display_name, archive.needs.outputs.patterns)]
         yield Detail(f"{function.name}() brings back {shorten_list(patterns, _MAX_PATTERNS_SHOWN)}")
-    has_untried_calls = call_count > sum(len(each.calls) for each in tried)
-    if requirements.trial.is_incomplete:  # with an outline, each host says what it has observed
+
+    has_untried_calls = call_count > sum(len(group.calls) for group in tried)
+    if requirements.trial.is_incomplete:
+        # A job with an outline (a list of unsent files to watch) reports what it has missed.
         may_miss_files = not comparer.context.jobs.have_outline(requirements)
     else:
         may_miss_files = bool(requirements.outputs) and has_untried_calls
@@ -91,6 +99,7 @@ def out_of_memory(function: str) -> Remark:
 
 
 def _about_first_call(comparer: CallComparer, trials: TrialPair) -> Iterator[str]:
+    """Yield the notes on what the first call's *trials* could not check, or have warned of."""
     name, local, sandboxed = trials
     for record in local.output.records[-1:]:
         yield from (f"calls of {name}() {warning}" for warning in record.warnings)
@@ -104,12 +113,13 @@ def _about_first_call(comparer: CallComparer, trials: TrialPair) -> Iterator[str
                 f"{shorten_list(settings)} has another value on hosts, so the results of {name}() "
                 "may be wrong; set it outside the `if __name__` block"
             )
-    has_messages = any(any(each.printed) or each.logged for each in local.output.records)
+    has_messages = any(any(record.printed) or record.logged for record in local.output.records)
     if not comparer.context.jobs.returns_messages and (has_messages or comparer.function.loggers):
         yield Remark(f"what {name}() prints on other computers is shown by: pyboinc output JOB")
 
 
 def _about_missing_gpu(function: RemoteFunction, trial: Trial) -> Iterator[Remark]:
+    """Yield the notes on a GPU job that was tried on a computer without one."""
     name = function.name
     if trial.first_error:
         yield Remark(
@@ -133,6 +143,7 @@ def _about_missing_gpu(function: RemoteFunction, trial: Trial) -> Iterator[Remar
 def _about_files(
     context: FunctionContext, archive: FunctionArchive, tried: Sequence[TriedCalls]
 ) -> Iterator[str]:
+    """Yield the warnings about files that hosts cannot return, or may miss unnoticed."""
     digest = archive.packed.digest
     first = tried[0].comparison.trials
     removed = trial_files.removed_locally(context.function, first.local)
@@ -146,9 +157,11 @@ def _about_files(
 
 
 def _about_commands(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> Iterator[str]:
+    """Yield the warnings about paths in commands, and about programs from a conda environment."""
     function = archive.function
     requirements = archive.requirements
-    in_commands = (path for _, each in tried for path in each.trials.remote.command_paths)
+    sandboxes = (comparison.trials.remote for _, comparison in tried)
+    in_commands = (path for sandbox in sandboxes for path in sandbox.command_paths)
     paths = function.named_directories.untranslated_paths(requirements.named_variables, in_commands)
     if paths and requirements.starts_program:
         noun = "path" if len(paths) == 1 else "paths"
@@ -157,6 +170,7 @@ def _about_commands(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> It
             f"{shorten_list(paths, _MAX_PATTERNS_SHOWN)}, which hosts have only if they share your "
             f"disk; otherwise {PATH_ADVICE}"
         )
+
     sent = *map(function.program.path_for, archive.files), *tried[0].calls[0].files
     if copies := sorted({os.path.basename(path) for path in filter(owner_of, sent)}):
         yield Alert(

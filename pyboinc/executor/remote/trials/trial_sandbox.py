@@ -1,8 +1,10 @@
-"""Hides the user's files from a sandboxed trial, so that it runs as it would on a host.
+"""Hides the user's files from a sandboxed test run, so that it runs as it would on a host.
 
-The fork server of that job imports this module, which subscribes to audit events.  The job's Python
-code can then open only those of the user's files that were sent with it.  Where the kernel can hide
-files (``worker/host_view.py``), that holds for C code and subprocesses too.
+A *trial* runs the same calls twice: *locally*, in a fork of the user's program, and in this
+sandbox.  The sandbox's job is forked from a process that has imported this module, which subscribes
+to audit events.  The job's Python code can then open only those of the user's files that were sent
+with it.  Where the kernel can hide files (``worker/host_view.py``), that holds for C code and
+subprocesses too.  What the job has used is recorded in its scratch directory, the *slot*.
 
 The module also records hashes of the variables that the function uses.  If the result differs from
 that of the same call in the user's program, they help to explain why.
@@ -70,7 +72,9 @@ _CHANGING_OPERATIONS = (
 )
 _UNOBSERVABLE_EVENTS = (*process_events.PROGRAM_EVENTS, "socket.bind")
 _START_TIME = time.time()
-_PAUSE = process_hooks.ThreadPause()
+_PAUSE = process_hooks.ThreadPause()  # entered while this module itself uses files
+
+# The pool passes its options as environment variables, which the calls must not see.
 _IS_BESIDE_LOCAL = os.environ.pop(BESIDE_LOCAL, None) is not None
 _IS_IMPORT_ONLY = os.environ.pop(IMPORT_ONLY, None) is not None
 _HIDDEN_PROGRAM = os.environ.pop(HIDDEN_PROGRAM, "")
@@ -81,20 +85,27 @@ _import_listing: ImportListing = {}
 
 
 def _on_job_begun(_: str, arguments: tuple[Any, ...]) -> None:
+    """Have the kernel hide the user's files, if the pool has asked for that."""
     (slot,) = arguments
     if _VISIBLE_PATHS is not None:
         own, temporary = _own_directories(slot)
-        kept = own, temporary, os.path.join(own, LARGE_FILES_DIRECTORY), *json.loads(_VISIBLE_PATHS)
+        visible = (
+            own,
+            temporary,
+            os.path.join(own, LARGE_FILES_DIRECTORY),
+            *json.loads(_VISIBLE_PATHS),
+        )
         with _PAUSE:
-            if hide_users_files(kept):
+            if hide_users_files(visible):
                 HOSTS_VIEW.add(slot, slot)
 
 
 def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
-    slot = os.environ.get(IN_SLOT)  # the job's directory; not set outside a job
+    """Record or block what the job does at this *event*."""
+    slot = os.environ.get(IN_SLOT)  # not set outside a job
     if not slot or _PAUSE.depth:
         return
-    # The slave raises this event once it has loaded the function.
+    # The job raises this event once it has loaded the function.
     if event == "pyboinc.function":
         function, initializer = arguments
         write_dependency_hashes(function, initializer, slot)  # performs their lazy imports
@@ -119,6 +130,7 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
 
 
 def _own_directories(slot: str) -> tuple[str, str]:
+    """Return the directory that holds the job's slot and archive, and its temporary directory."""
     return os.path.dirname(slot), os.environ.get("TMPDIR", slot)
 
 

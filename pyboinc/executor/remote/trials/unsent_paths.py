@@ -1,9 +1,9 @@
 """Finds the absolute paths that a call uses, and that hosts do not get.
 
-A sandbox first runs with a *host's view*, in which the kernel hides the user's unsent files.  Hosts
-may share the user's disk, though, so calls that fail in that view are retried without it.  Python
-code may then read the user's paths, but never write there: on a host with another directory of the
-same name, that result would be lost.
+A *sandbox*, which tests calls on this computer, first runs with a *host's view*: the kernel hides
+the user's unsent files.  Hosts may share the user's disk, though, so calls that fail in that view
+are retried without it.  Python code may then read the user's paths, but never write there: on a
+host with another directory of the same name, that result would be lost.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from pyboinc.utils.messages.formatting import Alert, Detail, printable_line, sho
 from pyboinc.worker.host_view import suspects_in, visible_part
 
 Attempt = Callable[[], tuple[FunctionArchive, CallComparison]]
+"""Runs calls in the sandbox, and returns the archive that it had and the comparison's outcome."""
 
 
 @dataclass
@@ -36,7 +37,7 @@ class UnsentPaths:
 
     comparer: CallComparer
     notes: list[str] = field(default_factory=list, init=False)
-    _has_failed: bool = field(default=False, init=False)
+    _has_failed: bool = field(default=False, init=False)  # with a host's view
 
     def compare(
         self, calls: Sequence[RemoteCall], attempt: Attempt
@@ -53,6 +54,7 @@ class UnsentPaths:
             evidence = [comparison.problem, *_messages_of(comparison.trials.remote)]
         except ConfigurationError as error:  # the whole job has failed, as in the initializer
             evidence = [str(error)]
+
         self._has_failed = True
         archive, comparison = attempt()
         # The paths in commands are listed and checked in any case.
@@ -69,31 +71,33 @@ class UnsentPaths:
         """
         needs = self.comparer.needs
         confirmed = needs.shared_paths
-        retried = archive, comparison
+        last_archive, last = archive, comparison
         try:
-            while retried[1].problem:
-                blocked = blocked_paths(archive.function, retried[1].trials)
+            while last.problem:
+                blocked = blocked_paths(archive.function, last.trials)
                 if blocked <= needs.shared_paths.keys():
                     return archive, comparison
                 digests = {path: digest_of_stamps(path) for path in blocked}
                 self._share({**needs.shared_paths, **digests})
-                retried = attempt()
+                last_archive, last = attempt()
             added = sorted(needs.shared_paths.keys() - confirmed.keys())
             confirmed = needs.shared_paths
         finally:
-            self._share(confirmed)
+            self._share(confirmed)  # undoes the sharing unless the calls have passed
         if added and not self.comparer.context.hosts.are_simulated:
             self.notes.append(_uses_paths(archive.function.name, added))
             required = DerivedOutputs(required_paths=self.comparer.launcher.readable_paths)
             needs.add(Observation(outputs=required))
-        return retried
+        return last_archive, last
 
     def _share(self, paths: Mapping[str, str]) -> None:
+        """Let sandboxes and hosts read these *paths*, each of which has a digest of its files."""
         self.comparer.needs.shared_paths = paths
         self.comparer.launcher.readable_paths = set(filter(None, map(visible_part, paths)))
 
     @contextmanager
     def _hosts_view(self, visible: Sequence[str] = ()) -> Iterator[None]:
+        """Hide the user's files, except the *visible* ones, from the sandboxes in the block."""
         launcher = self.comparer.launcher
         launcher.visible_paths = visible
         try:
@@ -104,6 +108,10 @@ class UnsentPaths:
     def _explain(
         self, archive: FunctionArchive, local: Trial, calls: Sequence[RemoteCall], texts: list[str]
     ) -> None:
+        """Find out which hidden paths the calls need, and add a note about them.
+
+        The suspects are the paths in the failed run's *texts*, and then those in the source code.
+        """
         function = archive.function
         sources = function.program.sources.values()
         spelled_out = suspects_in(source.decode(errors="replace") for source in sources)

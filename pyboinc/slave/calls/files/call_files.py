@@ -1,7 +1,10 @@
 """Collects the files that each of a pool's calls writes on a host.
 
 :class:`DeclaredFiles` collects the files that the setting ``outputs`` names.  Without that setting,
-``written_files.py`` collects them all.
+``written_files.py`` collects them all.  A file that is not collected is *left* on the host.
+
+The pool passes the size limit and the directories for these files as *attachments*: named byte
+strings in the job's input.
 """
 
 from __future__ import annotations
@@ -32,9 +35,15 @@ _SHARE_FOR_FILES = 0.99  # of the output; the results need room too
 
 
 def path_of(file: ReturnedFile, roots: Sequence[str]) -> str:
-    """Return where a returned *file* belongs; *roots* are those of the setting ``outputs``."""
+    """Return where a returned *file* belongs on the user's computer.
+
+    *roots* are the working directory, the script's directory and the job directory.
+    """
     kind, name, _ = file
-    return absolute_path(name, roots[min(kind, JOB_DIRECTORY_ROOT)])
+    # In the results of earlier releases, a kind below JOB_DIRECTORY_ROOT is the index of the file's
+    # root.  All other kinds have names that are relative to the job directory.
+    root_index = min(kind, JOB_DIRECTORY_ROOT)
+    return absolute_path(name, roots[root_index])
 
 
 def limit_attachments(max_output: int) -> dict[str, bytes]:
@@ -43,6 +52,7 @@ def limit_attachments(max_output: int) -> dict[str, bytes]:
 
 
 def attached_limit(attachments: Mapping[str, bytes]) -> int:
+    """Return the output limit that :func:`limit_attachments` has encoded, or the default."""
     return int(attachments.get(_MAX_OUTPUT_ATTACHMENT, slave.MAX_OUTPUT))
 
 
@@ -53,6 +63,7 @@ def directory_attachments(names: Iterable[str]) -> dict[str, bytes]:
 
 
 def attached_directories(attachments: Mapping[str, bytes]) -> list[str]:
+    """Return the names that :func:`directory_attachments` has encoded."""
     text = attachments.get(_DIRECTORIES_ATTACHMENT, b"").decode("utf-8", "surrogatepass")
     return text.split("\0") if text else []
 
@@ -67,14 +78,15 @@ class CallFiles:
         self._writes = writes
         self.max_bytes = attached_limit(attachments) * _SHARE_FOR_FILES
         self.by_call: dict[int, list[ReturnedFile]] = {}
+        """The collected files, by the index of their call."""
         self.reason_left = ""
-        """Why the first of the :meth:`names_left` that has a problem could not be returned."""
-        self.left_by_call: dict[str, str] = {}
-        """Maps each file of the last call that was not collected to the reason."""
+        """A message about the first file that was left on the host because of a problem."""
+        self.problems_by_file: dict[str, str] = {}
+        """Why each uncollected file of the last call was left on the host, by file name."""
         self.must_end_job = False
         """Whether the remaining calls need a new job, for example because an input was changed."""
         self._file_count = 0
-        self.size = 0
+        self.size = 0  # of the collected files, in bytes
 
     def begin_calls(self) -> None:
         """Record which files exist after the initializer, before the first call."""
@@ -96,7 +108,7 @@ class CallFiles:
         raise NotImplementedError
 
     def optional_names(self, index: int) -> list[str]:
-        """Return the files of the last call, *index*, on which a quorum need not agree."""
+        """Return the files of the last call, *index*, that may differ between a job's hosts."""
         return []
 
     def limit_to(self, max_bytes: float) -> None:
@@ -109,9 +121,10 @@ class CallFiles:
         """Add the file at *path*, or only its appended part, to the output of call *index*."""
         content = self._writes.take_appended(path) if is_append else read_bytes(path)
         if is_append and not content and not self._writes.uses[path].was_written:
-            return
+            return  # nothing was added
         name = self._program.name_of(path)
-        content = self._program.paths.mark_file(content)
+        content = self._program.paths.mark_file(content)  # makes this host's paths in it portable
+        # A call has *begun* a file if it has found it missing, and has then appended to it.
         kind = BEGUN if path in self._writes.begun else WRITTEN
         self._writes.begun.discard(path)
         self.add(index, (APPENDED if is_append else kind, name, content))
@@ -126,6 +139,7 @@ class CallFiles:
     def names_with_host_paths(self) -> set[str]:
         """Return the collected files, except logs, that contain an absolute path of this host."""
         paths = self._program.root, os.path.realpath(self._program.root)
+        # A path may also appear in its JSON form, without the quotes.
         spellings = {os.fsencode(text) for path in paths for text in (path, json.dumps(path)[1:-1])}
         return {
             name
@@ -135,8 +149,9 @@ class CallFiles:
 
     @property
     def may_outgrow(self) -> bool:
-        """Whether twice as many files might not fit into the job's output."""
-        return 4 * self.size > self.max_bytes or 2 * self._file_count > MAX_FILES
+        """Whether twice as many files would be too many, or would take over half of the output."""
+        doubled_size = 2 * self.size
+        return 2 * doubled_size > self.max_bytes or 2 * self._file_count > MAX_FILES
 
 
 class DeclaredFiles(CallFiles):
@@ -162,7 +177,8 @@ class DeclaredFiles(CallFiles):
         """Return the paths of the declared files."""
         given = self._program.given_files
         found = (
-            find_written(*place, given).values() for place in self._patterns_by_directory.items()
+            find_written(directory, patterns, given).values()
+            for directory, patterns in self._patterns_by_directory.items()
         )
         return list(dict.fromkeys(chain.from_iterable(found)))
 
@@ -176,6 +192,7 @@ class DeclaredFiles(CallFiles):
         require_closed({relative_name(path, self._working_directory): path for path in whole})
         offsets = (self._writes.offsets[path] for path in paths if self._is_append(path))
         size = sum(map(os.path.getsize, paths)) - sum(offsets)
+
         if size > self.max_bytes:
             raise EncodeError(
                 f"the files of this call have {size:,} bytes, more than max_output allows; write "
@@ -188,6 +205,7 @@ class DeclaredFiles(CallFiles):
         if not self._has_room_for(len(paths), size):
             self._discard()
             return False
+
         for path in paths:
             self._take(index, path, self._is_append(path))
         self._appended.update(set(paths).difference(whole))
@@ -203,6 +221,7 @@ class DeclaredFiles(CallFiles):
             self.must_end_job = True
 
     def _discard(self) -> None:
+        """Drop what the current call has written, so that the next call does not return it."""
         for path in self._find_declared():
             if self._is_append(path):
                 self._writes.take_appended(path)

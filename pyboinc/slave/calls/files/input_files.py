@@ -1,7 +1,8 @@
 """Writes the files that come in a job's input, rather than in its archive.
 
-The input is not signed.  So a file that could run without the program's asking for it, such as a
-module, is written only if the archive lists its digest.
+The *archive* is the signed zip file that all jobs of a function share.  A job's input carries more
+files as *attachments* (named byte strings), but is not signed.  So a file that could run without
+the program's asking for it, such as a module, is written only if the archive lists its digest.
 """
 
 from __future__ import annotations
@@ -25,13 +26,19 @@ from pyboinc.slave.files import (
     write_bytes,
 )
 
-FILE_PREFIX = "file "  # begins the name of an attachment that is a file
-LARGE_FILE_PREFIX = "large file "  # the same for the state of a large file, which the host ignores
+FILE_PREFIX = "file "
+"""Begins the name of an attachment that holds a file's content."""
+
+LARGE_FILE_PREFIX = "large file "
+"""Begins the name of an attachment that only identifies a large file's version, for the pool."""
 
 _SUFFIXES_TO_SIGN = (*CODE_SUFFIXES, ".bat", ".cmd", ".com", ".dll", ".dylib", ".exe")
 
 _DATA_SUFFIXES = (".csv", ".dat", ".json", ".npy", ".npz", ".tsv", ".txt")
-"""Programs rewrite such files between rounds of calls, which must not cost an archive each time."""
+"""Files with these suffixes need no signature, even if they replace one of the archive.
+
+Programs rewrite them between rounds of calls, which would otherwise need a new archive each time.
+"""
 
 
 def digests_of_code(
@@ -39,17 +46,17 @@ def digests_of_code(
 ) -> Iterator[tuple[str, bytes]]:
     """Yield the name and the digest of each file in an input that needs a signature.
 
-    Besides modules and libraries, that is a file which replaces one of those *in_archive*, since a
+    Modules and libraries need one.  So does a file that replaces one of those *in_archive*, since a
     call may run or unpickle it.  *path_of* turns a name into a normalized path.
     """
     options = JobOptions.of(attachments)
     headers = [(name, text.encode("latin-1")) for name, text in options.headers.items()]
     files = [*_attached_files(attachments), *prefetched_contents(attachments).items(), *headers]
-    signed = {path_of(name).lower() for name in in_archive} if files else set()
+    archive_paths = {path_of(name).lower() for name in in_archive} if files else set()
     for name, content in files:
         path = path_of(name).lower()
         is_data = path.endswith(_DATA_SUFFIXES) and name not in options.executable
-        may_replace_code = path in signed and not is_data
+        may_replace_code = path in archive_paths and not is_data
         if may_replace_code or path.endswith(_SUFFIXES_TO_SIGN):
             yield name, sha256(f"{FILE_PREFIX}{name!a}".encode() + content).digest()
 
@@ -57,6 +64,7 @@ def digests_of_code(
 def require_signed_code(
     attachments: Mapping[str, bytes], program: ImportedProgram, values: JobValues
 ) -> None:
+    """Raise ``UnsignedInput`` if the input has a file of code that the archive does not list."""
     in_archive = program.manifest.get("data_files", ())
     for name, digest in digests_of_code(attachments, program.path_of, in_archive):
         values.require_signed(digest, f"the file {name!r:.80}")
@@ -85,7 +93,11 @@ def write_files(
 
 
 def write_headers(headers: Mapping[str, str], program: ImportedProgram, writes: FileWrites) -> None:
-    """Create the files that calls append to, with their headers, so that no call repeats one."""
+    """Create the files that calls append to, each with its header from *headers*.
+
+    A call then sees that the header exists, and does not write it again.  *writes* is told that
+    only what follows the header is to be returned.
+    """
     for name, header in headers.items():
         path = _prepare_path(name, program)
         if path in program.given_files:
@@ -108,6 +120,7 @@ def _prepare_path(name: str, program: ImportedProgram) -> str:
 
 
 def make_directories(names: Sequence[str], program: ImportedProgram) -> None:
+    """Create the directories with these *names*, except those outside the job's directory."""
     for path in map(program.path_of, names):
         if program.contains(path):
             with suppress(OSError, ValueError):  # this system forbids the name; few calls need it

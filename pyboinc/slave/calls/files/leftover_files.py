@@ -1,7 +1,9 @@
 """Keeps a restarted call that has no checkpoint from appending its rows twice.
 
-Such a call finds the files of its interrupted attempt, because it may continue from them.  It is
-taken to do so once it has read one.  Until then, an append first discards what that attempt added.
+When a host restarts a job, the files of the interrupted attempt (the *leftovers*) are still there,
+because the call may continue from them.  Once the call has read a leftover, it is assumed to
+continue.  Until then, it is assumed to start afresh: before it appends to a leftover, the rows that
+the interrupted attempt has added are removed.  If that is not possible, the job fails.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ _PROBLEM = (
 class LeftoverFiles:
     """Watches the files below *root* that an interrupted attempt has changed.
 
-    *writes* has the files as that attempt found them, and where its appends began.
+    *writes* knows the files as that attempt found them, and the offsets at which its appends began.
     """
 
     def __init__(self, root: str, writes: FileWrites) -> None:
@@ -59,6 +61,7 @@ class LeftoverFiles:
             self._may_have_wrong_rows |= path in self._writes.begun
 
     def _on_command(self, command: ParsedCommand) -> None:
+        """Fail the job before a subprocess can duplicate or lose rows of a leftover."""
         self._unused.difference_update(command.overwritten)
         # A program may continue from a file unobserved, and then will not write those rows again.
         may_lose_rows = self._has_discarded_rows and self._unused
@@ -68,14 +71,14 @@ class LeftoverFiles:
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Fail the job, so that it is retried, if these files may have spoilt the call."""
+        """Fail the job, so that it is retried, if leftovers may have spoilt the block's call."""
         try:
             yield
         except UnsuitableHost:
             raise
         except Exception as error:
             raise UnsuitableHost(_PROBLEM) from error
-        # It may have taken a half-written output for a finished one.
+        # A call that has changed nothing may have taken a half-written output for a finished one.
         has_done_nothing = self._unused and _stamps_below(self._root) == self._at_restart
         if self._may_have_wrong_rows or has_done_nothing:
             raise UnsuitableHost(_PROBLEM)

@@ -1,8 +1,9 @@
-"""Defines the *outline*: the names of the unsent files that a private host may request.
+"""Defines the *outline*: the names of the user's unsent files that a job may ask for.
 
-The outline is part of a job's input, so it is current for each round of calls.  The host creates a
-placeholder for each name (``placeholders.py``), except for the small files whose content comes with
-the outline (``prefetched_files.py``).
+Only *private* hosts, which belong to the user or the lab, get one.  It is part of a job's input, so
+it is current for each round of calls.  For each name, the host creates a *placeholder*: a dummy
+file whose use it can observe (``placeholders.py``).  Small files are *prefetched* instead, which
+means that their content comes with the outline (``prefetched_files.py``).
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import json
 from typing import Mapping, NamedTuple, Sequence
 
 _ATTACHMENT = "outline"
-_PREFETCHED_PREFIX = "prefetched "  # begins the name of an attachment that is such a file
+_PREFETCHED_PREFIX = "prefetched "  # begins the name of an attachment with a prefetched file
 
 
 class Outline(NamedTuple):
@@ -38,6 +39,7 @@ class Outline(NamedTuple):
 
     @classmethod
     def of(cls, attachments: Mapping[str, bytes]) -> Outline | None:
+        """Return the outline among the *attachments* of a job's input, or None."""
         if _ATTACHMENT not in attachments:
             return None
         import zlib

@@ -1,9 +1,12 @@
 """Matches a file against the patterns of a pool's outputs, on a host and in the program.
 
-The patterns of the setting ``outputs`` refer to *roots*: the working directory, the script's
-directory and the job directory.  A relative pattern applies in the first two.  An absolute one is
-rewritten as "/" followed by its path from the third.  *Derived* patterns, which a trial has found,
-are relative to the job directory.  Any pattern may begin with ``../``.
+The patterns of the setting ``outputs`` refer to three *roots*, in this order: the working
+directory, the script's directory and the job directory.  A relative pattern applies in the working
+directory and in the script's directory.  An absolute pattern is rewritten as "/" followed by its
+path from the job directory.
+
+*Derived* patterns are those that the pool has inferred from a local test run.  They are relative to
+the job directory.  Any pattern may begin with ``../``.
 """
 
 from __future__ import annotations
@@ -30,15 +33,15 @@ def split_parents(name: str) -> tuple[int, str]:
 
 def patterns_by_directory(roots: Sequence[str], outputs: Iterable[str]) -> dict[str, list[str]]:
     """Return the directories in which *outputs* apply, each with its patterns."""
-    places: dict[str, list[str]] = {}
+    by_directory: dict[str, list[str]] = {}
     for pattern in outputs:
         is_absolute = pattern.startswith("/")
         levels, rest = split_parents(pattern.lstrip("/"))
         pattern_roots = roots[JOB_DIRECTORY_ROOT:] if is_absolute else roots[:JOB_DIRECTORY_ROOT]
         for root in pattern_roots:
             directory = os.path.normpath(os.path.join(root, *[os.pardir] * levels))
-            places.setdefault(directory, []).append(rest)
-    return places
+            by_directory.setdefault(directory, []).append(rest)
+    return by_directory
 
 
 def matching_patterns(

@@ -1,8 +1,8 @@
-"""Writes the small files that come with a job's outline, and reports which of them calls use.
+"""Writes the small files that the pool has *prefetched*, and reports which of them calls use.
 
-The pool has *prefetched* them on a guess, so a result depends only on the used ones: those that any
-process has read, or that Python code has tested or searched for.  A host that cannot observe that
-does not write them.
+The pool sends these files on a guess, with the job's *outline* (its list of unsent files).  A
+result depends only on the used ones: those that any process has read, or that Python code has
+tested or searched for.  A host that cannot observe such use does not write the files.
 """
 
 from __future__ import annotations
@@ -21,7 +21,10 @@ if TYPE_CHECKING:
 
 
 class PrefetchedFiles:
-    """The prefetched files among a job's *attachments*, which are watched like *placeholders*."""
+    """The prefetched files among the *attachments* of a job's input.
+
+    *placeholders* has the inotify watcher, which reports reads of these files too.
+    """
 
     def __init__(
         self, program: ImportedProgram, attachments: Mapping[str, bytes], placeholders: Placeholders
@@ -32,7 +35,7 @@ class PrefetchedFiles:
         self._placeholders = placeholders
         self._searched_for: set[str] = set()
         self.names: dict[str, str] = {}
-        """The files that this host has, by path."""
+        """The name of each prefetched file that this host has, by its absolute path."""
 
     def write(self) -> None:
         """Write the files that do not exist yet.  Call this after all others are written."""
@@ -56,13 +59,17 @@ class PrefetchedFiles:
         self.names[path] = name
 
     def on_test(self, path: str) -> None:
-        """Count a test for *path* as a use, by opening the file, which works in a fork too."""
+        """Count a test such as ``os.path.exists(path)`` as a use.
+
+        Opening the file makes inotify report it, even if the test was made in a fork of the job.
+        """
         if path in self.names:
             open_briefly(path)
 
     def used(self, searches: Iterable[str]) -> list[str]:
-        """Return the files that the job has used so far, given the last call's *searches*."""
+        """Return the files that the job has used so far; *searches* are the last call's globs."""
         for pattern in searches if self.names else ():
-            self._searched_for.update(n for n in self.names.values() if matches_glob(pattern, n))
+            matches = (name for name in self.names.values() if matches_glob(pattern, name))
+            self._searched_for.update(matches)
         read = (self.names[path] for path in self._placeholders.used_prefetched())
         return sorted(self._searched_for.union(read))

@@ -3,6 +3,9 @@
 The user has not asked for these files by name, and some may be scratch files.  So a file that
 cannot be returned just stays behind, with a warning.  The call fails only if it returned None,
 because the files are then its only result.  Collected files stay on disk for later calls.
+
+A *stamp* is a file's size and modification time.  A *stream* is a file that was opened only for
+writing, and so may still grow.  A *trial* is a test run of a job on the user's computer.
 """
 
 from __future__ import annotations
@@ -42,7 +45,7 @@ class AllWrittenFiles(CallFiles):
         self._stamps: dict[str, Stamp] = {}
         self._next_scan_at = 0.0
         self._has_unseen_writes = self._options.starts_program
-        self._has_deferred_call = False
+        self._has_deferred_call = False  # whether the last call must run again in another job
         self._last_result_was_none = False
         self._early_streams: set[str] | None = None  # the streams known after the first call
         self._left: dict[str, None] = {}  # an ordered set of the files that stay on the host
@@ -61,7 +64,7 @@ class AllWrittenFiles(CallFiles):
             return False
         # After a trial, the submitting program decides, since it can tell scratch files apart.
         if result is None and not self._options.is_trial:
-            for name, problem in self.left_by_call.items():
+            for name, problem in self.problems_by_file.items():
                 if problem and may_be_result(name):
                     shown = self._display_name(self._program.path_of(name))
                     raise SlaveError(describe_loss(self._program.manifest["name"], shown, problem))
@@ -89,18 +92,23 @@ class AllWrittenFiles(CallFiles):
         self._left.update(dict.fromkeys(map(self._display_name, paths)))
 
     def _collect(self, index: int) -> bool:
+        """Collect the files of the call *index*; return False if they need another job."""
         fits = self._take_all(index, self._find_changes(self._needs_full_scan()))
         self._has_deferred_call = not fits
         return fits
 
     def _take_all(self, index: int, changes: Mapping[str, int]) -> bool:
-        """Take the files that can be returned; return False if they only fit into another job."""
+        """Take the *changes* that can be returned; return False if they only fit into another job.
+
+        *changes* maps each changed file to the number of bytes that would be returned.
+        """
         problems = {path: self._problem_with(path) for path in changes}
         sizes = {path: changes[path] for path in changes if problems[path] is None}
         if self.by_call and not self._has_room_for(len(sizes), sum(sizes.values())):
             self.must_end_job = True
             if sum(sizes.values()) <= self.max_bytes:
                 return False
+
         if problem := _problem_with_names(self._program.name_of(path) for path in sizes):
             problems.update(dict.fromkeys(sizes, problem))
             sizes = {}
@@ -110,14 +118,18 @@ class AllWrittenFiles(CallFiles):
             else:
                 megabytes = 2 * sum(sizes.values()) // 10**6 + 1
                 problems[path] = f'is too large to return; give the pool max_output="{megabytes}MB"'
+        self._record_problems(problems)
+        return True
+
+    def _record_problems(self, problems: Mapping[str, str | None]) -> None:
+        """Leave each file that has a problem on the host, and remember the first for a warning."""
         left = {path: problem for path, problem in problems.items() if problem is not None}
-        self.left_by_call = {self._program.name_of(path): left[path] for path in left}
+        self.problems_by_file = {self._program.name_of(path): left[path] for path in left}
         self._leave_on_host(left)
         for path, problem in left.items():
             name = self._display_name(path)
             if problem and not (self.reason_left or is_hidden(name)):
                 self.reason_left = f"{name} {problem}, and set PYBOINC_FRESH=1 once"
-        return True
 
     def _opened(self) -> set[str]:
         """Return the files that the call's Python code has opened for writing."""
@@ -131,7 +143,7 @@ class AllWrittenFiles(CallFiles):
             return True
         if any(map(os.path.isdir, self._opened())):  # the call renamed a directory
             return True
-        # The hosts of a quorum must return identical output, so timing must not affect it.
+        # Hosts whose outputs are compared (a quorum) must agree, so timing must not affect them.
         return not self._options.has_quorum and monotonic() >= self._next_scan_at
 
     def _find_changes(self, full_scan: bool) -> dict[str, int]:
@@ -140,6 +152,7 @@ class AllWrittenFiles(CallFiles):
         opened = self._opened()
         if self._early_streams is None:
             self._early_streams = set(writes.streams)
+
         if full_scan:
             began_at = monotonic()
             before = self._stamps
@@ -151,6 +164,7 @@ class AllWrittenFiles(CallFiles):
             before = {path: self._stamps.pop(path) for path in paths if path in self._stamps}
             stamps = dict(_stamps_of(paths))
             self._stamps.update(stamps)
+
         # A file opened for appending counts even if unchanged: the user may not have it yet.
         touched = opened & writes.offsets.keys()
         touched.update(writes.uses.where(lambda use: use.was_overwritten))
@@ -183,7 +197,8 @@ class AllWrittenFiles(CallFiles):
             return ""
         if not self._stamps[path].is_regular:
             return "is a link or a special file, which hosts cannot return; write a regular file"
-        if problem := problem_with_name(split_parents(name)[1], allows_hidden=True):
+        _, name_without_parents = split_parents(name)
+        if problem := problem_with_name(name_without_parents, allows_hidden=True):
             return f"cannot be returned, as its name {problem}; give it another name"
         only = self._options.only
         if only is not None and not any(covers(pattern, name) for pattern in only):
@@ -201,7 +216,8 @@ class AllWrittenFiles(CallFiles):
 
     def limit_to(self, max_bytes: float) -> None:
         while self.by_call and self.size > max_bytes:
-            for _, name, content in self.by_call.popitem()[1]:
+            _, files_of_last_call = self.by_call.popitem()
+            for _, name, content in files_of_last_call:
                 self._left[self._display_name(self._program.path_of(name))] = None
                 self.size -= len(content)
 
@@ -210,6 +226,7 @@ class AllWrittenFiles(CallFiles):
 
 
 def _problem_with_names(names: Iterator[str]) -> str | None:
+    """Return why files with these *names* cannot be returned together, or None if they can."""
     try:
         check_names([split_parents(name)[1] for name in names], allows_hidden=True)
     except RejectedResult as error:

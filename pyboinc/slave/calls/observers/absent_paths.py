@@ -19,9 +19,10 @@ _OFTEN_SEARCHED = ("/etc/", "/opt/", "/usr/", *KERNEL_DIRECTORIES)
 
 
 class AbsentPaths:
-    """The absent paths outside *slot*.
+    """The absent paths outside *slot*, which is the job's scratch directory.
 
-    A path also counts for the job's later calls, because they may share a cache with the first.
+    A path is also reported for the job's later calls, because they may use a value that the first
+    call has computed without the file, and has cached.
     """
 
     def __init__(self, slot: str) -> None:
@@ -35,6 +36,7 @@ class AbsentPaths:
             self._paths.add(path)
 
     def still_absent(self) -> list[str]:
+        """Return the recorded paths, after dropping those that have been created since."""
         self._paths = {path for path in list(self._paths) if not path_exists(path)}
         return sorted(self._paths)
 

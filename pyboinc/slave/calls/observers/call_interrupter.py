@@ -9,13 +9,13 @@ from contextlib import contextmanager
 from typing import Any, Callable, Iterator
 
 _GRACE_SECONDS = 1.0
-"""Libraries often test whether a file exists just before they write it."""
+"""The delay of :meth:`interrupt_soon`.  Libraries often test for a file just before writing it."""
 
 _posix_signal: Any = signal  # Windows lacks some of its names
 
 
 class CallInterrupter:
-    """Interrupts the thread that creates it, if that is the main one and not on Windows."""
+    """Interrupts the thread that creates it.  This works only in the main thread, on POSIX."""
 
     def __init__(self) -> None:
         self._thread = threading.get_ident()

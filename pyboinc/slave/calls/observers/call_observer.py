@@ -1,6 +1,10 @@
 """Passes a job's events to its observers, and reports what each call has used or missed.
 
 The host only observes.  The submitting program decides what follows; see its ``call_review.py``.
+
+A *placeholder* is a dummy file in place of an unsent one; the kernel reports when it is read.  A
+*trial* is a test run of a call on the user's computer.  The *slot* is the job's scratch directory,
+and *attachments* are the named parts of its input.
 """
 
 from __future__ import annotations
@@ -99,7 +103,7 @@ class CallObserver:
     def close(self) -> None:
         self._placeholders.close()
 
-    # The events.
+    # Handlers for file events and commands.
 
     def _on_file_event(self, event: FileEvent) -> None:
         self.unsent.before_write(event)
@@ -110,12 +114,14 @@ class CallObserver:
         self.writes.on_file_event(event)
 
     def _on_lookup(self, event: FileEvent) -> None:
+        """Handle an open, listing or test of a path, and record it if the path is missing."""
         path = event.path
         creates = bool(event.flags & os.O_CREAT)
         if not self._program.contains(path):
             if self._options.reports and not (creates or self._options.is_trial):
                 self._absent_paths.on_lookup(path)
             return
+
         if event.operation == file_events.STAT:
             self.prefetched.on_test(path)
         # A placeholder is only for code that cannot be observed: Python must not find one.
@@ -124,6 +130,7 @@ class CallObserver:
             if not is_for_write and self.unsent.was_listed(path):
                 return  # a listed file must not vanish; its search is reported, and so is a read
             self._placeholders.remove(path, is_for_write)
+
         is_failure = not (creates or path_exists(path) or self._uses[path].was_unlinked)
         if is_failure and self.unsent.on_failed_lookup(path):
             self._missed.on_failed_lookup(path)
@@ -135,7 +142,7 @@ class CallObserver:
         self._programs.on_command(command)
 
     def _on_untried_command(self, command: ParsedCommand) -> None:
-        """Take from the command line what a complete trial would have shown."""
+        """Infer what *command* uses from its words, since no complete trial has shown that."""
         self._missed.on_command(command)
         self._started_programs.add(command.program)
         self.writes.has_started_program = True
@@ -150,7 +157,7 @@ class CallObserver:
                 self._placeholders.remove(path, is_for_write=True)
                 self.writes.on_append(path)
 
-    # The calls.
+    # Contexts around the initializer and each call, and the report on a call.
 
     @contextmanager
     def watching_initializer(self) -> Iterator[None]:
@@ -163,7 +170,9 @@ class CallObserver:
             observers.enter_context(self._programs.watching(is_initializer=True))
             yield
         self.writes.end_initializer()
-        paths = *map(self._program.path_of, self._options.possible_outputs), *self.prefetched.names
+        # From now on, a read of one of these files shows that it is an input.
+        possible_outputs = map(self._program.path_of, self._options.possible_outputs)
+        paths = *possible_outputs, *self.prefetched.names
         self.writes.possible_outputs = {path: Stamp.of(path) for path in paths}
 
     @contextmanager
@@ -172,7 +181,7 @@ class CallObserver:
         require_paths(self._options.required_paths)
         self._placeholders.create()
         self._started_programs.clear()
-        # Each may replace the exception that those after it have raised.
+        # The first observer is the outermost, so its exception replaces those of the others.
         in_order = self._shared, self._variables, self._missed, self._programs, self._packages
         with self._in_call() as observers:
             for observer in in_order:
@@ -181,6 +190,7 @@ class CallObserver:
 
     @contextmanager
     def _in_call(self) -> Iterator[ExitStack]:
+        """Mark a call as running; yield the stack on which its observers are to be entered."""
         with self.unsent.watching():
             self._is_in_call = True
             try:
@@ -192,7 +202,10 @@ class CallObserver:
 
     @property
     def has_read_placeholder(self) -> bool:
-        """Whether the job must end, because a later call could use what was computed from one."""
+        """Whether a placeholder was read.
+
+        The job must then end, because a later call could use what was computed from it.
+        """
         return bool(self._missed.read_placeholders)
 
     def add_to(self, report: CallReport) -> CallReport:
@@ -221,6 +234,7 @@ class CallObserver:
         )
 
     def _overwritten_unread(self) -> list[str]:
+        """Return the files that the last call has overwritten without looking for them first."""
         if not (self._options.is_trial or self._options.is_trial_incomplete):
             return []  # a trial has shown that already
         paths = self._uses.where(lambda use: use.was_overwritten and not use.was_looked_for)

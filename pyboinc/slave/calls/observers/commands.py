@@ -14,7 +14,11 @@ _APPEND_REDIRECTIONS = (">>", "&>>")
 
 
 class ParsedCommand(NamedTuple):
-    """A command that starts *program*, with the absolute paths that its words would refer to."""
+    """A command that starts *program* in *directory*.
+
+    *possible_inputs*, *overwritten* and *appended* hold the absolute paths that its *words* would
+    refer to if they were file names.  *variables* are the environment variables that it expands.
+    """
 
     program: str
     possible_inputs: list[str]
@@ -56,7 +60,15 @@ class ParsedCommand(NamedTuple):
         """
         variables = re.findall(r"\$\{?(\w+)", " ".join(words))
         program = os.path.basename(words[0]) if words else ""
-        command = cls(program, [], [], [], variables, words, directory)
+        command = cls(
+            program,
+            possible_inputs=[],
+            overwritten=[],
+            appended=[],
+            variables=variables,
+            words=words,
+            directory=directory,
+        )
         for previous, word in zip(["", *words], words):
             path = _path_in(directory, word)
             if previous == "cd":

@@ -4,7 +4,7 @@ An append is returned as the bytes that were added, so that the appends of all c
 user's file.  A file counts as appended to until it is overwritten, renamed or removed.
 
 A call that finds a file missing, and then appends to it, has *begun* that file: it may have written
-a header first.  So has an initializer that creates a file for its calls.
+a header first.  A file that the initializer creates for the calls counts as begun too.
 """
 
 from __future__ import annotations
@@ -27,14 +27,17 @@ IS_HOOK_MODULE = True  # see `process_hooks.walk_stack`
 
 
 class FileWrites:
-    """The writes below *root*.  With *observes_size*, a file that is found empty is begun too."""
+    """Tracks the writes below *root*.
+
+    With *observes_size*, a file also counts as begun if the call checks that it is empty.
+    """
 
     def __init__(self, root: str, observes_size: bool = False) -> None:
         self._root = os.path.join(root, "")
         self._observes_size = observes_size
         self.uses = PathUses()
         self.offsets: dict[str, int] = {}
-        """For each file that is appended to, how much of it is not to be returned (again)."""
+        """For each file that is appended to, the position at which its unreturned part begins."""
         self.streams: set[str] = set()
         """The files that were ever opened only to write, and so may still grow."""
         self.begun: set[str] = set()
@@ -42,7 +45,7 @@ class FileWrites:
         self.partial: set[str] = set()
         """The user's files of which this host has only what its calls have appended."""
         self.found: Mapping[str, Stamp | None] | None = None
-        """The files as the current call has found them; None before the first call."""
+        """Each file's size and time before the current call; None before the first call."""
         self.possible_outputs: Mapping[str, Stamp | None] = {}
         """The sent files that count as inputs only if a call reads them before they change."""
         self.has_started_program = False
@@ -50,7 +53,7 @@ class FileWrites:
         self._problem_with_name = ""
 
     def install(self) -> None:
-        if self._observes_size:  # as by ``file.tell() == 0``
+        if self._observes_size:  # a call may test for an empty file with ``file.tell() == 0``
             process_hooks.wrap(builtins, "open", self._open_observed)
 
     def has_had(self, path: str) -> bool:
@@ -61,7 +64,7 @@ class FileWrites:
         self.uses.clear()
 
     def begin_initializer(self) -> None:
-        """Leave out what the import has appended, because the program has appended that too."""
+        """Skip what the script's import has appended; the user's own run has appended it too."""
         self.begin_call()
         for path in self.offsets:
             self.offsets[path] = _size(path)
@@ -140,6 +143,7 @@ class FileWrites:
     def _open_observed(
         self, real_open: Callable[..., Any], file: Any, mode: str = "r", *args: Any, **kwargs: Any
     ) -> Any:
+        """Replace ``open``: watch ``tell`` on an empty file that is opened for appending."""
         stream = real_open(file, mode, *args, **kwargs)
         path = file_events.path_of(file) if "a" in mode else None
         if path and self.offsets.get(path) == 0:
@@ -154,6 +158,7 @@ class FileWrites:
         return position
 
     def _on_size_check(self, path: str) -> None:
+        """Count an empty file as begun, because a call that checks its size may add a header."""
         if self.offsets.get(path) == 0 and not _size(path):
             del self.offsets[path]
             self.begun.add(path)

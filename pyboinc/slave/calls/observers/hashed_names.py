@@ -27,7 +27,7 @@ def split_hashes(hashes: bytes) -> set[bytes]:
 
 
 class HashedPaths:
-    """The paths below *root* whose names, relative to *directory*, have these *hashes*."""
+    """A set of paths below *root*, given as the *hashes* of their names relative to *directory*."""
 
     def __init__(self, hashes: bytes, directory: str, root: str) -> None:
         self._hashes = split_hashes(hashes)

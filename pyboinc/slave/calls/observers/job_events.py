@@ -1,6 +1,6 @@
-"""The events that a job's observers get: each use of a file by Python code, and each command.
+"""Lets a job's observers subscribe to each use of a file by Python code, and to each command.
 
-What another program does is not observable from here.  Its command line has to stand for that.
+What a subprocess does cannot be observed from here, so observers infer it from its command line.
 """
 
 from __future__ import annotations
@@ -49,6 +49,8 @@ def observe_commands(callback: Callable[[ParsedCommand], None]) -> None:
 def _observed(
     test: Callable[..., bool], callback: Callable[[FileEvent], None]
 ) -> Callable[..., bool]:
+    """Wrap a function such as ``os.path.exists``, so that it first reports to *callback*."""
+
     @wraps(test)
     def observed(*arguments: Any, **keywords: Any) -> bool:
         if arguments and not OWN_ACCESS.depth:

@@ -5,11 +5,12 @@ missed a file if:
 
 * Python code has looked for it, and has not created it within a second;
 * it is a module that the call imports;
-* any process has read its placeholder (``placeholders.py``);
+* any process has read its *placeholder*, a dummy file of that name (``placeholders.py``);
 * a command line names it, which also works on a host without placeholders; or
 * the call fails with an ``OSError`` that names it.
 
-Only the first three apply if a trial has seen the function's calls to their end.
+The last two are guesses.  They are used only if no *trial* (a test run on the user's computer) has
+seen the function's calls to their end.
 """
 
 from __future__ import annotations
@@ -39,7 +40,10 @@ _MAX_NAMES = 200
 
 
 class MissedFiles:
-    """Stops the calls of *program*.  Earlier calls of this run have *returned* some files."""
+    """Stops a call of *program* that misses a file.
+
+    *returned* has the files that earlier calls of this run have returned, which a host can get too.
+    """
 
     def __init__(
         self,
@@ -88,12 +92,12 @@ class MissedFiles:
                 self._examine_error(error)
             if not (self._stopped_for or self.read_placeholders):
                 raise
-        # This holds even if the call has caught the exception.
+        # Fail the call even if it has caught `CallStopped`.
         if names := [*self.read_placeholders, *map(name_of, self._stopped_for)]:
             raise SlaveError(describe_unsent_file(names[0]))
 
     def names(self) -> list[str]:
-        """Return what the last call was stopped for, or else what it has named and may lack."""
+        """Return the files that have stopped the last call, or else those that it may lack."""
         paths = self._stopped_for
         if not paths and self._options.reports:
             files = filter(self._is_missing, self._uses.where(lambda use: use.may_be_missed))
@@ -101,11 +105,13 @@ class MissedFiles:
         return [self._program.name_of(path) for path in paths[:_MAX_NAMES]]
 
     def on_failed_lookup(self, path: str) -> None:
+        """Stop the call soon if the host can get *path*, unless the call creates it meanwhile."""
         if self._interrupter.is_in_call and self._is_available(path):
             self._to_check.add(path)
             self._interrupter.interrupt_soon()
 
     def on_command(self, command: ParsedCommand) -> None:
+        """Stop the call before *command* starts if that names a file which the host can get."""
         if not self._interrupter.is_in_call:
             return
         for path in filter(self._program.contains, command.possible_inputs):

@@ -1,8 +1,12 @@
 """Observes which programs a call tries to start, although its host does not have them.
 
-Python's own attempts are seen directly, and a shell's through ``shims.py``.  A library may only
-look for a program with ``shutil.which``, and give up without starting it.  A call that fails for
-lack of a system library has missed that like a program.  ``program_uses.py`` decides what follows.
+Python's own attempts are seen directly.  A shell's are seen through *shims*: scripts on ``PATH``
+that log their own name (``shims.py``).  A library may also look for a program with
+``shutil.which``, and give up without starting it.  A missing system library that fails a call is
+treated like a missing program.
+
+``program_uses.py`` decides which of these programs the call has needed.  The host may then
+*decline* the job, so that another host runs it.
 """
 
 from __future__ import annotations
@@ -36,15 +40,15 @@ from pyboinc.slave.system_libraries import libraries_behind
 from pyboinc.slave.users_programs import expose
 
 PROGRAM_FOUND = "pyboinc.program_found"
-"""The event by which a trial's sandbox learns the name that ``shutil.which`` has found."""
+"""The event that announces what ``shutil.which`` has found, for a test run's sandbox."""
 
 _LOOKUP_COMMANDS = frozenset({"command", "hash", "type", "whereis", "which"})
 """These would take a shim for the program, so a command with one of them gets no shims."""
 
 _MAX_DECLINE_SECONDS = 45.0
-"""A server repeats a declined job to ask the host again, so a long job must not decline.
+"""A job that has run for longer does not decline, because the server may repeat it on this host.
 
-It returns its report instead, and the pool sends one that checks for the program at its start.
+It returns its report instead, and the pool sends a job that checks for the program at its start.
 """
 
 _LOGIN_SHELL_PATTERN = re.compile(r"\b(ba|z)?sh (-\w*l|--login)")  # its profile may reset PATH
@@ -56,7 +60,10 @@ class HostLacksPrograms(UnsuitableHost):
 
 
 class MissedPrograms:
-    """Watches the job in *slot*.  The user has the *listed* programs, and code below *root*."""
+    """Watches the job whose scratch directory is *slot*, and whose user code is below *root*.
+
+    *listed* are the programs that the user's computer is known to have.
+    """
 
     def __init__(self, slot: str, root: str, listed: Container[str], options: JobOptions) -> None:
         self._slot = slot
@@ -94,7 +101,7 @@ class MissedPrograms:
                 raise HostLacksPrograms(*names)
 
     def queries(self) -> list[str]:
-        """Return the commands in which a successful call has lacked a program without input.
+        """Return the last call's *queries*: commands whose missing program would have had no input.
 
         Each begins with that program's name, as in ``nvidia-smi: /bin/sh -c nvidia-smi -L``.
         """
@@ -102,7 +109,9 @@ class MissedPrograms:
         return sorted(f"{name}: {line}" for name in names for line in self._uses[name].commands)
 
     def _begin(self, sought: Iterable[str]) -> None:
-        self._shims.take_log()  # what the import has computed is replaced by the sent variables
+        """Reset the records for a new call; *sought* are the programs looked for before it."""
+        # Discard the import's attempts: the sent variables have replaced what it has computed.
+        self._shims.take_log()
         self._uses.clear()
         for name in sought:  # a library may remember that it has not found one
             self._uses[name].was_sought = True
@@ -113,6 +122,7 @@ class MissedPrograms:
         return [name for name, use in self._uses.copy().items() if use.was_sought]
 
     def _on_error(self, error: BaseException) -> None:
+        """Record which missing programs and libraries may have caused the call's *error*."""
         for name, use in self._uses.copy().items():
             use.has_caused_failure = use.was_attempted and _is_caused_by(error, name)
             use.was_named |= use.was_sought and not isinstance(error, (CallStopped, SlaveError))
@@ -121,11 +131,13 @@ class MissedPrograms:
             self._uses[library].has_caused_failure = True
 
     def _end(self, has_failed: bool) -> None:
+        """Classify what the call has done, and set ``findings``."""
         for name, start in self._shims.take_log():
             self._uses[name].start = max(start, self._uses[name].start)
         own = classify(self._uses.copy(), has_failed, can_report=self._options.reports)
         earlier = self._of_initializer
-        can_be_compared = not self._options.is_trial_incomplete  # with a run to its end
+        # To check a query, the pool must be able to run the call to its end locally.
+        can_be_compared = not self._options.is_trial_incomplete
         self.findings = ProgramFindings(
             missed=own.missed | earlier.missed,
             absent=own.absent | earlier.absent,
@@ -140,12 +152,13 @@ class MissedPrograms:
         return [name for name in lacked if name in self._listed and is_missing(name)]
 
     def _which(self, real: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
+        """Replace ``shutil.which``, and record each program that it does not find."""
         found = real(*arguments, **keywords)
         name = arguments[0] if arguments else keywords["cmd"]
         if not (isinstance(name, str) and _NAME_PATTERN.fullmatch(name)):
             return found
         if not found:
-            expose([name], self._slot)
+            expose([name], self._slot)  # the host's user may have it outside the job's PATH
             found = real(*arguments, **keywords)
         if found:
             process_hooks.publish(PROGRAM_FOUND, (name,))
@@ -154,16 +167,19 @@ class MissedPrograms:
         return found
 
     def on_command(self, command: ParsedCommand) -> None:
+        """Record the missing programs that *command* may start, and add shims for them."""
         text = shell_text_of(command)
         words = {*command_words(text), *(word for word in command.words if word in self._listed)}
         has_lookup = not _LOOKUP_COMMANDS.isdisjoint(words)
         if has_lookup or command.executable in self._shims:
             self._shims.remove()
+
         if self._find_missing(command, [command.executable]):
             use = self._uses[command.executable]
             use.was_attempted = True
             use.was_named |= is_called_by_user(self._root)
             return
+
         for word in words_with_fallback(text):
             self._uses[word].has_fallback = True
         missing = self._find_missing(command, words - _LOOKUP_COMMANDS)
@@ -176,6 +192,7 @@ class MissedPrograms:
             self._uses[name].was_named = True
 
     def _finds_shims(self, command: ParsedCommand, text: str) -> bool:
+        """Whether the shell that interprets *text* will have the shims' directory on its PATH."""
         is_on_path = self._shims.directory in command.search_path.split(os.pathsep)
         return is_on_path and not _LOGIN_SHELL_PATTERN.search(text)
 
@@ -188,13 +205,14 @@ class MissedPrograms:
             # A launcher such as mpirun also searches the working directory.
             if may_be_installed and not _is_program(os.path.join(command.directory, word)):
                 missing.append(word)
+
         missing = [word for word in missing if not which(word, path=command.search_path)]
         expose(missing, self._slot)
         return {word for word in missing if not which(word, path=command.search_path)}
 
 
 def _is_program(path: str) -> bool:
-    # If the other tests failed, the call would seem to have missed that file.
+    # Test with `path_exists` first: the other tests are observed, and would report a missed file.
     return path_exists(path) and os.access(path, os.X_OK) and os.path.isfile(path)
 
 

@@ -18,11 +18,12 @@ class PathUse:
     traceback: TracebackType | None = None
     #: the call has tried to read the missed file, rather than only testing for it
     was_read_in_vain = False
-    #: Python code has read the file before it changed; recorded only for possible outputs
+    #: Python code has read the file before it changed; recorded only for sent files that may be
+    #: an earlier run's outputs
     was_read = False
     #: Python code has opened the file for writing, or has renamed something to it
     was_written = False
-    #: that has discarded the earlier content
+    #: a write has discarded the file's earlier content
     was_overwritten = False
     #: Python code has unlinked the file, so that a later lookup is no miss
     was_unlinked = False
@@ -44,9 +45,10 @@ class PathUse:
 def is_needed(use: PathUse, *, is_created: bool, is_continued: bool, is_begun: bool) -> bool:
     """Whether a call's result may be wrong for lack of one of the user's files.
 
-    A missed file is needed, unless the job has created it again.  That is no excuse if the file
-    *is_continued*: it is an earlier call's output, or the host has only its end.  A call that has
-    *begun* a file has only tested for it, to decide on a header (see ``file_writes.py``).
+    A missed file is needed, unless the job has since created it (*is_created*).  A file that
+    *is_continued* is needed even then: it is an earlier call's output, or the host has only its
+    end.  A file that *is_begun* was only tested for, to decide whether to write a header, so it is
+    not needed unless the call has also tried to read it.
     """
     if not use.was_missed or (is_begun and not use.was_read_in_vain):
         return False

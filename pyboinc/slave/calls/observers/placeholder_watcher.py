@@ -1,9 +1,12 @@
-"""Turns inotify's events into the verdicts that ``placeholders.py`` lists.
+"""Decides from inotify's events whether a call has read a placeholder.
 
-It watches single files rather than directories, and each only until its verdict.  So it follows
-links and renamed directories, and a program's output causes no events.
+A *placeholder* is a dummy file in place of one that was not sent.  It counts as read if a process
+reads, executes, renames or appends to it, or opens it and does not overwrite it before the call
+ends.  A *prefetched* file is a real one that was sent on a guess.  It is judged in the same way,
+but reading it does not stop the call.
 
-A prefetched file gets the same verdicts, but reading it does not stop the call.
+Single files are watched rather than directories, each until it has been judged.  So the watches
+follow links and renamed directories, and a program's output causes no events.
 
 The events are those of the manual page inotify(7).
 """
@@ -22,7 +25,8 @@ from pyboinc.system.inotify import Inotify, InotifyEvent, parse_events
 
 _READS = InotifyEvent.ACCESS | InotifyEvent.CLOSE_NOWRITE | InotifyEvent.MOVE_SELF
 
-# A mapping has no event of its own.  But HDF5, for example, opens a file before it truncates it.
+# These events are judged when the call ends.  An open may be a read through mmap, which has no
+# event of its own.  But HDF5, for example, also opens a file before it truncates it.
 _UNDECIDED = InotifyEvent.OPEN | InotifyEvent.ATTRIB
 
 _CHECKED_BYTES = 16  # at the end of the content, since a program may write over its beginning
@@ -46,7 +50,7 @@ class PlaceholderWatcher:
         self._prefetched: dict[str, tuple[bytes, Stamp]] = {}  # by path
         self.has_lost_events = False
         self._lock = allocate_lock()
-        self._closing, self._to_close = os.pipe()
+        self._closing, self._to_close = os.pipe()  # closing the write end makes the thread end
         start_new_thread(self._wait_for_read, (on_read,))
 
     def add(self, path: str) -> None:
@@ -54,7 +58,7 @@ class PlaceholderWatcher:
         with self._lock, OWN_ACCESS:
             if not self._is_unchanged(path):
                 self._count_if_not_overwritten(path)
-            elif os.lstat(path).st_mode & READ_MARK:
+            elif os.lstat(path).st_mode & READ_MARK:  # it was read before the job was restarted
                 self._read.add(path)
             else:
                 try:
@@ -132,10 +136,12 @@ class PlaceholderWatcher:
 
     def _is_unchanged(self, path: str) -> bool:
         if path in self._prefetched:
-            return Stamp.of(path) == self._prefetched[path][1]
+            _, stamp = self._prefetched[path]
+            return Stamp.of(path) == stamp
         return is_placeholder(path)
 
     def _count_if_not_overwritten(self, path: str) -> None:
+        """Count a modified file as read if it still has the end of its original content."""
         content = self._prefetched[path][0] if path in self._prefetched else PLACEHOLDER_CONTENT
         ending = content[-_CHECKED_BYTES:]
         stamp = Stamp.of(path)
@@ -146,6 +152,7 @@ class PlaceholderWatcher:
                     self._read.add(path)
 
     def _wait_for_read(self, on_read: Callable[[], None] | None) -> None:
+        """Run the thread: wait for the first read, then repeat *on_read* until :meth:`close`."""
         descriptors = [self._inotify.descriptor, self._closing]
         while self._closing not in select.select(descriptors, [], [])[0]:
             if self.read() and on_read is not None:

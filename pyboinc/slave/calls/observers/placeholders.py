@@ -1,6 +1,7 @@
 """Lets the kernel report which unsent files a call reads, in whatever language or process.
 
-Each file in the job's outline gets a small *placeholder*, which inotify watches:
+A job's *outline* lists the user's files that were not sent.  Each of them gets a *placeholder*: a
+small dummy file, which inotify watches.
 
 =======================================================  ===============================
 The placeholder is                                       So the call
@@ -11,7 +12,8 @@ opened or touched, and keeps its content until the end   has missed the file, at
 =======================================================  ===============================
 
 Python code that asks for a file by name is observed by ``call_observer.py``, which first removes
-the placeholder.  A host without inotify has none, because a program would take them for data.
+the placeholder.  A host without inotify gets no placeholders, because a program would take them for
+real data, and nothing would notice.
 """
 
 from __future__ import annotations
@@ -64,7 +66,7 @@ class Placeholders:
         return self._watcher is not None
 
     def remove_leftovers(self) -> None:
-        """Remove an interrupted attempt's unread placeholders, or the import could read them."""
+        """Remove an interrupted attempt's unread placeholders, so that no import can read them."""
         for path in filter(is_placeholder, self._to_create):
             if not os.lstat(path).st_mode & READ_MARK:
                 _unlink(path)
@@ -106,14 +108,18 @@ class Placeholders:
         return self.are_watched and is_placeholder(path)
 
     def remove(self, path: str, is_for_write: bool) -> None:
-        """Remove the placeholder at *path*, if there is one, until the next call."""
+        """Remove the placeholder at *path*, if there is one, until the next call.
+
+        A fork of the job cannot report a missed file.  So it keeps the placeholder, and opens it
+        instead (unless it *is_for_write*), which makes the kernel report a read.
+        """
         if not self.is_at(path):
             return
         with suppress(FileNotFoundError):  # another thread was first
             if self._process == os.getpid():
                 _unlink(path)
                 self._to_create.append(path)
-            elif not is_for_write:  # what a fork misses, only the kernel can report
+            elif not is_for_write:
                 open_briefly(path)
 
     def read(self) -> list[str]:

@@ -1,9 +1,11 @@
-"""Records how a call has met each program that its host lacks, and decides whether it needs it.
+"""Records how a call has used each program that its host lacks, and decides whether it needs it.
 
 A call needs a program that would have *handled data*: one of its streams is a pipe or a file, or an
-argument names a file.  Of any other, such as ``clear``, the call sees only the exit status.  A
-program that takes no input, such as ``nvidia-smi``, may be asked only for the record.  The call is
-then returned, so that the pool can compare its result with that of a local run.
+argument names a file.  From any other program, such as ``clear``, the call gets only the exit
+status.
+
+A program with output but no input, such as ``nvidia-smi``, is *queried*.  The call may only log its
+answer, so the result is returned, and the pool compares it with that of a local run.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from typing import Mapping, NamedTuple
 
 
 class Start(IntEnum):
-    """The most that a subprocess would have had a missing program do."""
+    """How much data a missing program would have handled, had a shell been able to start it."""
 
     NEVER = 0
     WITHOUT_DATA = 1
@@ -27,7 +29,7 @@ class ProgramUse:
     def __init__(self) -> None:
         self.start = Start.NEVER
         self.commands: set[str] = set()
-        """The command lines for which the program had a shim."""
+        """The command lines during which a logging script (a *shim*) stood in for the program."""
         self.was_attempted = False
         """Python has tried to start it, and has raised an error that the call may handle."""
         self.was_named = False
@@ -53,8 +55,8 @@ class ProgramFindings(NamedTuple):
 def classify(uses: Mapping[str, ProgramUse], has_failed: bool, can_report: bool) -> ProgramFindings:
     """Decide which programs a call has needed.
 
-    A call that *has_failed* has not coped without any program that it started.  Unless its job
-    *can_report* to the pool, which warns or compares, a start without data counts too.
+    A program that was started without data is normally not needed.  It is needed if the call
+    *has_failed*, or unless the job *can_report* it to the pool, which would warn or compare.
     """
     may_do_without = can_report and not has_failed
     least_needed = Start.WITH_OUTPUT if may_do_without else Start.WITHOUT_DATA

@@ -17,7 +17,7 @@ PATH_ADVICE = "put each into a global variable or an argument of its own, or use
 
 
 class SharedDirectories:
-    """Checks the *directories* that appeared in command lines during the local trial."""
+    """Checks the *directories* that commands have named in a test run on the user's computer."""
 
     def __init__(self, directories: Sequence[str]) -> None:
         self._directories = directories

@@ -33,7 +33,10 @@ _MAX_SCRIPT_BYTES = 20_000
 
 
 def shell_text_of(command: ParsedCommand) -> str:
-    """Return what a shell or a launcher interprets for *command*, and its scripts."""
+    """Return the text that a shell would interpret: the line of *command*, and the scripts in it.
+
+    The line is included only if it is for a shell, or for a launcher such as ``timeout``.
+    """
     is_interpreted = not command.executable or command.program in _LAUNCHERS
     scripts = map(_read_script, filter(path_exists, command.possible_inputs))
     return _COMMENT_PATTERN.sub("", "\n".join([command.line if is_interpreted else "", *scripts]))
@@ -67,7 +70,7 @@ def command_words(text: str) -> Iterator[str]:
 
 
 def words_with_fallback(text: str) -> Iterator[str]:
-    """Yield the command words before an ``||`` that does not give up."""
+    """Yield the programs whose failure *text* tolerates: ``a`` in ``a || b``, unless b exits."""
     for line in text.splitlines():
         before, _, fallback = line.rpartition("||")
         if not re.search(r"\b(exit|false|return)\b", fallback):

@@ -23,7 +23,9 @@ _LOG_FILE = ".not-found"
 _MARKS = {"-": Start.WITHOUT_DATA, "+": Start.WITH_OUTPUT}
 """What may precede a name in the log.  A program without a mark would have had input."""
 
-# The command may have extended PATH, so the shim searches that first.
+# The command may have extended PATH, so the shim first searches that for the real program.
+# Otherwise it chooses its mark: a stream counts as data unless it is /dev/null or one of the job's
+# own, and an argument counts as input if it names a file.
 _SCRIPT = rf"""#!/bin/sh
 IFS=:
 for pyboinc_path in $PATH; do
@@ -49,7 +51,11 @@ exit 127
 
 
 class Shims:
-    """The shims of the job in *slot*.  Each is a link to one script, and no other command is."""
+    """Manages the shims of the job whose scratch directory is *slot*.
+
+    All shims are symbolic links to one script.  The other commands in their directory are not
+    links, which tells the two apart.
+    """
 
     def __init__(self, slot: str) -> None:
         self.directory = os.path.join(slot, COMMANDS_DIRECTORY)

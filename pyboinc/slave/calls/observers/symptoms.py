@@ -23,11 +23,11 @@ RAISED = "raised"
 LOGGED_ERROR = "logged"
 PROGRAM_FAILED = "program"
 ENDED = "ended"
-"""The call has returned, which is a symptom only if it had run much longer in a trial."""
+"""The call has returned.  That is a symptom only if a local test run of it took much longer."""
 LACKED_PATH = "path"
 """The call has looked for a path that only the user has.  The pool derives this from a report."""
 
-MAX_IN_CALL = 4
+MAX_IN_CALL = 4  # the most symptoms that one call reports
 _MAX_TEXT_LENGTH = 200
 
 _VERSION = re.compile(r"[\d.]*(\.exe)?$")  # a host may know python3.11 as python
@@ -40,12 +40,12 @@ class Symptom(NamedTuple):
     """One sign that a call may have gone wrong.  ``kind`` is one of the constants above."""
 
     kind: str
-    #: the class of the exception that was raised or was being handled; a program and its status;
-    #: or the directory of a path
+    #: by kind: the class of the exception that was raised, or was being handled during the logging;
+    #: the program and its exit status; or the directory of the lacked path
     name: str = ""
     #: the innermost line of the user's code, as in "fit.py, line 7"
     place: str = ""
-    #: the program that has failed, with its exit status; or the path
+    #: for messages: the program that has failed with its exit status, or the lacked path
     details: str = ""
     #: how long the job's initializer and calls had run when the call ended; None if unknown.
     #: Earlier calls may have filled a cache, so they count, unless a short time is the symptom.
@@ -66,7 +66,8 @@ class Symptom(NamedTuple):
             symptom = cls(*json.loads(text))
         except (ValueError, TypeError, RecursionError):
             return None
-        has_texts = all(type(item) is str and len(item) <= _MAX_TEXT_LENGTH for item in symptom[:4])
+        texts = symptom.kind, symptom.name, symptom.place, symptom.details
+        has_texts = all(type(item) is str and len(item) <= _MAX_TEXT_LENGTH for item in texts)
         has_time = symptom.seconds is None or (
             type(symptom.seconds) is float and symptom.seconds >= 0
         )
@@ -75,6 +76,7 @@ class Symptom(NamedTuple):
 
 
 def place_of(frame: FrameType, line: int) -> str:
+    """Return a location in the form of ``Symptom.place``."""
     return f"{os.path.basename(frame.f_code.co_filename)}, line {line}"[-_MAX_TEXT_LENGTH:]
 
 
@@ -89,8 +91,8 @@ def _program_in(command: Any) -> str:
 class SymptomWatch:
     """Passes each symptom to *report*, with the stack at which it has occurred.
 
-    Install it after the script's import.  A ``system`` that the script has imported by name is then
-    unobserved on a host, as it is in a fork of the program.
+    Install it after the script's import.  If the script has done ``from os import system``, that
+    function is then unobserved both on a host and in a fork of the program, so the two agree.
     """
 
     def __init__(self, report: Callable[[Symptom, Stack], None]) -> None:
@@ -102,7 +104,8 @@ class SymptomWatch:
 
         process_hooks.wrap(logging.Logger, "callHandlers", self._call_handlers)
         process_hooks.wrap(os, "system", self._system)
-        process_hooks.subscribe(self._watch_popen, process_events.POPEN)  # slow to import
+        # `subprocess` is slow to import, so it is wrapped only once it is used.
+        process_hooks.subscribe(self._watch_popen, process_events.POPEN)
 
     def on_exception(self, error: BaseException) -> None:
         symptom = Symptom(RAISED, type(error).__name__[:_MAX_TEXT_LENGTH])
@@ -167,7 +170,10 @@ class CallSymptoms:
         self._first_call_began_at = self._first_call_began_at or self._call_began_at
 
     def end_call(self, is_timed: bool) -> list[str]:
-        """Return the call's encoded symptoms; only its exception, if it has raised one."""
+        """Return the call's encoded symptoms; only its exception, if it has raised one.
+
+        A call that *is_timed* also reports that it has ended, with its duration.
+        """
         symptoms = [self._timed(symptom) for symptom in self._found.values()]
         if is_timed:
             earlier_calls = self._call_began_at - self._first_call_began_at
@@ -184,6 +190,7 @@ class CallSymptoms:
             self._found.setdefault(symptom.identity, symptom)
 
     def _timed(self, symptom: Symptom, earlier_calls: float = 0.0) -> Symptom:
+        """Return *symptom* with the job's running time, less the seconds of *earlier_calls*."""
         if self._began_at is None:
             return symptom
         return symptom._replace(seconds=round(time.monotonic() - self._began_at - earlier_calls, 3))

@@ -1,10 +1,13 @@
 """Fails a call that looks for a file which exists on the user's computer but was not sent.
 
-A call that treats such a file as optional would silently return another result.  The archive lists
-the user's files by hash: at most 100,000, and no hidden ones.  A call that misses a file and then
-creates it succeeds, unless that file is among the last 2,000 that this run has returned.
+A call that treats such a file as optional would silently return another result.  So the job has the
+hashed names of the user's files: at most 100,000, and no hidden ones.  A call that misses a file
+and then creates it succeeds, unless that file is among the last 2,000 that this run has returned.
 
 Listings and removals cannot be judged on a host, so they are collected for a ``FileReport``.
+
+A *trial* is a test run on the user's computer.  A file is *partial* if this host has only what its
+calls have appended to it.
 """
 
 from __future__ import annotations
@@ -69,19 +72,22 @@ class UnsentFiles:
         self._options = options
         self._writes = writes
         self._uses = writes.uses
-        place = program.directory, program.root
-        self.returned_files = HashedPaths(returned, *place)
-        self._users_files = HashedPaths(program.manifest["local_files"] + returned, *place)
+        self.returned_files = HashedPaths(returned, program.directory, program.root)
+        all_hashes = program.manifest["local_files"] + returned
+        self._users_files = HashedPaths(all_hashes, program.directory, program.root)
         self._searches = FileSearches({program.root: program.directory})
         # For the report on the whole job.
         self._absent: set[str] = set()
         self._extended: set[str] = set()
         self._removed: set[str] = set()
 
-    # What the job does.
+    # Handlers for the job's file events.
 
     def before_write(self, event: FileEvent) -> None:
-        """Make a write behave as it would among the user's files, also outside a call."""
+        """Prepare a write, also outside a call: create the user's directory that it needs.
+
+        Also record whether the write makes the file partial, or complete again.
+        """
         is_new_directory = event.operation == file_events.MAKE_DIRECTORY
         if event.flags & os.O_CREAT or event.target or is_new_directory:
             self._make_users_directory(os.path.dirname(event.target or event.path))
@@ -130,21 +136,26 @@ class UnsentFiles:
             self._uses[path].was_unlinked = True
         if path not in self._users_files:
             return
-        # A file that is written again is not removed in the end, but a directory's others are.
+        # A single file may be written again, so it is checked when the call ends.  A tree is
+        # recorded at once, because its other files stay removed.
         if operation == file_events.REMOVE_TREE:
             self._removed.add(path)
         else:
             self._uses[path].was_removed = True
 
     def _make_users_directory(self, path: str) -> None:
+        """Create the directory *path* if the user has it, or may have it."""
         if not self._program.contains(path) or path_exists(path):
             return
         if self._users_files.has_directory(path) or self._may_be_unlisted(path):
             with suppress(OSError):  # the call's own operation reports it
-                os.mkdir(path)  # this event makes its parents first
+                os.mkdir(path)  # this is observed too, and so creates the parents first
 
     def _may_be_unlisted(self, directory: str) -> bool:
-        """Whether the user may have *directory*, although neither the list nor a trial shows it."""
+        """Whether the user may have *directory*, although the hashed names do not cover it.
+
+        They cover only the work directories.  A complete trial would have shown any others.
+        """
         names = self._options.work_directories if self._options.is_trial_incomplete else ()
         known = tuple(os.path.join(self._program.path_of(name), "") for name in names)
         return bool(known) and not os.path.join(directory, "").startswith(known)
@@ -155,13 +166,15 @@ class UnsentFiles:
         return appends and self._is_unsent(event.path) and not self._uses[event.path].was_missed
 
     def _is_unsent(self, path: str) -> bool:
-        is_users = path in self._users_files and not self._uses[path].was_removed
-        return is_users and not path_exists(path)
+        is_users_file = path in self._users_files and not self._uses[path].was_removed
+        return is_users_file and not path_exists(path)
 
     def _is_in_removed(self, path: str) -> bool:
-        return (path + os.sep).startswith(tuple(each + os.sep for each in list(self._removed)))
+        """Whether *path* is, or is below, something of the user's that a call has removed."""
+        prefixes = tuple(removed + os.sep for removed in list(self._removed))
+        return (path + os.sep).startswith(prefixes)
 
-    # What follows from that.
+    # Conclusions and reports.
 
     @contextmanager
     def watching(self) -> Iterator[None]:
@@ -174,6 +187,7 @@ class UnsentFiles:
             raise SlaveError(self._describe_miss(path)).with_traceback(self._uses[path].traceback)
 
     def _needed_paths(self) -> list[str]:
+        """Return the missed files without which the current call's result may be wrong."""
         writes = self._writes
         return [
             path
@@ -207,13 +221,14 @@ class UnsentFiles:
 
     def looked_for(self) -> list[str]:
         """Return patterns for the files that the last call may have missed."""
-        if not self._options.reports:  # only these are the same on all hosts of a quorum
+        if not self._options.reports:  # several hosts must agree, which they do only on these
             return sorted(map(self._pattern_of, self._needed_paths()))
         if self._options.is_trial:
             paths = self._uses.where(lambda use: use.was_looked_for)
         else:
             absent = self._uses.where(lambda use: use.was_absent)
-            paths = [*self._needed_paths(), *(p for p in absent if not self._writes.has_had(p))]
+            never_had = (path for path in absent if not self._writes.has_had(path))
+            paths = [*self._needed_paths(), *never_had]
         return sorted({*map(self._pattern_of, paths), *self.searches})
 
     def report(self) -> FileReport:

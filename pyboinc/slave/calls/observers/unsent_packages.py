@@ -4,9 +4,9 @@ The call is then sent again with that package.  During a call, such a package lo
 it is imported: ``find_spec`` finds it, and ``importlib.metadata`` has its version and entry points.
 A library that only asks therefore costs no download, and decides as on the user's computer.
 
-Before the first call, a failed import could not be reported.  So the package is absent then.  If a
-library looks for one that the user's program has imported, each call reports that package,
-and does not run.
+Before the first call, a failed import could not be reported, so until then the package looks
+absent.  If a library looks for it in that time, and the user's program has imported it, the job's
+calls do not run.  Each reports the missing package instead.
 
 Subprocesses and forks of the job do not see these packages.
 """
@@ -28,7 +28,7 @@ from pyboinc.slave.files import read_bytes
 
 
 class Listing(NamedTuple):
-    """What an archive says about the user's packages."""
+    """The list of the user's installed packages, which comes in the job's signed archive."""
 
     #: each distribution's name, version, top-level modules and entry points
     distributions: Sequence[tuple[str, str, Sequence[str], str]] = ()
@@ -46,7 +46,9 @@ class Listing(NamedTuple):
 
 
 class UnsentPackages:
-    """An import finder for the packages of *listing*.  It comes last, so this host lacks them.
+    """An import finder for the packages of *listing*.
+
+    It is the last finder, so it is asked only for modules that this host lacks.
 
     *imported* has the modules that the submitting program has imported.
     """
@@ -82,7 +84,7 @@ class UnsentPackages:
         try:
             yield
         except BaseException as error:
-            # A stand-in raises without another import.
+            # A dummy module from `missing_packages.py` raises this error without asking a finder.
             if isinstance(error, ModuleNotFoundError) and self._can_get(error.name or ""):
                 self.missed.add(str(error.name))
             if not self.missed:
@@ -120,6 +122,7 @@ class UnsentPackages:
         """Never called, but a loader must have it."""
 
     def find_distributions(self, context: Any = None) -> Iterator[Any]:
+        """Show ``importlib.metadata`` the unsent distributions, but only during a call."""
         wanted = re.sub("[-_.]+", "-", getattr(context, "name", None) or "").lower()
         is_asked_by_call = self._is_in_call and self._process == os.getpid()
         if is_asked_by_call and getattr(context, "path", sys.path) == sys.path:

@@ -20,7 +20,7 @@ from pyboinc.slave.calls.observers.commands import ParsedCommand
 from pyboinc.slave.calls.observers.hashed_names import hash_of_name, split_hashes
 
 UNSENT_VARIABLES_ATTACHMENT = "unsent variables"
-"""The attachment of a job with the hashes of those variables' names."""
+"""The key, in a job's input, of the hashed names of the user's unsent variables."""
 
 COMMAND_LINE = "sys.argv"
 
@@ -48,6 +48,7 @@ class UnsentVariables:
             raise
 
     def watch_command_line(self) -> None:
+        """Treat a read of ``sys.argv`` as a missed variable, if the arguments were not sent."""
         if hash_of_name(COMMAND_LINE) in self._hashes:
             sys.argv = WatchedArguments(sys.argv, lambda: self._on_unset(COMMAND_LINE))
 
@@ -86,6 +87,7 @@ class UnsentVariables:
                 raise SlaveError(_describe(name)) from None
 
     def _on_unset(self, name: str) -> None:
+        """Handle a read of the unset variable *name*; stop the call if the user's code reads it."""
         if not (self._is_watching and hash_of_name(name) in self._hashes):
             return
         if is_called_by_user(self._root):

@@ -14,7 +14,10 @@ if TYPE_CHECKING:
 
 
 class CallMessages:
-    """Captures stdout, stderr and log records separately for each call of the job in *slot*.
+    """Captures stdout, stderr and log records separately for each call of a job.
+
+    *slot* is the job's scratch directory.  If the job *is_resumed* after a restart, what its call
+    had printed before is kept.
 
     Create it before the user's script is imported, which may keep a reference to ``sys.stdout``.
     Nothing is captured unless the *options* ask for it.
@@ -27,7 +30,7 @@ class CallMessages:
         self._log: RecordCollector | None = None
 
     def configure_logging(self) -> None:
-        """Replace the handlers that the script's import has set up."""
+        """Replace the log handlers that the script's import has set up with a collector."""
         if self._options.loggers:  # `logging` is slow to import
             from pyboinc.slave.calls.results.log_records import RecordCollector
 

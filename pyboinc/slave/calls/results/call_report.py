@@ -27,8 +27,11 @@ _FIELDS_BY_KEY = {key: field for field, key in _STORED_KEYS.items()}
 class CallReport(NamedTuple):
     """What one call has printed, used and missed.  File names are relative to the job directory.
 
-    The report is stored as JSON in the job's output, so the hosts of a quorum must agree on it.
-    What concerns the job as a whole is in its ``FileReport``.  Below, "it" is the call.
+    The report is stored as JSON in the job's output.  So if several hosts run the job (a *quorum*),
+    they must agree on it.  What concerns the job as a whole is in its ``FileReport``.
+
+    Below, "it" is the call.  A *placeholder* is a dummy file in place of an unsent one, and a
+    *prefetched* file is one that the pool has sent on a guess.
     """
 
     stdout: str = ""
@@ -39,13 +42,13 @@ class CallReport(NamedTuple):
     looked_for: Sequence[str] = ()
     #: the files that its Python code has overwritten without having looked for them
     overwritten: Sequence[str] = ()
-    #: in a trial, why each of its files cannot be returned
+    #: in a test run on the user's computer, why each of its files cannot be returned
     unreturned_files: Mapping[str, str] = {}
     #: under a quorum, its files that need not agree; see ``shipping/validation/optional_files.py``
     optional_files: Sequence[str] = ()
     #: the files that it was stopped for, or that it has named in a command and did not have
     missing_inputs: Sequence[str] = ()
-    #: the job's possible outputs and prefetched files that its Python code has read
+    #: the sent files that its Python code has read, among those that may be old outputs or guesses
     outputs_read: Sequence[str] = ()
     #: the programs that it has started
     started_programs: Sequence[str] = ()
@@ -75,7 +78,7 @@ class CallReport(NamedTuple):
     def encode(self, max_bytes: float = MAX_REPORT_BYTES) -> bytes:
         """Return the report, shortened to *max_bytes*; empty if nothing is left of it."""
         report = self
-        keep = max(map(len, self))
+        keep = max(map(len, self))  # the length of the longest field; halved until the report fits
         while any(report):
             values = report._asdict().items()
             fields = {_STORED_KEYS.get(name, name): value for name, value in values if value}
@@ -90,6 +93,7 @@ class CallReport(NamedTuple):
         """Return the report with at most *keep* characters or items in each field."""
         notes = stdout_left_out(len(self.stdout) - keep)
         notes += records_left_out(len(self.records) - keep)
+        # Keep the first and the last records.
         head = keep - keep // 2
         tail = max(head, len(self.records) - keep // 2)
         return CallReport(
@@ -143,6 +147,7 @@ def shorten_text(text: str, keep: int) -> str:
 
 
 def left_out(count: int) -> str:
+    """Return the note that replaces *count* characters in the middle of a text."""
     return f"\n[... {count:,} characters left out ...]\n"
 
 

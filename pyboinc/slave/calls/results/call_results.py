@@ -1,9 +1,12 @@
 """Collects the results of an ``Executor``'s calls on a host, as a job's output.
 
-A validator must be able to read the output without the user's classes.  If the results contain
+The *codec* is PyBOINC's serializer, whose loader is safe for untrusted data.  A *registry* tells it
+which classes are allowed.
+
+The server must be able to read the output without the user's classes.  If the results contain
 instances of such classes, the whole list is therefore replaced with the bytes that the codec
-encodes it to.  If an exception's arguments or attributes contain such instances, both are encoded
-together, in place of the arguments.
+encodes it to.  Likewise, if an exception's arguments or attributes contain such instances, both are
+encoded together, in place of the arguments.
 
 What the codec refuses is pickled, if the user trusts this host.  Otherwise its call fails.
 """
@@ -35,7 +38,7 @@ EncodedException = Tuple[str, str, Any, Dict[str, Any], str]
 # A budget holds the codec's limits on a value: its bytes, its pickle opcodes, and its number of
 # objects if each shared one is counted whenever it occurs ("unfolded").
 ANY_SIZE = codec.Budget(bytes=sys.maxsize, opcodes=1 << 31, unfolded=1 << 31)
-_ANY_BYTES = results_budget(sys.maxsize)
+_ANY_BYTES = results_budget(sys.maxsize)  # the usual limits, except the one on bytes
 
 _BYTES_PER_PICKLE = 16  # for its index and its length
 
@@ -69,7 +72,7 @@ class CallResults:
     ) -> None:
         self._program = program
         self._max_output = max_output
-        requirements = program.manifest.get("needs", {})
+        requirements = program.manifest.get("needs", {})  # the settings that it was packed with
         self._may_pickle = bool(requirements.get("trusts_results"))
         self._is_private_host = bool(requirements.get("are_hosts_private"))
         self._budget = results_budget(max_output)
@@ -123,7 +126,7 @@ class CallResults:
         return len(results)
 
     def describe_exceptions(self, skipped: Container[int] = ()) -> list[str]:
-        """Return the class of each exception so far, with its message if that is plain text."""
+        """Return each exception's class and plain-text message, except for the *skipped* calls."""
         descriptions = []
         for index, (_, name, arguments, _, _) in self._exceptions.items():
             if index in skipped:
@@ -147,6 +150,7 @@ class CallResults:
         return not self._fits_twice()
 
     def _fits_twice(self) -> bool:
+        """Whether the results so far take at most half of the output's limits."""
         half = codec.Budget(bytes=self._max_output // 2, opcodes=codec.DEFAULT.opcodes // 2)
         return bool(codec.try_encode((self._results, self._pickles), self._object_registry, half))
 
@@ -168,6 +172,7 @@ class CallResults:
         return self._encoded_bytes + len(exceptions) + pickled_bytes
 
     def _encode_results(self) -> list[Any] | bytes:
+        """Return the results as they are if they are plain data, and otherwise encoded."""
         results = self._results
         plain_budget = codec.Budget(bytes=self._budget.bytes)
         plain = codec.try_encode(results, self._plain_registry, plain_budget)
@@ -194,7 +199,10 @@ class CallResults:
         if data := codec.try_encode(result, registry, self._budget):
             self._check_size(data)
             return None
+
+        # If only its size is the problem, say so.
         self._check_size(codec.try_encode(result, registry, _ANY_BYTES) or b"")
+
         pickled = self._try_pickle(result)
         if pickled and self._may_pickle:
             self._check_size(pickled)
@@ -273,7 +281,8 @@ class CallResults:
         if group_class is not None and isinstance(error, group_class):
             return (error.message, *map(self._encode_exception, error.exceptions))
         if isinstance(error, OSError):  # its `args` omit the file name
-            return tuple(OSError.__reduce__(error)[1])
+            arguments_with_file_name = OSError.__reduce__(error)[1]
+            return tuple(arguments_with_file_name)
         return tuple(error.args)
 
 
@@ -287,6 +296,7 @@ def _array_bytes_in(result: Any) -> int:
         return len(result) if isinstance(result, (str, bytes)) else 0
     sizes = []
 
+    # Pickle passes each array's buffer to `measure`, and the rest to a file that discards it.
     def measure(buffer: Any) -> None:
         sizes.append(memoryview(buffer).nbytes)
 

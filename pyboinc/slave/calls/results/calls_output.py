@@ -17,8 +17,9 @@ _MAX_REPORT_SHARE = 1 / 8  # of the size limit; a job whose reports exceed it en
 class CallsOutput:
     """Builds the tuple ``(results, exceptions, files, reports)`` that a job returns.
 
-    The last three are dictionaries by call index.  Empty files and reports are omitted from the
-    end.  A report holds what a call has printed and logged.
+    The last three are dictionaries by call index.  If there are no reports, the tuple ends with the
+    files, and if there are no files either, with the exceptions.  A report holds what a call has
+    printed, logged and missed.
     """
 
     def __init__(self, results: CallResults, files: CallFiles) -> None:
@@ -79,6 +80,7 @@ class CallsOutput:
         files = self._files
         if not (files.by_call or self._reports):
             return results
+
         names = (name for of_call in files.by_call.values() for _, name, _ in of_call)
         overhead = sum(len(name.encode()) + _BYTES_PER_FILE for name in names)
         room = files.max_bytes - self._results.size_of_output() - overhead

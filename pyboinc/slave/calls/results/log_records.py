@@ -2,8 +2,8 @@
 
 In a forked worker, a call's loggers have the program's levels and handlers, wherever those were set
 up.  On a host they get the same levels, and one collecting handler in place of the program's.
-Handlers that a call or the initializer adds work on the host, as they would in a worker.  So do the
-filters that a logger has there; the submitting program applies the others.
+Handlers that a call or the initializer adds work on the host, as they would in a worker.  A filter
+that a logger has on the host is applied there, and the submitting program applies the others.
 """
 
 from __future__ import annotations
@@ -24,9 +24,12 @@ APPLIED_FILTERS = "pyboinc_filters"
 LAST_RESORT = " last resort"
 """The logger name for ``logging.lastResort``, which prints the records that have no handler."""
 
+# The result of `describe_loggers` has these special keys too.  Their leading space keeps them apart
+# from the names of loggers.
 _DISABLED_LEVEL = " disabled"  # the key for the level of `logging.disable`
-_MAY_REDACT = " may redact "  # begins the key for a logger whose records are not shown as they are
-_NO_HANDLERS = -1
+_MAY_REDACT = " may redact "  # precedes the name of a logger that may remove secrets from records
+
+_NO_HANDLERS = -1  # in place of the lowest level of a logger's handlers
 _MAX_CHARACTERS = 20_000
 _BYTES_FOR_ATTRIBUTES = 400
 _LAST_RECORDS = 100  # kept even beyond the size limit, because they show how the call ended
@@ -49,23 +52,28 @@ def describe_loggers() -> dict[str, Sequence[int]]:
     """Return each configured logger's level, ``propagate``, and the lowest level of its handlers.
 
     For example, ``logging.basicConfig(level=logging.INFO)`` gives ``{"": (20, True, 0)}``.
-    A fourth item marks a logger of its package's own class, which only that package may create.
+    A fourth item, True, marks a logger whose class is defined by its own package.  A host must
+    leave it to that package to create the logger.
     """
     descriptions: dict[str, Sequence[int]] = {}
     redacting: dict[str, Sequence[int]] = {}
     for name, logger in loggers_by_name().items():
-        handlers = [each for each in logger.handlers if type(each) is not logging.NullHandler]
+        handlers = [
+            handler for handler in logger.handlers if type(handler) is not logging.NullHandler
+        ]
         lowest = min((handler.level for handler in handlers), default=_NO_HANDLERS)
         description = logger.level, logger.propagate, lowest
         default_level = logging.NOTSET if name else logging.WARNING
         if description != (default_level, True, _NO_HANDLERS):
             has_own_class = type(logger).__module__.split(".")[0] == name.split(".")[0]
             descriptions[name] = (*description, True) if has_own_class else description
+
         if logger.filters or any(map(_may_redact, handlers)):
             redacting[_MAY_REDACT + name] = ()
         may_drop_records = logger.filters or logger.disabled
         if may_drop_records and logging.lastResort and not logger.hasHandlers():
             descriptions[LAST_RESORT] = (logging.lastResort.level,)
+
     if logging.root.manager.disable:
         descriptions[_DISABLED_LEVEL] = (logging.root.manager.disable,)
     return {**descriptions, **redacting} if descriptions else {}
@@ -102,6 +110,7 @@ class RecordCollector:
             self._configure(name, description)
 
     def _configure(self, name: str, description: Sequence[int]) -> None:
+        """Apply one item of :func:`describe_loggers` to this process."""
         if name == _DISABLED_LEVEL:
             logging.disable(description[0])
         elif name.startswith(_MAY_REDACT):
@@ -119,6 +128,7 @@ class RecordCollector:
                 logger.handlers = [_Handler(name, handler_level, self._add)]
 
     def _add(self, logger: str, record: logging.LogRecord) -> None:
+        """Collect a *record*.  Beyond the size limit, only the most recent ones are kept."""
         encoded = self._encode(logger, record)
         if self._show and record is not self._last_shown and self._may_show(record.name):
             self._last_shown = record
@@ -133,6 +143,7 @@ class RecordCollector:
 
     def _may_show(self, origin: str) -> bool:
         """Whether neither the logger *origin* nor an ancestor may redact its records."""
+        # The root logger, "", is an ancestor of every logger.
         return not any(not name or f"{origin}.".startswith(f"{name}.") for name in self._redacting)
 
     def _encode(self, logger: str, record: logging.LogRecord) -> dict[str, Any]:

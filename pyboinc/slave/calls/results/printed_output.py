@@ -1,9 +1,9 @@
 """Captures what a job's calls and their subprocesses print, so that the program can show it.
 
-Each stream is collected in a file in the job's slot.  It is also copied to the job's stderr, where
-``pyboinc output`` finds it even if the job crashes.  Python's output is copied at once, and that of
-a subprocess with Python's next line or at the end of the call.  If the job's status is reported, it
-is also copied every second.
+Each stream is collected in a file in the job's scratch directory (its *slot*).  It is also copied
+to the job's stderr, where ``pyboinc output`` finds it even if the job crashes.  Python's output is
+copied at once, and that of a subprocess with Python's next line or at the end of the call.  If the
+server has asked for status reports (the job is *watched*), both are also copied every second.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ class _CapturedStream(io.RawIOBase):
         self._reader = os.open(path, os.O_RDONLY | _BINARY)
         os.lseek(self._reader, 0, os.SEEK_END)
         self._saved_descriptor: int | None = None
-        self._head = b""
-        self._tail = b""
-        self._size = 0
-        self._unread_bytes = 0
+        self._head = b""  # the first bytes that were drained from the file
+        self._tail = b""  # the last ones
+        self._size = 0  # the number of all drained bytes
+        self._unread_bytes = 0  # written by Python since the file was last drained
 
     def writable(self) -> bool:
         return True

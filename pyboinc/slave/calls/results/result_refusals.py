@@ -18,18 +18,24 @@ _GENERAL_ADVICE = "return the numbers, strings and arrays that you need from it"
 def unsendable(
     label: str, result: Any, registry: ModuleRegistry, budget: codec.Budget, would_trust_help: bool
 ) -> EncodeError | None:
-    """Explain the part of *result* that the codec refuses; None if no single part is to blame."""
+    """Explain the part of *result* that the codec refuses; None if no single part is to blame.
+
+    The codec is PyBOINC's safe serializer, with the classes of *registry* and the limits of
+    *budget*.  *label* names the result in the message.  *would_trust_help* says whether
+    ``trust_results=True``, which allows pickles, would let the result through.
+    """
     found = find_unsendable(result, label, registry, budget)
     if found is None:
         return None
     part, error = found
+
     advice = _conversion_of(part, registry, budget) or (_TRUST_ADVICE if would_trust_help else None)
     problem = error.problem
     if type(part).__module__ not in ("builtins", "__main__", *registry.modules):
         # The user cannot change a library's class, so the codec's objection to it is of no use.
         problem = f"{full_name(type(part))} cannot be sent"
     elif not (advice or callable(part)) and error.reason != problem:
-        return error  # it has advice for this very type
+        return error  # the codec's own message has advice for this type
     reason = f"{problem}; {advice or _GENERAL_ADVICE}"
     return EncodeError(f"{error.path}: {reason}", error.path, reason, problem)
 
