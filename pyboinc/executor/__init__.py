@@ -22,4 +22,7 @@ Beneath the public classes are five packages, each of which imports only those l
 
 The other modules here define what those packages pass to each other: calls, outputs and pickles.
 Stored results name some of them, so they must not move.
+
+The terms used throughout are defined in ``docs/glossary.md``, and under "Terms in the source" in
+``docs/architecture.md``.
 """

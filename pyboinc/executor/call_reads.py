@@ -11,7 +11,7 @@ flat, which makes it easy to filter and to merge:
 True
 
 Paths in the job directory are relative to it.  A state such as ``"9f86|6030"`` accepts either of
-two contents: if a call has read a file and then changed it, the old and the new content both fit.
+two contents, as for a private file that the call has read and then changed.
 
 These dependencies are not recorded.  Their change is noticed only by a *spot check*, which computes
 one cached call again and compares the results:
@@ -132,7 +132,6 @@ def with_kind(kind: ReadKind, states: Mapping[str, str]) -> Reads:
 
 
 def state_of(dependency: Dependency, job_directory: str) -> str:
-    """Return the current state of *dependency*."""
     return StateReader(job_directory or os.sep, {}).state(*dependency) or MISSING
 
 

@@ -19,7 +19,7 @@ class _CtrlC:
 
     def __init__(self) -> None:
         self._was_pressed = False
-        self._pipe: tuple[int, int] | None = None  # the read end and the write end
+        self._pipe: tuple[int, int] | None = None
         self._lock = threading.RLock()  # reentrant, because a signal handler may end a pool
         os.register_at_fork(after_in_child=self._stop_watching)
 

@@ -21,7 +21,7 @@ OPEN_FILE = "open file"
 """The worker kept a file open for writing, so it is unknown which calls wrote what to it."""
 
 LOCKED_UPDATE = "locked update"
-"""The call rewrote a real file under a lock, although its other writes were kept private."""
+"""A call with private files read and rewrote a real file, which its result cannot restore."""
 
 UPDATE = "update"
 """The call read or tested for a file, and then wrote it.  This alone does not make it run again."""

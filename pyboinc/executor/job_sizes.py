@@ -1,15 +1,11 @@
 """Decides how many of a pool's calls go into one job, and which resource limits the job gets.
 
 Starting a job takes time, so the ``CallGrouper`` groups short calls.  How many fit into a job
-follows from their duration, which is measured in finished jobs or in a *trial*: a test run on this
-computer before the function is sent to hosts.
+follows from their measured duration.
 
 A remote computer gets minutes of work at a time, or less if other hosts would otherwise be idle.  A
 *local* job, which the emulator runs on this computer, gets just enough work to make its startup
 cost negligible.
-
-A job's *delay bound* is the time that a host has to return it.  A *quorum* above 1 means that
-several hosts run each job, and that their results are compared.
 """
 
 from __future__ import annotations

@@ -21,8 +21,6 @@ _MAX_DIRECTORIES = 8
 
 
 class NamedDirectories:
-    """The paths outside *job_directory* that were found in a function's data."""
-
     def __init__(self, job_directory: str) -> None:
         self._job_directory = job_directory
         self._inside = os.path.join(job_directory, "")
@@ -79,5 +77,4 @@ def _is_own_directory(path: str) -> bool:
 
 
 def _outermost(paths: set[str]) -> set[str]:
-    """Return the *paths* that are not below another one of them."""
     return {path for path in paths if paths.isdisjoint(map(str, PurePath(path).parents))}

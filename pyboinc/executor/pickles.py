@@ -446,7 +446,6 @@ def load_call_with_objects(call: tuple[Any, ...], path: str) -> tuple[Any, ...]:
 def replace_arguments(
     arguments: tuple[Any, ...], keywords: dict[str, Any], replacements: dict[int | str, Any]
 ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    """Return a call's arguments and keywords with *replacements*, by position or keyword."""
     return (
         tuple(replacements.get(position, value) for position, value in enumerate(arguments)),
         {name: replacements.get(name, value) for name, value in keywords.items()},

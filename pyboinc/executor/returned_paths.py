@@ -56,7 +56,6 @@ class ReturnedPaths:
         return self._first_jobs[path]
 
     def is_among_first(self, count: int, path: str) -> bool:
-        """Whether *path* is among the first *count* files that were returned."""
         return self._first_positions.get(path, count) < count
 
     def latest_of_first(self, count: int) -> list[str]:

@@ -67,7 +67,6 @@ class ScriptExit:
 
 
 def _is_builtin_exit(frame: FrameType) -> bool:
-    """Whether *frame* is that of the built-in ``exit()`` or ``quit()``."""
     return frame.f_globals.get("__name__") == "_sitebuiltins"
 
 

@@ -2,9 +2,6 @@
 
 The simulator sets the variables below before it starts the user's program.  Outside a simulation
 they are None, false or empty.
-
-A *trial* is a pool's test of a function on this computer, before it sends the function to hosts.
-It runs some calls both in a fork of the program (the *local run*) and as a volunteer's job.
 """
 
 from __future__ import annotations

@@ -104,7 +104,6 @@ class ValueStore:
         _remove_abandoned_files(Path(self.directory))
 
     def _store_if_changed(self, array: Any, facts: ArrayFacts) -> StoredValue | None:
-        """Return the array's latest file if that is still up to date, or else store it anew."""
         header = _npy_header(array)
         if header is None:
             return None
@@ -172,7 +171,7 @@ def _remove_abandoned_files(directory: Path) -> None:
         with suppress(OSError, ValueError):
             writer_pid = int(temporary.name.split(".")[-2])
             try:
-                os.kill(writer_pid, 0)  # only tests whether the process exists
+                os.kill(writer_pid, 0)
             except ProcessLookupError:
                 temporary.unlink()
 

@@ -1,11 +1,8 @@
 """Checks whether the dependencies of cached calls have changed.
 
 A call depends on what its whole job needed, on what it has read, on what earlier calls in its
-worker process had read, and on the files that it wrote.  Each *read* is stored with a *state*: a
-string, usually a hash, that changes whenever the file or variable does.
-
-A written file is compared with its state at the end of the run, which is recorded in the
-``FileJournal``, since a later call may have changed it.
+worker had read, and on the files that it wrote.  A written file is compared with its state at the
+end of the run, which is recorded in the ``FileJournal``, since a later call may have changed it.
 """
 
 from __future__ import annotations
@@ -73,8 +70,6 @@ class _LinkToCheck(NamedTuple):
 
 
 class CallWrites(NamedTuple):
-    """The files that an earlier *call* has written."""
-
     call: EarlierCall
     real: list[LoggedWrite]
     """The writes that went directly to the user's files."""
@@ -128,7 +123,7 @@ class ChangeFinder:
         self._command_directories = CommandDirectories(stored.directory, stored.last_run)
         self.searches = HostSearches(stored.directory)
         self.workers_views: dict[object, WorkersView] = defaultdict(WorkersView)
-        """One view for each fork of the program from which workers start, by its address."""
+        """One view for each program copy, by its address."""
         self.forget_files()
 
     def forget_files(self) -> None:

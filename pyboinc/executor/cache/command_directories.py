@@ -10,8 +10,7 @@ So a new entry is ignored if it was returned
 An entry that the current run has returned before it reaches the call is never ignored, since the
 call could read it.
 
-A job's *reads* map what its calls depend on to a *state*, such as the hash of a directory's
-listing.  A *stage* is the calls of one function.
+A *stage* is the calls of one function.
 """
 
 from __future__ import annotations
@@ -83,7 +82,6 @@ class CommandDirectories:
         return {listing, MISSING} if is_ignored(directory) else {listing}
 
     def _creator_of(self, path: str) -> SpooledCall | None:
-        """Return the job whose returned files have created *path*, or None."""
         sequence = self._directory.creators.get(path)
         spool = self._directory.spool
         return spool.call(int(sequence)) if sequence and int(sequence) < len(spool) else None

@@ -1,9 +1,4 @@
-"""Indexes the calls of earlier runs by key, and gathers what is known about their results.
-
-A call's *key* is a hash of its function and its arguments.  A *version* identifies the code of the
-whole program.  A job is known by its *sequence*, which is its number in the batch.  A *spot check*
-computes one cached call again, to test whether the others are still valid.
-"""
+"""Indexes the calls of earlier runs by key, and gathers what is known about their results."""
 
 from __future__ import annotations
 
@@ -196,7 +191,6 @@ class EarlierResults:
         return CacheEntry(call, job, result)
 
     def _examine_job(self, sequence: int, workers: WorkersView) -> CachedJob:
-        """Read an earlier job's output, and check what it and its calls depend on."""
         job = self.stored.directory.spool.call(sequence)
         archive = self.stored.archive_of(job)
         # This job shares a key with a current call, so the classes in its results are expected.

@@ -1,9 +1,4 @@
-"""Tells the user why calls are recomputed, and what would avoid that.
-
-A call's result is cached under a *key*, a hash of its function and arguments.  A function's
-*version* holds a hash of each variable and function that it depends on, so comparing two versions
-shows which of them have changed.
-"""
+"""Tells the user why calls are recomputed, and what would avoid that."""
 
 from __future__ import annotations
 

@@ -92,7 +92,6 @@ def differ_only_in_time_stamps(cached: Any, new: Any, began_at: float) -> bool:
 def _compare(
     cached: Any, first: Any, second: Any, place: str = "", depth: int = _MAX_DEPTH
 ) -> Iterator[_ComparedPart]:
-    """Compare *cached* with the new results *first* and *second*, part by part."""
     if are_same(cached, first):
         yield _ComparedPart(place, _Agreement.SAME, cached, first)
         return

@@ -119,7 +119,6 @@ def _function_digest(directory: JobDirectory, job: SpooledCall) -> str:
 def _parts_named_by(
     directory: JobDirectory, jobs: Iterable[SpooledCall], outputs: dict[int, Path]
 ) -> set[str]:
-    """Return the parts to which the inputs and the *outputs* of *jobs* refer."""
     names: set[bytes] = set()
     for job in jobs:
         _add_parts_named_in(directory.spool.data(job), directory, names)

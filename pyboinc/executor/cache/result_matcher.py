@@ -1,8 +1,7 @@
 """Looks up one function's calls in the cache, applying ``rules.py`` and starting spot checks.
 
-An *entry* is a call of an earlier run with the same function and arguments.  A *spot check*
-computes one cached call again, to test whether the others are still valid.  Calls whose reuse
-depends on it are *postponed* until it ends.
+An *entry* is a call of an earlier run with the same function and arguments.  Calls whose reuse
+depends on a spot check are *postponed* until it ends.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ class ResultMatcher:
     """Looks up calls of *function* in the *earlier* results.
 
     Spot checks are added to *waiting*, the queue of calls that need a job.  *jobs_need_copy* is
-    true for local jobs, which can run only in a fork (a *copy*) of the program that made them.
+    true for local jobs, which can run only in a copy of the program that made them.
     """
 
     def __init__(

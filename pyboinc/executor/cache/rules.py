@@ -1,9 +1,8 @@
 """Decides whether a pool reuses one cached result, from plain facts about it.
 
 The first row of :data:`RESULT_RULES` that applies decides, so a row may assume that those above it
-did not.  A *spot check* computes one cached call again, to test whether the others are still valid.
-A run *resumes* if the previous one was interrupted.  Only then is a call skipped that has had an
-*effect*, such as sending something to a server:
+did not.  A run *resumes* if the previous one was interrupted.  Only then is a call skipped that has
+had an *effect*, such as sending something to a server:
 
 >>> decide(ResultFacts(effects=frozenset({SOCKET}))).verdict
 <ReuseVerdict.REUSE: 'reuse'>
@@ -160,5 +159,4 @@ RESULT_RULES = (
 
 @cache  # a pool may look up a million calls, with few different facts
 def decide(facts: ResultFacts) -> ResultRule:
-    """Return the first rule that applies to *facts*."""
     return next(rule for rule in RESULT_RULES if rule.applies(facts))

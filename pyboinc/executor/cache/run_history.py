@@ -8,7 +8,7 @@ The history is a file of JSON lines, each with a list of ``[first, count]`` rang
     ["finished", [[0, 12]]]    a run has finished, and was the first finished run to use these jobs
     ["rejected", [[0, 12]]]    the results of these jobs must not be reused
     ["rerun", [[3, 1]], 12]    these jobs are run again, and replace any other results of their
-                               calls among the first 12 jobs
+                               calls among the first 12 jobs, such as that of a spot check
     ["exit", [], 1]            an exception has ended the program; 0 if a later run had none
     ["raised", [], 0]          no call has raised an exception so far; 1 once one has
 
@@ -49,7 +49,7 @@ class RunHistory:
         self.has_failed = False
         """Whether an exception has ended the last run that reached its end."""
         self.may_have_raised = True
-        """False if no call is known to have raised; earlier releases did not record that."""
+        """False if no handled output holds an exception; earlier releases did not record that."""
         self._finished_by_this_run: set[int] = set()
 
         try:

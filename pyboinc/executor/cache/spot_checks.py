@@ -95,7 +95,6 @@ class SpotChecks:
         self._verified: list[_Coverage] = []
 
     def edit_since(self, entry: CacheEntry) -> ProgramEdit:
-        """Classify the edits of the program since the cached *entry* was computed."""
         version = entry.job.version_digest
         if version in self.equivalent_versions:
             return ProgramEdit.HARMLESS
@@ -170,7 +169,6 @@ class SpotChecks:
         return self._failure(f"its result differs from the cached one{advice}")
 
     def _problem_with_files(self, check: SpotCheck, output: JobOutput, position: int) -> str | None:
-        """Return why the files of the repeated call fail the *check*, or None."""
         # A file may hold a date, so contents are compared only after an edit.
         if check.is_of_edit:
             cached = self._files_of(check.cached_output, check.entry.call.position)

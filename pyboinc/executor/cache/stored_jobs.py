@@ -84,7 +84,7 @@ class StoredArchive(NamedTuple):
         """Yield the classes that its jobs were allowed to return, skipping any that are gone.
 
         The program listed them when it packed the archive, so no host can add a name.  Earlier
-        releases listed only the classes in a test run's result, as ``result_classes``.
+        releases listed only the classes in the trial's result, as ``result_classes``.
         """
         for name in self.manifest.get("allowed_classes", self.manifest.get("result_classes", ())):
             with suppress(Exception):  # importing a library may raise anything
@@ -188,7 +188,6 @@ class StoredJobs:
         return self._archives_of(self)
 
     def _archives_of(self, jobs: Iterable[SpooledCall]) -> list[StoredArchive]:
-        """Return the distinct archives of *jobs*."""
         return [self.archive_of(job) for job in {job.bundle: job for job in jobs}.values()]
 
     def last_function_versions(self, name: str) -> list[str]:
@@ -317,7 +316,6 @@ def read_attachments(directory: JobDirectory, job: SpooledCall) -> Mapping[str, 
 
 
 def attachments_in(job_input: bytes) -> Mapping[str, bytes]:
-    """Return the attachments in the encoded input of a job."""
     packed_calls = codec.decode(job_input, codec.Registry({}), CALLS_BUDGET)[1]  # after the keys
     return calls_and_attachments(packed_calls)[1]
 

@@ -132,7 +132,6 @@ class UpdatedFiles:
         return None
 
     def record_reused(self, call: EarlierCall, paths: Iterable[str]) -> None:
-        """Record that the cached *call*, which has written *paths*, is reused."""
         for path in paths:
             for chain in self._chains.get(path, ()):
                 if call in chain.first:

@@ -2,10 +2,6 @@
 
 To *record* a job is to append it to the spool, the job directory's log of jobs.  ``PoolMaster``
 then commits the recorded jobs and submits them to the backend.
-
-A job is *local*, runs *in place* (on a host that shares the user's disk), or is sent to a remote
-host.  Each kind has its own policy for job sizes.  A *trial* is a test run on this computer, and a
-*spot check* recomputes one cached call to test whether the others are still valid.
 """
 
 from __future__ import annotations
@@ -38,7 +34,7 @@ _ACTIVE_HOST_SECONDS = 3_600.0
 """How recently a host must have contacted the project to count as available."""
 
 _RECOUNT_SECONDS = 30.0
-_RECOUNT_IN_PLACE_SECONDS = 2.0  # a cluster's nodes come and go, and asking for them is cheap
+_RECOUNT_IN_PLACE_SECONDS = 2.0  # allocations come and go, and their server is on this computer
 
 _MAX_RECORDING_SECONDS = 2.0
 """After this time the jobs recorded so far are submitted, so hosts work while more are packed."""
@@ -92,7 +88,7 @@ class CallGrouper:
 
     @property
     def sizes_of_logged_jobs(self) -> JobSizes | None:
-        """The sizing policy for jobs that report each result at once; None if there are none."""
+        """The sizing policy for jobs that write call logs (local or in place); None if none do."""
         if self.sizes.are_local:
             return self.sizes
         return self._sizes_in_place if any(q.runs_in_place for q in self.queues.values()) else None
@@ -191,7 +187,6 @@ class CallGrouper:
             queue.cancel_trials()
 
     def _has_room(self, queue: CallQueue) -> bool:
-        """Whether another job may be made for *queue* now."""
         jobs = self._batch.jobs
         if queue.is_learning and self.sizes.has_enough_for_now(jobs.count_of(queue)):
             return False

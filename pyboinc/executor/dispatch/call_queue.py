@@ -1,9 +1,4 @@
-"""Queues the calls of one function until they are grouped into jobs.
-
-The queue's hooks concern jobs on *hosts*, which are other computers.  A *trial* is a test run on
-this computer, which finds out what such jobs need.  A *review* decides whether a host's result is
-accepted, held until more is known, or computed again.  A job's *sequence* is its permanent number.
-"""
+"""Queues the calls of one function until they are grouped into jobs."""
 
 from __future__ import annotations
 
@@ -155,7 +150,6 @@ class CallQueue:
         """Hook: called before the program gets the result at *position* in a job's *output*."""
 
     def status_of(self, sequence: int) -> JobStatus:
-        """Return whether the job is confirmed or rejected, or still waits for its trial."""
         return JobStatus.CONFIRMED
 
     def decide_on(self, provisional: Sequence[tuple[int, Sequence[_OwnCall]]]) -> None:

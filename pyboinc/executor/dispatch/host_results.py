@@ -5,10 +5,6 @@ that exists returns a wrong result without it, and raises nothing.  So each call
 *reviewed*, and is sent again if it has missed a file that it can get.  Likewise, a cached result is
 not used if the settings now name files that its job did not get, or did not return.
 
-A job is identified by its number, the *sequence*.  Its *archive* has the function's code and data.
-A *prefetched* file was sent in case a call needs it, although none was known to.  A *trial* is a
-test run on this computer, which confirms or rejects the jobs that were sent while it ran.
-
 Jobs that ran in forks of the program had all the user's files, and pass every check here.  So a
 pool that has only such jobs does not load this module.
 """
@@ -117,7 +113,6 @@ class HostResults:
         if not starts_program or self._has_told_of_unread_file:
             return
         paths = (os.path.join(sent.job_directory, name) for name in sent.changed_prefetched())
-        # Skip the files that calls have written.
         if path := min(filterfalse(self._directory.writers.get, paths), default=None):
             self._has_told_of_unread_file = True
             self._batch.show_notes(

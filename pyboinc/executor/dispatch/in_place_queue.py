@@ -87,7 +87,6 @@ class InPlaceQueue(CallQueue):
 
     @property
     def _checkpoints(self) -> Path:
-        """The directory in which the function's calls save their checkpoints."""
         directory = self._batch.directory
         of_batch = directory.paths.private_lab.checkpoints / directory.run_record.token
         return of_batch / self._function.sources_digest  # an edit invalidates all checkpoints

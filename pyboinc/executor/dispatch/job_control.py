@@ -10,9 +10,6 @@ Hosts report which call each job is making.  The pool uses these status reports 
 
 Each of these only makes or withdraws ordinary jobs.  Without the program, or without reports, the
 jobs run to their end.  A report may be outdated, or false; at worst, a call is then made twice.
-
-A call's *position* is its index in its job.  A job that runs *in place*, on a host that shares the
-user's disk, reports its position through a log file instead.
 """
 
 from __future__ import annotations
@@ -202,7 +199,7 @@ def _running_and_crashed(
         if job is None:
             continue
         call = CallStatus.parse(status.call)
-        if job.queue.runs_in_place:  # its position comes from its log file instead
+        if job.queue.runs_in_place:  # its position comes from its call log instead
             position = job.logged_position
             is_known = status.has_failed and position is not None and len(job.calls) > 1
             call = CallStatus(position or 0, max(job.calls) + 1) if is_known else None

@@ -41,14 +41,14 @@ class PendingJob:
     details: Job | None = None
     """The backend's record of the job.  It is set when the job's output arrives."""
     held_failure: Failure | None = None
-    """The job's failure, if it came while the function's local test run was still going on."""
+    """The job's failure, if it has failed while its function's trial was still running."""
     has_lost_calls: bool = False
     """Whether some of the job's calls were cancelled, or were given to other jobs."""
     is_kept: bool = False
     """Whether Ctrl-C has cancelled the calls.  The job keeps running for the next run to resume."""
     is_stopping: bool = False
     """Whether the job has been asked to end after its current call."""
-    _logs: dict[Path, CallLogReader] = field(default_factory=dict)  # one for each attempt
+    _logs: dict[Path, CallLogReader] = field(default_factory=dict)  # one for each instance
     _began_at: float | None = None  # when its first call log was noticed
     _has_returned_calls: bool = False  # whether `take_back_calls` has done its work
 

@@ -8,11 +8,6 @@ When a job ends, each of its calls is either delivered to the program, or return
 jobs of four, then two, and then one.  Only a call that has failed alone raises ``JobsFailed``.  If
 a host says which call has crashed, that one is isolated at once: by ``job_control.py`` after a
 status report, and otherwise when the job has failed.
-
-A *trial* is a test run on this computer, which finds out what the function needs on hosts.  A job
-that was sent before its trial ended is *provisional*, and its results are *held* until the trial
-confirms or rejects it.  A *spot check* recomputes one cached call, to test the cache.  A job with
-*private files* returns its writes with its output, and may be *held back* if they conflict.
 """
 
 from __future__ import annotations
@@ -91,7 +86,6 @@ class PendingJobs:
 
     @property
     def _hosts(self) -> HostResults:
-        """The reviewer of hosts' results, which is created when it is first needed."""
         if self._host_results is None:
             with unshadowed_imports():  # a local pool needs it only to reuse the results of hosts
                 from pyboinc.executor.dispatch.host_results import HostResults
@@ -290,7 +284,7 @@ class PendingJobs:
         are_all_awaited = is_new or all(position in job.calls for position in range(call_count))
         self._outputs[sequence] = JobOutput() if are_all_awaited else outcome
 
-        name = arrival.file.rpartition(".")[0]  # the job's name, without the file's suffix
+        name = arrival.file.rpartition(".")[0]
         details = Job(index, name, self._batch.backend.describe, self._batch.calls.input_of)
         job.details = details
         is_typical = self._review_and_deliver(job, outcome) or job.queue.jobs_need_copy
@@ -414,7 +408,6 @@ class PendingJobs:
         return jobs
 
     def _replace_rejected(self, jobs: list[PendingJob]) -> None:
-        """Withdraw those *jobs* that the trial has rejected, and retry their calls."""
         rejected = [job for job in jobs if job.status is JobStatus.REJECTED]
         self._failed_jobs.update(job.sequence for job in rejected)
         if running := [job.sequence for job in rejected if job.sequence in self._jobs]:

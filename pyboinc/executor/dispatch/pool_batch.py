@@ -1,12 +1,9 @@
 """Keeps the job directory for a program's pools: its lock, its settings and its list of jobs.
 
-The *batch* is the set of all jobs in the directory.  The *spool* is the log with their inputs, and
-the *journal* lists those that the current run needs.  ``MasterBatch``, which ordinary masters use
-too, writes both so that they survive a crash.  It treats each job as a single call, so
-``batch.calls`` and the journal count jobs, not the pool's calls.
-
-A *phase* is one busy period: it begins when the directory is locked, and ends when the pools run
-out of calls and release the lock.  Calls run *in place* if their hosts share the user's disk.
+For a pool, a phase is one busy period: it begins when the master locks the job directory, and ends
+when it runs out of calls and releases the lock.  ``MasterBatch``, which ordinary masters use too,
+writes the spool and the journal so that they survive a crash.  It treats each job as a single call,
+so ``batch.calls`` and the journal count jobs, not the pool's calls.
 """
 
 from __future__ import annotations
@@ -157,7 +154,7 @@ class PoolBatch(MasterBatch):
         return self.settings.limits.quorum == 1
 
     def end_run_in_place(self) -> None:
-        """Revoke the jobs' permits to run in place, and delete the program's saved variables."""
+        """Revoke all permits, so that no host keeps running, and delete the saved program state."""
         if self.runs_in_place and self._jobs is not None:
             from pyboinc.executor.in_place.permits import Permits  # see host_route.py
 
@@ -205,7 +202,6 @@ class PoolBatch(MasterBatch):
                 self._open_directory()
 
     def _open_directory(self) -> None:
-        """Open the batch with the current settings, and load the results that it has stored."""
         directory = self.directory
         previous = self._jobs
         # Setting the batch aside would also discard the results of this run's earlier pools.
@@ -265,7 +261,7 @@ class PoolBatch(MasterBatch):
         return pickles
 
     def _discard_unused_results(self) -> None:
-        """Stop reusing earlier results in this run.  Those not used so far are never used again."""
+        """Stop reusing results in this run, and reject for good those that it has not used."""
         history = self.jobs.earlier.history
         earlier_jobs = set(range(self.jobs.earlier.job_count))
         history.reject(earlier_jobs - self.jobs.jobs_of_run())
@@ -383,7 +379,6 @@ class PoolBatch(MasterBatch):
 
 @contextmanager
 def _advising_on_busy() -> Iterator[None]:
-    """Add advice for pools to a ``DirectoryBusy`` error that is raised in this context."""
     try:
         yield
     except DirectoryBusy as error:

@@ -3,10 +3,6 @@
 The loop runs in a background thread.  Every run of a script submits all its calls again.  Calls
 with a valid cached result reuse it, and the others are grouped into new jobs.  Jobs of earlier runs
 that this run does not ask for are *uncalled*, and are cancelled.
-
-A *phase* is one busy period, during which the master holds the job directory's lock.  A *trial* is
-a test run on this computer of a function that is sent to hosts.  A *spot check* recomputes one
-cached call, to test whether the others are still valid.
 """
 
 from __future__ import annotations
@@ -192,8 +188,8 @@ class PoolMaster:
                     _SUBMIT_PAUSE_SECONDS, max_seconds=self._grouper.sizes.max_wait
                 )
             self._record_jobs()
-            # Uncalled local and in-place jobs can never run, because they need the variables of
-            # the run that made them.
+            # Uncalled local jobs can never run: they need the program copy of their own run, or
+            # its permit.
             if self.has_local_jobs or self.batch.runs_in_place:
                 self.batch.cancel_uncalled_once()
         self._report_first_reuse()
@@ -265,7 +261,6 @@ class PoolMaster:
                 )
 
     def _report_reuse(self) -> None:
-        """Tell the user how many calls have been reused since the last report."""
         jobs = self.batch.jobs
         count = jobs.reused_calls - self._reported_calls
         if not count:

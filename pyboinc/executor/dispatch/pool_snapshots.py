@@ -2,7 +2,7 @@
 
 A snapshot preserves the variables that the function's calls will see.  This module chooses its
 kind: for local jobs, for jobs that run *in place* (on hosts that share the disk), or for jobs that
-are packed and sent.  A local snapshot has a *program copy*, an idle fork that starts its workers.
+are packed and sent.
 """
 
 from __future__ import annotations
@@ -92,7 +92,6 @@ class PoolSnapshots:
         return not are_portable and not self._session.is_local
 
     def _take_snapshot(self, function: Callable[..., Any]) -> FunctionSnapshot:
-        """Take the right kind of snapshot for *function*, and start its program copy."""
         session = self._session
         batch = session.master.batch
         is_local = session.is_local

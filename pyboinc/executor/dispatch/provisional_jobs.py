@@ -1,11 +1,7 @@
 """Checks whether a job that was sent during its function's trial had all that it needed.
 
-A *trial* is a test run on this computer, which finds out what calls need.  For example, it finds
-after a minute that they also read ``grid.txt``.  The jobs that were sent before lack that file, so
-they are rejected, and their calls are sent again.
-
-A job gets its files from the *archive* that all of the function's jobs share, and from the
-*attachments* in its own input.
+For example, the trial finds after a minute that calls also read ``grid.txt``.  The jobs that were
+sent before lack that file, so they are rejected, and their calls are sent again.
 """
 
 from __future__ import annotations

@@ -1,12 +1,7 @@
 """Queues the calls of a function that runs on hosts, and reviews their results.
 
-The queue connects ``dispatch`` with the package ``remote``, which does the work.  The terms are:
-
-* The *archive* has the function's code and data, and all its jobs share it.
-* A *trial* is a test run on this computer, which finds out what the archive needs.  Jobs that are
-  sent before it ends are *provisional*, until it confirms or rejects them.
-* A *review* gives the *verdict* on a call that a host has returned: accept, hold or resend it.
-* A *symptom* is a sign, such as an exception, that a call may have gone wrong on its host.
+The queue connects ``dispatch`` with the package ``remote``, which packs the function, runs its
+trials and checks what hosts return.
 """
 
 from __future__ import annotations
@@ -130,14 +125,13 @@ class RemoteCallQueue(CallQueue):
         return self.call_time.seconds is not None
 
     def input_size(self, call: RemoteCall, counted: set[str]) -> int:
-        """Estimate a call's bytes, with its large values and the files that it names."""
+        """Estimate a call's bytes, with its separate values and the files that it names."""
         in_archive = self._archives.latest_files
         paths = {path for path in call.files if self._program.recorded_name(path) not in in_archive}
         own_bytes = call.content_bytes() + self._needs.size_of(paths | call.extra_paths)
         return own_bytes + self._size_of_values(call, counted)
 
     def _size_of_values(self, call: RemoteCall, counted: set[str]) -> int:
-        """Return the size of the call's large values that are not *counted* yet, and count them."""
         values = with_parts(value for value in call.values if value.name not in counted)
         new = [value for name, value in values.items() if name not in counted]
         counted.update(values)
@@ -155,7 +149,7 @@ class RemoteCallQueue(CallQueue):
 
     def advance_trials(self, has_running_jobs: Callable[[], bool]) -> bool:
         has_news = self._follow_ups.advance()
-        if self._follow_ups.task is None:  # two test runs at once could write the same files
+        if self._follow_ups.task is None:  # without private files, two runs could clash
             has_news |= self._failures.advance()
         has_news |= self._archives.advance_trial(self._batch.warn_once)
         return has_news | self._review.stop_waiting(has_running_jobs)
@@ -248,7 +242,6 @@ class RemoteCallQueue(CallQueue):
         if verdict is CallVerdict.ACCEPT:
             self._review.warn_of_doubts(returned, job.archive)
 
-        # Store the verdict for later runs.
         if verdict is CallVerdict.RESEND:
             self._log.set_verdict(sequence, position, verdict)
         elif verdict is CallVerdict.ACCEPT and returned.error is None:

@@ -36,7 +36,7 @@ class JobStatus(Enum):
 
 
 class ReviewLog:
-    """The log of verdicts in the job *directory*.  A job's *sequence* is its permanent number."""
+    """The log of verdicts in the job *directory*.  Jobs are identified by their sequence."""
 
     def __init__(self, directory: JobDirectory) -> None:
         self._directory = directory

@@ -4,8 +4,7 @@ Only one master can use a job directory at a time.  So all pools of a program th
 directory share one :class:`Session`, and those that are open together share their settings.
 
 A *run* is one execution of a script, or one busy period in a notebook.  If it is interrupted, the
-next run resumes its jobs.  A *refusal* is the error of a call that PyBOINC could not run at all; it
-is reported at exit if the program has overlooked it.
+next run resumes its jobs.
 """
 
 from __future__ import annotations
@@ -144,7 +143,6 @@ class Session:
             )
 
     def has_other_settings(self, settings: Mapping[str, Any]) -> bool:
-        """Whether a new pool with these *settings* would change the current ones."""
         wanted = _without_workers(self.settings_for_pool(settings))
         return wanted != _without_workers(self._batch.arguments)
 

@@ -1,7 +1,7 @@
 """Runs a pool's calls *in place*: on hosts that share the disk, with the user's own Python.
 
-Such a job imports the script and makes its calls as a spawned local worker would, so no files are
-sent or returned.  Its archive is that of a local job, plus a two-line script for the host to run::
+Such a job does what a spawned local worker would do, so no files are sent, translated or returned.
+Its archive is that of a local job, plus a two-line slave script::
 
     from pyboinc.executor.in_place.task import run
     run()

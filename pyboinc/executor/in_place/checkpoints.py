@@ -1,9 +1,8 @@
 """Keeps a call's checkpoint in the job directory, so that it resumes in any job on any host.
 
-A *checkpoint* is a value that a long call saves, to continue from it after an interruption.  The
-file has a line with a checksum, then that value, and then a JSON line with the ID of the run and
-the *states* (usually hashes) of the files that the call had read so far.  A later run ignores the
-checkpoint if one of those files has changed.
+The file has a line with a checksum, then the saved state, and then a JSON line with the ID of the
+run and the states of the files that the call had read so far.  A later run ignores the checkpoint
+if one of those files has changed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Takes the snapshot of a function whose calls run *in place*: on hosts that share the disk.
 
-A *snapshot* preserves what the function's calls see of the program.  Hosts cannot fork the program,
-so its variables and settings, its *state*, are pickled and saved in the job directory.  If later
-calls need further variables, those are saved as *updates*.
+Hosts cannot fork the program, so its variables and settings, its *state*, are pickled and saved in
+the job directory.  If later calls need further variables, those are saved as *updates*.
 """
 
 from __future__ import annotations

@@ -117,7 +117,7 @@ class LeftFiles:
     def _put_stub(self, path: str, host: str) -> bool:
         """Create a stub at *path* if possible; return whether there is one."""
         with suppress(OSError), process_hooks.UNOBSERVED:
-            os.close(os.open(path, os.O_CREAT | os.O_EXCL, 0))  # no permissions
+            os.close(os.open(path, os.O_CREAT | os.O_EXCL, 0))
             self._stubs[path] = host
         return path in self._stubs
 

@@ -1,11 +1,8 @@
-"""Lets a job run *in place*, on a host that shares the disk, only while the current run wants it.
+"""Lets a job run in place only while the current run wants it.
 
 A job's input is unpickled with the user's rights, and its calls write real files.  So the pool
 writes a *permit* for each job into the job directory, with a signature of the job's input.  A host
 that finds no matching permit does not start the job, and stops it when the permit disappears.
-
-A job is identified by its number, the *sequence*.  While it runs, it keeps a *lease* file beside
-its permit (see ``leases.py``).
 """
 
 from __future__ import annotations
@@ -32,7 +29,6 @@ class Permit(NamedTuple):
     states: list[str]
     """The paths of the program's pickled variables and of their updates, in order."""
     checkpoints: str
-    """The directory in which calls save their checkpoints."""
     max_output: int
     """The size limit for the job's output, in bytes."""
     run: str

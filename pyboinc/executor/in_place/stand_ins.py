@@ -94,7 +94,6 @@ class _RunLock:
             self._descriptor = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
 
     def share(self) -> None:
-        """Take a shared lock, creating the lock file if necessary."""
         while True:
             self.open()
             fcntl.lockf(self._descriptor, fcntl.LOCK_SH)
@@ -197,7 +196,6 @@ class StandIns:
         )
 
     def _prepare(self) -> None:
-        """Create or update the stand-ins, and start watching them."""
         self._lock.open()  # the job's task holds it
         self._lock.record([top for top in self._tops if not os.path.lexists(top)])
         for top, (_, _, sizes) in self._tops.items():

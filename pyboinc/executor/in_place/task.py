@@ -172,14 +172,13 @@ class _Supervisor:
                 worker.wait(_WATCH_SECONDS)
 
         if self._has_ended.is_set():  # the client has told the task to quit, which takes a moment
-            threading.Event().wait()  # forever
+            threading.Event().wait()
         if worker.returncode is None:
             raise leases.LeaseLost
         self._pass_on_reports()
         return worker.returncode
 
     def _start_worker(self, permit: Permit, instance: str) -> subprocess.Popen[bytes]:
-        """Start ``worker.py`` with the program's interpreter, and send it its order."""
         launch = WorkerLaunch(*json.loads(Path(permit.launch).read_bytes()))
         if not os.path.isdir(launch.directory):
             sys.exit(f"{os.uname().nodename} lacks {launch.directory}; {LACKING_PATH_ADVICE}")

@@ -45,7 +45,6 @@ class TemporaryPath(NamedTuple):
 
 
 def _note(event: str, arguments: tuple[Any, ...]) -> None:
-    """Remember the path that an audit *event* of ``tempfile`` or ``os.mkdir`` creates."""
     # The operation itself may be about to fail, and other threads may be here too.
     with suppress(OSError, TypeError, RuntimeError):
         path = os.path.abspath(os.fsdecode(arguments[0]))

@@ -1,11 +1,7 @@
-"""Runs the calls of one job *in place*: on a host that shares the user's disk.
+"""Runs the calls of one in-place job.  ``task.py`` starts this module as a process on the host.
 
-``task.py`` starts this module as a process on the host.  The process imports the script, restores
-the program's saved variables, and then executes the calls with a ``LocalRunner``.
-
-The job's *permit* says where those variables are saved.  *Stand-ins* imitate the script's temporary
-files if the host lacks them, to detect a call that needs one.  The *allocation* is the time for
-which a cluster's scheduler has lent the host.
+The process restores the program's saved state, as a spawned local worker does, and then executes
+the calls with a ``LocalRunner``.
 """
 
 from __future__ import annotations

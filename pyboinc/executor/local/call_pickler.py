@@ -162,7 +162,6 @@ class CallPickler:
         return self._save(function, dependencies)
 
     def _save(self, function: Any, dependencies: Dependencies) -> _SavedFunction:
-        """Pickle *function* to a file, from which the workers load it."""
         pickled, _ = dumps_saving_arrays(function, self._values, LARGE_VALUE_BYTES)
         path = save_pickle(pickled, self._values.directory)
         identity = self._hash_dependencies(dependencies) + _invalidation_suffix(function)
@@ -281,7 +280,6 @@ def _invalidation_suffix(value: Any) -> bytes:
 
 
 def _weak_reference(function: Any) -> Callable[[], Any]:
-    """Return a weak reference to *function*, or a strong one if its type allows no other."""
     try:
         return WeakMethod(function) if type(function) is MethodType else ref(function)
     except TypeError:

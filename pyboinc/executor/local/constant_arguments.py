@@ -47,7 +47,7 @@ class ConstantArguments:
             else:
                 value = arguments[name - 1] if name <= len(arguments) else None
             if type(value) is not type(first) or value != first:
-                # Make a new dictionary, since this loop and another thread may be reading the old.
+                # Make a new dictionary, since this loop is reading the old one.
                 self._values = {key: kept for key, kept in self._values.items() if key != name}
         self._call_count += 1
 

@@ -85,7 +85,6 @@ def read_dependency_hashes(directory: str) -> dict[str, str]:
 
 
 def hash_process_settings() -> dict[str, bytes]:
-    """Return a hash of each process-wide setting, such as the time zone, by a readable name."""
     values: dict[str, Any] = {
         "the time zone": time.tzname,
         "the recursion limit": sys.getrecursionlimit(),

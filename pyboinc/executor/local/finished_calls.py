@@ -2,18 +2,17 @@
 
 A job may hold many calls, and returns their results together.  So that a slow call does not hold
 up the others, the job's process also appends each call's record to a *call log*.  Call logs are
-files in ``.pyboinc/calls``.  They are named ``INSTANCE.PID``, where an *instance* is one attempt at
-a job, such as ``1_17_0`` for the first attempt at job 17 of batch 1.  They have three readers:
+files in ``.pyboinc/calls``, named ``INSTANCE.PID``, and have three readers:
 
 * The pool delivers the results while the job is still running.
-* If a worker process dies, its parent makes the job's output from its log.
+* If a worker process dies, the program copy makes the job's output from its log.
 * If the program is killed, its next run reuses the results.
 
 The pool can also take back the calls that a job has not begun, and give them to other workers.  For
 that it creates the file ``JOB.stop``, and *then* reads the log.  The job's process appends a
 record, and *then* looks for that file.  So if the log has N records, the job runs at most N + 1
-calls.  A network file system does not keep that order between computers.  So if the job runs on
-another host, a process there reads the log, and confirms N in the file ``JOB.last``.
+calls.  A network file system does not keep that order between computers.  So for a job that runs in
+place, a process on its host reads the log, and confirms N in the file ``JOB.last``.
 
 A call log is a series of pickles.  Each is the fields of a ``CallRecord`` as a tuple, or a ``bool``
 that says whether the worker's variables have changed since the previous one.  Only the user can

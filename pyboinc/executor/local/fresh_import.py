@@ -1,9 +1,6 @@
 """Creates the program copy in a new interpreter when forking the program is unsafe.
 
-The *program copy* is an idle process that preserves the program's variables, and starts a pool's
-workers.  A *keeper* is a process that sends it jobs, and enforces their limits.
-
-The copy is normally a fork.  In two cases, it is an interpreter that runs this module instead:
+There are two such cases, in which the pool starts an interpreter that runs this module:
 
 * The program uses a package that would hang in a fork, waiting for threads that are gone.  The new
   interpreter imports the script.  It has not started those threads yet, so it can fork.

@@ -310,7 +310,7 @@ def _open_input_files() -> list[str]:
 
 
 def _read_by_program(job_directory: str) -> dict[str, str]:
-    """Return a hash of each file and ``$VARIABLE`` that the program has read, or has open.
+    """Return the states of the files and ``$VARIABLES`` that the program has read, or has open.
 
     Files that it wrote are excluded, and so are databases, which calls may write to.
     """

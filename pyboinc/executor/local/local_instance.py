@@ -1,8 +1,4 @@
-"""Implements checkpoints for a call that runs on this computer, in a local pool or a test run.
-
-A *checkpoint* is a value that a long call saves, to continue from it after an interruption.  It is
-encoded as on a host, so it may contain only the classes that a *registry* allows.
-"""
+"""Implements checkpoints for a call that runs on this computer, in a local pool or a trial."""
 
 from __future__ import annotations
 

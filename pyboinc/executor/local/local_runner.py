@@ -1,8 +1,7 @@
-"""Executes the calls of one job on this computer, in a process that has the program's variables.
+"""Executes the calls of one job on this computer, in a process that starts from the program copy.
 
 That process is a long-lived worker process (``workers.py``), or a fresh fork if the job has
-*private files*, which means that its writes are hidden from other jobs (``job_server.py``).  A
-*trial* is a job that only tests calls which are meant for other computers.
+*private files*, which means that its writes are hidden from other jobs (``job_server.py``).
 
 Besides each call's result, the runner records what the call read, printed and wrote.  The program
 uses this ``CallRecord`` to reproduce the side effects, and to decide in later runs whether the
@@ -407,7 +406,6 @@ class LocalRunner:
         )
 
     def _open_call_log(self, instance: str, call_count: int) -> CallLogWriter:
-        """Return the log through which the program gets results before the job has ended."""
         is_logged = self.logs_calls and (call_count > 1 or self.logs_last_call)
         path = self._call_logs.path_for(instance, os.getpid()) if is_logged else None
         if self.private_files:  # the process ends with the job, and so do its variables

@@ -4,9 +4,9 @@ The program keeps running and changing its variables while its calls wait.  The 
 program's state at a function's first call, and runs none of the program's code itself.  It is a
 fork of the program where that is safe, and otherwise a new interpreter.
 
-A *keeper* is a process that enforces the limits of one job at a time.  Keepers connect to the
-copy's Unix socket to have jobs run.  What happens next depends on whether the jobs use the real
-files or have private ones, which hide a job's writes from other jobs until it ends::
+Keepers connect to the copy's Unix socket to have jobs run.  What happens next depends on whether
+the jobs use the real files or have private ones, which hide a job's writes from other jobs until it
+ends::
 
     program --fork--> copy --multiprocessing--> worker processes    real files
                            --fork--> job server --fork--> job       private files
@@ -94,7 +94,7 @@ class ProgramCopy:
         self.workers_import_script = options.has_gpu or not (system.CAN_FORK or asks_for_fork)
         if self.workers_import_script:
             options = options._replace(context=multiprocessing.get_context("spawn"))
-            if runner.private_files:  # a test run, whose jobs each need the program's variables
+            if runner.private_files:  # a trial, which must begin in the program's state
                 options = options._replace(max_jobs_per_worker=1)
         self._sender = None  # pickles the program's variables, if the copy is not a fork
         if self.workers_import_script or (options.forks and _is_fork_unsafe(options.cores)):

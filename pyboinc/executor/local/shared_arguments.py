@@ -32,7 +32,6 @@ class CallObjects:
     """Facts about the objects of a call, which also hold for other calls with the same objects."""
 
     generators: list[Any]
-    """The random generators among the objects."""
     were_pickled_wrongly: bool = False
     """Whether an old release pickled them wrongly, so that its results must not be reused."""
     may_have_sets: bool = True

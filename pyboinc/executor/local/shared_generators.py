@@ -9,8 +9,7 @@ as they would in a loop.
 *Bound* generators are those in the object of a method, the arguments of a partial, or a closure.
 All calls share the generators in global variables, which ``slave/random_streams.py`` reseeds.
 
-The *program copy* is the idle fork from which workers start.  A generator's *digest* identifies its
-state, and shows the seed if the program has chosen one.
+A generator's *digest* identifies its state, and shows the seed if the program has chosen one.
 """
 
 from __future__ import annotations

@@ -44,7 +44,6 @@ def stop_openmp_threads() -> bool:
 
 
 def _loaded_libraries() -> Any:
-    """Return a ``ThreadpoolController`` for the numerical libraries that are loaded now."""
     variables = set(os.environ)
     # Importing threadpoolctl sets an environment variable, which the user's code must not see.
     import threadpoolctl

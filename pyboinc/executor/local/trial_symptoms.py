@@ -1,8 +1,8 @@
-"""Records the symptoms of calls in a local test run, to compare them with those on a host.
+"""Records the symptoms of calls in a local trial, to compare them with those on a host.
 
 A *symptom* is a sign that a call may have gone wrong, such as an exception or a failed command; see
-``slave/calls/observers/symptoms.py``.  The test run is called a *trial*.  It writes its symptoms to
-its scratch directory (the *slot*), so that they survive a kill.
+``slave/calls/observers/symptoms.py``.  The trial writes its symptoms to its slot, so that they
+survive a kill.
 
 A symptom's *identity* includes the innermost line of the user's code, which is its *place*.  A host
 may mistake the user's code for a library's, and so name another line.  Each symptom is therefore

@@ -73,14 +73,13 @@ class VariableWatch:
                     self._warn_once(name, function)
 
     def _has_changed(self, variable: tuple[str, str], value: Any, known_hash: bytes) -> bool:
-        """Whether a global *variable*, which now has *value* and *known_hash*, has changed."""
         if variable not in self._globals:
             self._globals[variable] = _Binding(value)
             self._first_hashes[variable] = known_hash
         if self._globals[variable].update(value):
             return True
         # A different hash reveals a change inside the object.  Trust that only for simple values:
-        # the hash of a function or a timestamp also depends on what was hashed with it.
+        # the hash of a function or a clock reading also depends on what was hashed with it.
         is_different = known_hash != self._first_hashes[variable]
         return is_different and _is_simple(value)
 

@@ -1,13 +1,13 @@
 """Runs a pool's local jobs in long-lived ``multiprocessing`` processes, which use the real files.
 
-In this module, a *worker* is such a process.  The *program copy*, an idle duplicate of the program,
-starts the workers and passes them the *orders* of keepers.  An order is a request to run one job.
-Each keeper has four pipes: it writes to ``orders``, and reads the ID of the job's process from
-``pids``, its exit from ``statuses``, and error messages from ``stderr``.
+In this module, a *worker* is such a process.  The program copy starts the workers, and passes them
+the *orders* of keepers.  An order is a request to run one job.  Each keeper has four pipes: it
+writes to ``orders``, and reads the ID of the job's process from ``pids``, its exit from
+``statuses``, and error messages from ``stderr``.
 
-A *keeper* is a process that enforces the limits of one job at a time, and exits when the pool is
-idle.  The workers belong to the pool, not to a keeper: any worker runs any of the pool's functions
-for any keeper.  Each function is identified by the path of its *archive*, which describes its jobs.
+A keeper enforces the limits of one job at a time, and exits when the pool is idle.  The workers
+belong to the pool, not to a keeper: any worker runs any of the pool's functions for any keeper.
+Each function is identified by the path of its archive.
 
 If the program copy is not a fork, it has the program's *state* instead: its pickled variables and
 settings.  Each worker then imports the script, and receives that state and every update of it, in
@@ -268,7 +268,6 @@ class Workers:
                 slave_faults.suspend(worker.process.pid)
 
     def _read_reply(self, worker: _WorkerProcess) -> None:
-        """Pass the end of a worker's job on to its keeper."""
         try:
             job_exit: SlaveExit = worker.connection.recv()
         except (EOFError, OSError):  # the process is ending
@@ -312,7 +311,7 @@ class Workers:
 def _reap_children_except(pids: set[int]) -> None:
     """Reap the child processes that have exited, except those with these *pids*.
 
-    They are the processes that serve jobs with private files, or orphans that the copy has adopted.
+    They are job servers, or orphans that the program copy has adopted.
     """
     while (child := process_table.find_exited_child()) and child not in pids:
         os.waitpid(child, 0)
@@ -376,14 +375,14 @@ def _worker_main(
         runners |= {archive: load_function(pickled) for archive, pickled in functions.items()}
         job_server.run_request(runners[request.program_directory], request, view=None)
         flush_streams()
-        # Point stdout and stderr away from the job's scratch directory.  Threads and exit handlers
-        # may still print, and another job will reuse that directory.
+        # Point stdout and stderr away from the slot.  Threads and exit handlers may still print,
+        # and another job will reuse the slot.
         os.dup2(stdout, 1)
         os.dup2(stderr, 2)
         max_rss = peak_meter.take()
         # A subprocess that is still running has used an unknown amount of CPU time, reported as 0.
         cpu_seconds = 0.0 if _has_subprocess() else _cpu_seconds() - cpu_seconds_before
-        connection.send(SlaveExit(0, max_rss, cpu_seconds))  # 0 is the status of success
+        connection.send(SlaveExit(0, max_rss, cpu_seconds))
         cpu_seconds_before = _cpu_seconds()
     first_runner.end_process()
 

@@ -1,9 +1,7 @@
 """Packs a function's archives and jobs, and reloads the archive of an earlier run.
 
-An *archive* is the zip file with code and data that a function's jobs share.  Its ``Requirements``
-list the files and environment variables that it contains, each with a *state*, such as a hash of
-its content.  They come from a *trial* (a local test run), and from the function's *needs*: all that
-trials and hosts have reported missing so far.
+An archive's ``Requirements``, which the package ``trials`` determines, list the files and
+environment variables that it contains.  Each has a *state*, such as a hash of its content.
 """
 
 from __future__ import annotations
@@ -234,7 +232,6 @@ class ArchiveBuilder:
         return FunctionArchive(self.needs, revision, requirements, packed, values)
 
     def _matches_settings(self, requirements: Requirements) -> bool:
-        """Whether an earlier run's *requirements* were made with the settings of this run."""
         context = self.context
         is_for_gpu = requirements.imported_variables is not None
         return (
@@ -249,7 +246,6 @@ class ArchiveBuilder:
         )
 
     def _has_current_files(self, stored: StoredArchive, requirements: Requirements) -> bool:
-        """Whether the user's files are still as they were when *stored* was packed."""
         job_directory = self.program.job_directory
         # The archive lists the user's files, so that hosts notice when a call looks for one.  That
         # list is outdated if calls have returned files since.
@@ -303,7 +299,6 @@ class ArchiveBuilder:
 
 
 def _with_needs(requirements: Requirements, known: Observation) -> Requirements:
-    """Return *requirements* with the *known* variables, programs, modules and outputs."""
     return replace(
         with_variables(requirements, known.variables),
         programs=dict(sorted(known.programs.items())),

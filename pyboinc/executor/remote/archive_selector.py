@@ -3,9 +3,6 @@
 An archive holds the program's code and data.  Building one is slow, so it is used for many jobs,
 even in later runs.  A new one is built when calls refer to a function or class that the archive
 lacks.  Changes to the user's files may need a new archive too.
-
-A new archive is first tested by a *trial*: a local run of a few calls, which may continue in the
-background while hosts start.
 """
 
 from __future__ import annotations
@@ -168,5 +165,4 @@ class ArchiveSelector:
 
 
 def _is_named_by_call(file: LargeFile) -> bool:
-    """Whether *file* is a data file that one call's arguments name."""
     return file.is_of_call and not is_for_values(file.name)

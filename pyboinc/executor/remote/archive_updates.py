@@ -1,8 +1,7 @@
 """Decides whether a function's archive still has the files that its calls need.
 
-The *archive* is the zip file that all of a function's jobs share.  After it is packed, calls may
-return files, and the program may add or remove some.  Small additions are attached to each job.
-Any other change requires a new archive, and so a new *trial*: a local test run of a few calls.
+After the archive is packed, calls may return files, and the program may add or remove some.  Small
+additions are attached to each job.  Any other change requires a new archive.
 
 The *included* files are those that match the setting ``include``, or a pattern that was derived
 from the trial's inputs.
@@ -170,6 +169,7 @@ class ArchiveUpdates:
                 return may_find_later_files or not is_later
             # The file is another call's output.  It counts if it was returned before this call was
             # submitted, and the earlier job either missed an input, or is older than the file's.
+            # Cached results arrive early, so an older job may have overlapped with this one.
             return RETURNED_PATHS.is_among_first(call.returned_before, path) and (
                 has_missed or RETURNED_PATHS.first_job_of(path) > job.sequence
             )

@@ -3,10 +3,6 @@
 The first row that applies gives the :class:`CallVerdict`.  To *hold* a call is to decide later.  To
 *follow up* is to run the call on this computer too, which ``trials/follow_up.py`` does.
 
-A *trial* is the local test run of a function's first calls.  A *placeholder* is a dummy that a host
-has in place of an unsent file; the job's *outline* lists them.  An *observation* is a record of
-what calls need, which later jobs then get.
-
 =====================================================================  =========
 The call                                                               Verdict
 =====================================================================  =========
@@ -196,7 +192,6 @@ class CallReview:
         self._add(self._observe_modules(returned))
 
     def _observe_placeholders(self, returned: ReturnedCall) -> Observation:
-        """Return the files that the call gets because it has read their placeholders."""
         assert returned.outline is not None
         # Unless a trial has shown which files are outputs, a program may have read an old one.
         are_inputs = not returned.requirements.trial.is_incomplete
@@ -218,7 +213,6 @@ class CallReview:
             call.submitted_at = next_moment()  # so that the patterns are matched again for it
 
     def _announce(self, missed: Observation) -> None:
-        """Tell the user of each *missed* variable, module and program that is new."""
         for name in missed.variables - self.needs.known.variables:
             self.warn(notes.granted_variable(self.function.name, name))
         if modules := sorted(missed.modules.keys() - self.needs.known.modules.keys()):
@@ -360,7 +354,6 @@ class CallReview:
         return [program.name_of(path) for path in paths if is_unsent_input(path)]
 
     def _unsent_matches(self, returned: ReturnedCall, patterns: list[str]) -> list[str]:
-        """Return the user's unsent files that match the *patterns* which the call searched for."""
         return self.context.reports.find_missed_files(
             returned.requirements,
             [returned.call],

@@ -1,8 +1,4 @@
-"""Bundles the objects that packing, trials and the review of one function's calls all use.
-
-A *trial* is a local test run of a few calls.  It finds the *requirements* of the function's
-archive: the files, variables and programs that hosts need.
-"""
+"""The state that the archive builder, the trials and the review of one function share."""
 
 from __future__ import annotations
 

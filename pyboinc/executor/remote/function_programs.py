@@ -114,7 +114,6 @@ def _system_libraries() -> set[str]:
 
 
 def require(names: Iterable[str]) -> Observation:
-    """Return the observation that calls cannot do without the programs *names*."""
     return Observation(programs=dict.fromkeys(names, ProgramNeed.REQUIRED.value))
 
 

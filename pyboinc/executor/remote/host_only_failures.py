@@ -242,7 +242,6 @@ class HostOnlyFailures:
                 self.show(warning)
 
     def _decides_exit_code(self, recurrence: Recurrence, has_raised: bool) -> bool:
-        """Whether a host-only failure must make the run exit with an error."""
         # Chance may end some calls early, but hardly all of them.
         may_be_chance = recurrence is Recurrence.PREMATURE and self.known.has_sound_result
         return not may_be_chance and (not has_raised or self.raised.are_overlooked())

@@ -91,7 +91,7 @@ class Needs:
             if path.startswith(tuple(self.shared_paths)) and path not in self._in_arguments:
                 continue  # hosts read it from a shared disk
             name = self.program.name_of(path)
-            reasons = self._known.file_reasons.get(path, RequestedBy(0))  # 0: no flag is set
+            reasons = self._known.file_reasons.get(path, RequestedBy(0))
             if path in self._in_arguments or RETURNED_PATHS.is_from_hosts(path):
                 reasons |= RequestedBy.CALL
             if any(self._is_predicted_by(pattern, name) for pattern in series):

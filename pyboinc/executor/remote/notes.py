@@ -3,8 +3,6 @@
 Each function returns one message.  ``Detail``, ``Remark`` and ``Alert`` are strings whose class
 says how prominently they are shown.  A plain string that starts with a verb is a fragment, to which
 ``HostReports.store`` prefixes the function's name.
-
-A *trial* is a local test run of a function's first calls.
 """
 
 from __future__ import annotations
@@ -76,14 +74,12 @@ def jobs_replaced(function: str, missing: Iterable[str]) -> Remark:
 
 
 def refusal(hosts: Hosts, problem: str, has_sent_jobs: bool) -> str:
-    """Report a *problem* that keeps a function from running on *hosts*."""
     if has_sent_jobs:
         return f"the first jobs sent to {hosts.destination} are cancelled: {problem}"
     return f"nothing was sent to {hosts.destination}: {problem}"
 
 
 def follow_up(function: str, has_time_limit: bool) -> str:
-    """Announce that a call which has run on a host is repeated on this computer."""
     text = f"running a call of {function}() here too, to see which files it uses"
     if has_time_limit:
         return text
@@ -130,7 +126,6 @@ def include_pattern(function: RemoteFunction, name: str) -> str:
 
 
 def granted_request(function: RemoteFunction, names: Sequence[str]) -> Remark:
-    """Report that a call is sent again with the files *names*, which it has missed."""
     shown = shorten_list([function.program.display_name(name) for name in names])
     patterns = sorted({include_pattern(function, name) for name in names})
     advice = f"give the pool include={patterns[:_MAX_PATTERNS_SHOWN]!r}"
@@ -161,7 +156,6 @@ def granted_modules(function: str, names: Sequence[str]) -> Remark:
 
 
 def refused_request(function: RemoteFunction, names: Sequence[str]) -> str:
-    """Warn that a call's command names files which its host may not request."""
     shown = [function.program.name_for_include(name) for name in names[:_MAX_PATTERNS_SHOWN]]
     return (
         f"has named {shorten_list(shown)} on a host, which gets no such file on request, so its "
@@ -178,7 +172,6 @@ def unsent_directories(function: RemoteFunction, paths: Sequence[str]) -> str:
 
 
 def refused_files(function: RemoteFunction, paths: Sequence[str]) -> Alert:
-    """Warn that a call has tried to read files which its host may not request."""
     shown = [function.program.name_for_include(path) for path in paths[:_MAX_PATTERNS_SHOWN]]
     text = (
         f"{function.name}() has tried to read {shorten_list(shown)}, which no host gets on "
@@ -188,7 +181,6 @@ def refused_files(function: RemoteFunction, paths: Sequence[str]) -> Alert:
 
 
 def outline_ends(function: RemoteFunction, names: Sequence[str]) -> Remark:
-    """Report that a job's list of unsent files (its *outline*) is cut off after these *names*."""
     text = (
         f"a host of {function.name}() knows only the {len(names):,} files up to "
         f"{function.program.display_name(names[-1])}; if C code or a program reads others, pass "
@@ -305,7 +297,6 @@ def host_only_failure(
 
 
 def uncompared(kind: str, description: str, reason: str) -> str:
-    """Warn of a symptom of this *kind*, which for some *reason* was not checked by a local run."""
     if kind == LACKED_PATH:
         return f"{description}, so its results may be wrong; {_LACKED_PATH_ADVICE}"
     return (

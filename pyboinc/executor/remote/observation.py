@@ -52,7 +52,7 @@ class Observation:
     programs: Mapping[str, int] = field(default_factory=dict)
     """The installed programs in the calls' commands, each with its ``ProgramNeed``."""
     modules: Mapping[str, str] = field(default_factory=dict)
-    """The installed modules that calls have missed on hosts, each with a hash of its files."""
+    """The installed modules that calls have missed on hosts, each with the state of its files."""
     harmless_queries: Set[str] = frozenset()
     """The commands that have failed on a host without changing their call's result."""
 
@@ -63,7 +63,6 @@ class Observation:
 
     @classmethod
     def of_reason(cls, paths: Iterable[str], reason: RequestedBy) -> Observation:
-        """Return the observation that these *paths* are all wanted for the same *reason*."""
         return cls(file_reasons=dict.fromkeys(paths, reason))
 
     def patterns_for(self, names: Iterable[str]) -> list[str]:

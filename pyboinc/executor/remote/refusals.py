@@ -44,8 +44,8 @@ _Error = TypeVar("_Error", bound=BaseException)
 
 REFUSALS = ConfigurationError, EncodeError, SlaveError
 
-_seen_failures: WeakSet[PyboincError] = WeakSet()  # see `note_seen`
-_passed_on: WeakSet[BaseException] = WeakSet()  # see `note_passed_on`
+_seen_failures: WeakSet[PyboincError] = WeakSet()
+_passed_on: WeakSet[BaseException] = WeakSet()
 
 
 def note_seen(outcome: object) -> None:

@@ -36,7 +36,7 @@ def has_variables(requirements: Requirements, names: Set[str]) -> bool:
 
 
 def with_variables(requirements: Requirements, names: Set[str]) -> Requirements:
-    """Return *requirements* with the variables *names*.  Packing computes their hashes."""
+    """Return *requirements* with the variables *names*.  Packing computes their states."""
     return replace(
         requirements,
         reads=requirements.reads | dict.fromkeys(map(_dependency_on, sorted(names)), ""),

@@ -35,8 +35,6 @@ _CONTENT_STORES = ("/.git/annex/objects/", "/.dvc/cache/")
 
 
 class _Directories(NamedTuple):
-    """The work directories, by what hosts may do in them."""
-
     for_outputs: list[str]
     for_inputs: list[str]
     real_inputs: list[str]

@@ -9,6 +9,9 @@ older PyBOINC (see ``begin.py``).  In essence, a job does this::
 
 Most constants below are paths in an archive.  They must not change, because stored archives use
 them.
+
+The terms used throughout are defined in ``docs/glossary.md``, and under "Terms in the source" in
+``docs/architecture.md``.
 """
 
 from pyboinc.codec import Budget

@@ -3,10 +3,6 @@
 It imports the user's script from the signed archive, and runs the calls in order.  If the job takes
 too long, its output grows too large or the program asks for it, it ends early.  The remaining calls
 then go into new jobs.
-
-The *slot* is the job's scratch directory.  *Attachments* are the named byte strings that come with
-the calls in the job's input, such as options and files.  A *trial* is a test run of a job on the
-user's computer.
 """
 
 from __future__ import annotations
@@ -67,7 +63,7 @@ _HOST_ERRORS = (ImportError, MemoryError, UnsuitableHost, UnsignedInput)
 """Errors that are not the call's fault: they fail the job, so that another host retries it."""
 
 _DISK_FULL_ERRORS = (errno.ENOSPC, errno.EDQUOT)
-_FULL_DISK_BYTES = 1 << 20  # a disk with less free space counts as full
+_FULL_DISK_BYTES = 1 << 20
 
 
 def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -> Any:
@@ -98,7 +94,6 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
 def _run_program(
     job: slave.Instance, job_input: tuple[bytes, Any], program: ImportedProgram, slot: str
 ) -> Any:
-    """Set up the observers, import *program* and run its calls; return the job's output."""
     keys, packed_calls = job_input
     calls, attachments = calls_and_attachments(packed_calls)
     options = JobOptions.of(attachments)
@@ -267,7 +262,6 @@ class _CallRunner:
             self._to_be_resent.add(index)
 
     def _add_report(self, index: int, report: CallReport) -> None:
-        """Complete the call's *report* with what was observed, and add it to the output."""
         unreturned = self._files.problems_by_file if self._options.is_trial else {}
         report = self._observer.add_to(report._replace(unreturned_files=unreturned))
         if self._reports_symptoms:

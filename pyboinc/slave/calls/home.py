@@ -13,7 +13,7 @@ from pyboinc.slave.portable_paths import absolute_path, relative_name
 
 
 class Home:
-    """The job's home directory; does nothing if the *manifest* (the job's description) names none.
+    """The job's home directory; does nothing if the archive's *manifest* names none.
 
     Paths in the manifest are relative to *directory*.
     """

@@ -3,9 +3,6 @@
 The options are sent in the job's input, not in its signed archive, so the program can change them
 without a new signature.  They only say what a job is to return.  The program checks all of that
 again when it arrives.
-
-A *trial* is a test run of a call on the user's computer.  A job has a *quorum* if several hosts run
-it, and must return the same output.  A *private* host belongs to the user or the lab.
 """
 
 from __future__ import annotations
@@ -39,7 +36,7 @@ class JobOptions(NamedTuple):
     shared_directories: Sequence[str] = ()
     #: absolute paths without which a call cannot begin, because it opens them where they are
     required_paths: Sequence[str] = ()
-    #: a hash of each required path that Python code reads; a change outdates the job's results
+    #: the state of each required path that Python code reads; a change outdates the job's results
     shared_paths: Mapping[str, str] = {}
     #: the directories in which a private host's files are accepted without a pattern
     work_directories: Sequence[str] = ()
@@ -68,5 +65,4 @@ class JobOptions(NamedTuple):
 
     @classmethod
     def of(cls, attachments: Mapping[str, bytes]) -> JobOptions:
-        """Return the options among the *attachments* (the named parts) of a job's input."""
         return cls(**json.loads(attachments.get(_ATTACHMENT, b"{}")))

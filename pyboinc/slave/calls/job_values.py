@@ -4,8 +4,8 @@ A value is stored separately if it is large, or needs ``pickle``.  Its name cons
 a hash of its bytes.  The bytes are an array in NumPy's format, a pickle that follows
 ``PICKLE_MARK``, or else the codec's encoding.  They reach the host in one of three ways:
 
-* as an *attachment*: a named byte string in the job's input;
-* as a file of the *archive*, which is the signed zip file that a function's jobs share;
+* as an attachment of the job's input;
+* as a file of the archive, which may be a large file;
 * in a *pack*: a zip file of many values, which is a file of the archive.
 
 The input is not signed, and a pickle is code.  So a pickle in the input is loaded only if the

@@ -4,8 +4,8 @@ The script gets a *stand-in*, a dummy module, for such a package (for example ma
 the script is being imported, a stand-in tolerates what scripts do at their top level.  Using it
 later raises ``ModuleNotFoundError``.
 
-A package can also be present but broken, as ``cv2`` is on a host without libGL.  If no call is
-known to need that package, it gets a stand-in too.
+A package that a lab has sent although no call is known to need it gets a stand-in too if its import
+fails, as that of ``cv2`` does on a host without libGL.
 
 Only the user's own code gets stand-ins, and none is ever in ``sys.modules``.  A library that found
 one would conclude that its optional dependency is available, and fail when it uses it.  An import

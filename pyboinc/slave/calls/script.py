@@ -4,9 +4,8 @@ As with the "spawn" start method of ``multiprocessing``, ``__name__`` is not ``_
 import.  Afterwards, ``by_value.py`` sets the variables of the script and of the user's other
 modules to their values in the submitting program.
 
-The script comes in an *archive*: a signed zip file with the user's code and data, and a *manifest*
-that describes the program.  A top-level statement that fails on the host is *skipped*.  If a call
-later needs a name that such a statement would have defined, its error says so.
+A top-level statement that fails on the host is *skipped*.  If a call later needs a name that such a
+statement would have defined, its error says so.
 """
 
 from __future__ import annotations

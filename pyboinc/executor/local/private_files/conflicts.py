@@ -62,7 +62,6 @@ class FileHistory:
         self._modified_in_place: set[str] = set()
 
     def find_conflict(self, path: str, change: Change) -> Conflict | None:
-        """Return the conflict that applying *change* to *path* would cause, or None."""
         if not change.may_need_old_content or self._changed_at.get(path, 0) <= change.began_at:
             return None
         if change.kind == "folder" or change.is_first_append:

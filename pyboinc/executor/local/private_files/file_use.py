@@ -1,10 +1,9 @@
 """Observes whether a job with private files read the old content of the files that it changes.
 
-A job with *private files* writes to its own *view* of the directories, which other jobs do not see.
-What it has read distinguishes a scratch file, which calls may overwrite in any order, from a table
-that they read and update.  The job's first use of a file decides.  The answer is stored as the
-*basis* of the change, which decides whether it conflicts with another job's.  The basis is "none",
-"read", "existence" (the job only tested for the file), or "unobserved" (other code wrote it).
+That distinguishes a scratch file, which calls may overwrite in any order, from a table that they
+read and update.  The job's first use of a file decides.  The answer is stored as the *basis* of the
+change, which decides whether it conflicts with another job's.  ``conflicts.py`` lists the possible
+values.
 
 For a file that the job appends to, a later read counts too: it shows the old content as well.
 
@@ -104,7 +103,6 @@ class FileUses:
             self._on_first_open(path, flags)
 
     def _on_first_open(self, path: str, flags: int) -> None:
-        """Decide the basis of *path* from the *flags* with which the job first opens it."""
         if flags & os.O_EXCL:
             self.lookups[path] += 1
         if flags & (os.O_TRUNC | os.O_EXCL):
@@ -137,7 +135,6 @@ class FileUses:
         self._basis_by_path.setdefault(path, basis)
 
     def read_events(self) -> None:
-        """Record the uses that inotify has reported since the last call."""
         for path, event in self.watcher.read_raw_events(of_directories=True):
             if event == InotifyEvent.CREATE | InotifyEvent.ISDIR:
                 self._new_directories.append(f"{path}/")

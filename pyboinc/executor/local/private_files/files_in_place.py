@@ -109,7 +109,6 @@ class ChangeApplier:
         return True
 
     def _apply(self, job: str, writes: Sequence[_Write]) -> None:
-        """Log the *writes* of *job* in the journal, and then perform them."""
         for write in writes:
             is_from_job = bool(self._journal.jobs_present(write.file_id, write.path))
             self._history.before_change(write.path, write.change, is_from_job)

@@ -153,7 +153,7 @@ class SharingHook:
         return not (self.is_private(paths) or self._is_never_shared(paths))
 
     def _is_never_shared(self, paths: overlays.LayerPaths) -> bool:
-        """Whether ``copy_limit`` applies to a file.  Test runs set it, to protect real files."""
+        """Whether ``copy_limit`` applies to a file.  Trials set it, to protect the user's files."""
         if not self.copy_limit:
             return False
         if not os.path.lexists(paths.lower):

@@ -1,9 +1,4 @@
-"""Receives what Python reports about the running call: its files, sockets and subprocesses.
-
-What the call reads becomes its *dependencies*.  Each has a *state*, usually a hash, with which a
-later run checks whether the cached result is still valid.  In a *trial*, a local test run, the
-reads decide which files are sent to hosts instead.
-"""
+"""Receives what Python reports about the running call: its files, sockets and subprocesses."""
 
 from __future__ import annotations
 
@@ -100,7 +95,7 @@ class CallEvents(Recorder):
             if overlay is None or not overlay.is_shared(name):
                 self.reads.add(name, kind)
         elif self._is_trial and (path := _file_examined(kind, name)):
-            # Hashing would open the file, as if C code had read it.  So that is left until later.
+            # Hashing would open the file, as if C code had read it.  Packing adds its state.
             self.reads.states.setdefault(self.reads.dependency_on(path), call_reads.EXAMINED)
         elif kind is ReadKind.MATCHES:
             self.reads.add_pattern(name)
@@ -270,7 +265,6 @@ class OpenChannels:
                 del self._by_descriptor[descriptor]
 
     def effect(self) -> str:
-        """Return the side effect that the open channels imply, or "" if there are none."""
         if not self._by_descriptor:
             return ""
         found = {channel.effect for channel in self._by_descriptor.values()}

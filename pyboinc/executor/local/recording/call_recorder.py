@@ -2,9 +2,6 @@
 
 ``CallEvents`` collects what Python reports during a call, and ``NativeFileUse`` what C code and
 subprocesses have done.  :class:`CallRecorder` combines both when the call ends.
-
-The *reads* of a call are its dependencies, each with a hash or another string that changes with it.
-An *effect* is a side effect that a cached result cannot reproduce, such as the use of a socket.
 """
 
 from __future__ import annotations
@@ -68,7 +65,7 @@ class CallRecorder:
         self._modules = set(sys.modules)
         self._leftover_threads = LeftoverThreads()
         self.has_initializer_written = False
-        """Whether the pool's initializer wrote a file, as it would again in a new worker."""
+        """Whether the pool's initializer wrote a file, as it would again for a spot check."""
         sys.argv = _ReportingArgv(sys.argv, lambda: self.events.reads.add("", ReadKind.ARGUMENTS))
         self._listener = Listener(self.events)
         self._listener.install()
@@ -184,7 +181,6 @@ class CallRecorder:
 
 
 def _watch_real_files(job_directory: str, journal: FileJournal) -> FileWatcher:
-    """Return the best watcher that this system has for the files that native code opens."""
     directories = dict.fromkeys([job_directory, os.getcwd()])
     watcher: FileWatcher
     if system.CAN_WATCH_FILES:

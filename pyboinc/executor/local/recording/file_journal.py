@@ -81,7 +81,6 @@ class FileJournal:
         self._offset = 0  # how far `new_entries` has read
 
     def append(self, kind: str, paths: Iterable[str], *fields: str) -> None:
-        """Append a line of this *kind* for each of the *paths*, with the same further *fields*."""
         lines = [json.dumps([kind, path.removeprefix(self._root), *fields]) for path in paths]
         if lines:
             with suppress(FileNotFoundError), self._open_for_append() as file:

@@ -6,9 +6,6 @@ Python does not report those.  There are two clues instead:
 * A file that is *named* in the call's arguments or in a command line, or that is an SQLite
   database, may be anywhere.  Its *stamp*, the size and date, shows afterwards whether it was
   written.  Otherwise it counts as read.
-
-An *overlay* is a job's private view of the files, which hides its writes from other jobs.  A
-*trial* is a local test run, whose reads decide which files are sent to hosts.
 """
 
 from __future__ import annotations
@@ -45,7 +42,7 @@ FileWatcher = PrivateView | InotifyWatcher | PollingWatcher
 class NativeFileUse:
     """Finds the files that native code uses, for one call of this process after another.
 
-    *journal* is the log in which all workers record their uses of files.
+    *is_trial* means that the reads will decide which files are sent to hosts.
     """
 
     def __init__(self, watcher: FileWatcher, journal: FileJournal, is_trial: bool) -> None:

@@ -5,9 +5,8 @@ library or a subprocess, nobody can know which files its calls opened.  So they 
 have read every file that was in the program's folders when they were submitted, and to have written
 every file that changed while they ran, unless Python code writes it.
 
-The program lists its folders in the *file journal*, a log that it shares with its workers
-(:class:`FolderListing`).  Each worker looks at the folders again after each call
-(:class:`PollingWatcher`).  A file's *state* is a string, usually a hash, that changes with it.
+The program lists its folders in the file journal (:class:`FolderListing`), and each worker looks at
+them again after each call (:class:`PollingWatcher`).
 
 Files elsewhere, in hidden directories or behind a link to a directory are not checked.  So a
 deleted output there is written again only if it is an argument of the call.  Python files count
@@ -141,7 +140,6 @@ class PollingWatcher:
         return written
 
     def _read_journal(self) -> None:
-        """Take note of the lines that the program and other workers have added to the journal."""
         for kind, name, *fields in self._journal.new_entries():
             if kind == "changed":
                 self._written_in_python.add(_resolve(name))

@@ -1,8 +1,4 @@
-"""Collects the dependencies of the running call, such as the files that it reads.
-
-Each is recorded with its *state* at the first read: a string, usually a hash, that changes whenever
-the dependency does.  A later run reuses the call's result only if all states are the same.
-"""
+"""Collects the dependencies of the running call, each in the state that it had when first read."""
 
 from __future__ import annotations
 
@@ -44,7 +40,7 @@ class ReadSet:
     def add(self, name: str, kind: ReadKind = ReadKind.PATH) -> None:
         """Record a dependency with its current state, unless it has been recorded before."""
         dependency = self.dependency_on(name, kind)
-        # EXAMINED is only a placeholder, for a file whose content had not been read yet.
+        # A file that was only examined so far now gets the state of its content.
         if self.states.get(dependency, EXAMINED) == EXAMINED:
             self.states[dependency] = state_of(dependency, self.root)
 

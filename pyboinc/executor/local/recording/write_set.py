@@ -3,9 +3,8 @@
 A cached result is valid only while the files that its call has left are intact.  What the call has
 created and removed again is *scratch*, and nothing depends on it.
 
-Each dependency has a *state*, usually a hash, with which a later run checks it.  An *overlay* is a
-job's private view of the files; the job returns what it wrote there with its result.  Writes to the
-real files are logged in the *journal*, because later calls may change the same files again.
+Writes to the real files are logged in the *journal*, because later calls may change the same files
+again.
 """
 
 from __future__ import annotations
@@ -51,7 +50,7 @@ class WriteSet:
         """The files that a subprocess or C library wrote, and that Python code may have removed."""
         self.new_directories: set[str] = set()
         self.released_locks: set[str] = set()
-        """The lock files that the call has created and then removed."""
+        """The lock files that the call has written and then removed."""
         self._sizes_before_append: dict[str, int] = {}
 
     def is_recent(self, path: str) -> bool:
@@ -160,10 +159,8 @@ class Removals:
         self.new_directories: set[str] = set()
         """The directories that the call itself had made."""
         self.has_link = False
-        """Whether the call has removed a symbolic link."""
 
     def scratch_directories(self) -> set[str]:
-        """Return the directories that the call has made and removed again."""
         return _gone(self.new_directories)
 
     def forget_scratch(self, reads: ReadSet) -> bool:

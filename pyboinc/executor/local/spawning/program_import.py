@@ -5,8 +5,7 @@ receives the program's variables.  It then compares its code with the program's.
 when the main block has replaced a function, the user is warned.
 
 The variables arrive as *updates*, one for each function or for a call that needs more.  Two
-variables are *linked* if they share a mutable object.  A *trial* is a local test run of calls that
-are meant for other computers.
+variables are *linked* if they share a mutable object.
 """
 
 from __future__ import annotations
@@ -51,8 +50,8 @@ class ProgramImporter:
     """Imports the script, and restores the program's *state* in this process.
 
     *runner* is the program's runner without its functions.  Afterwards, the attribute ``runner``
-    has the pool's first function and its initializer.  *is_worker* is false for a process that only
-    forks the workers, whose import is neither restricted nor checked.
+    has the pool's first function and its initializer.  *is_worker* is false for a program copy on
+    Linux, whose import is neither restricted nor checked.
     """
 
     def __init__(self, state: ProgramState, runner: LocalRunner, is_worker: bool) -> None:
@@ -286,7 +285,6 @@ def _assign_package_variables(update: StateUpdate) -> None:
 
 
 def _differing_package_variables(update: StateUpdate) -> set[str]:
-    """Return the names of the package settings whose values here are not the program's."""
     return {
         f"{module}.{name}"
         for (module, name), value in update.package_variables.items()
@@ -297,7 +295,6 @@ def _differing_package_variables(update: StateUpdate) -> set[str]:
 
 
 def _apply_settings(state: ProgramState) -> None:
-    """Give this process the program's process-wide settings, such as its warning filters."""
     for name, variable in settings_as_variables().items():
         if variable.value is not UNSET and name in state.settings:  # its module is imported here
             with suppress(Exception):  # the comparison with the program then reports it

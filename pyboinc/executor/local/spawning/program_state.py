@@ -221,7 +221,6 @@ class StateSender:
         dependencies: Dependencies,
         keys: Mapping[str, bytes],
     ) -> StateUpdate:
-        """Return the update with the function of *runner*, and with *initializer* unless None."""
         functions = runner.function, initializer
         variables = self._new_variables(dependencies)
         common_keys = dict(_common_keys(runner, keys))

@@ -118,7 +118,7 @@ class _FileChanges:
     """Watches what this process does to the user's existing files, until :meth:`end`.
 
     With *protects_files*, it refuses such changes, except opening one of the program's *open_files*
-    without truncating it.
+    without truncating it, and those that the import of another module makes.
     """
 
     def __init__(self, protects_files: bool, open_files: Container[str]) -> None:

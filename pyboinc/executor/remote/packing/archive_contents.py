@@ -4,9 +4,6 @@ The archive contains the script, the user's imported modules, the variables that
 the files that its first call read, and the part of PyBOINC that executes calls.  Its *manifest*
 tells a host how to set up the program, and its *summary* shows the user what is sent.
 
-A function's *needs* are all that its calls have been seen to use.  An archive's *requirements* are
-the files, variables and programs that it is packed with.
-
 Large values are not packed here.  ``value_packer.py`` adds those that each job needs.
 """
 
@@ -178,7 +175,6 @@ def names_in_archive(function: RemoteFunction, requirements: Requirements, path:
 def _describe_archive(
     function: RemoteFunction, requirements: Requirements, data: bytes, *notes: str
 ) -> PackedArchive:
-    """Wrap the zip file's *data* in the record from which jobs are created."""
     return replace(
         function.local_archive,
         digest=sha256(data).hexdigest(),

@@ -1,8 +1,8 @@
 """Reads the user's data files for an archive or a job, and reports those that are withheld.
 
-The *archive* is the zip file that all of a function's jobs share.  Small files are packed into it,
-or into a job's input.  Large ones are only listed there, and hosts download them separately.  A
-file is *withheld* if the rules for sending exclude it, for example because it may hold a secret.
+Small files are packed into the archive, or into a job's input.  Large ones are only listed, and
+hosts download them separately.  A file is *withheld* if the rules for sending exclude it, for
+example because it may hold a secret.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ _MAX_FILES_SHOWN = 5
 
 
 def withheld_notes(needs: Needs, requirements: Requirements, selection: Selection) -> list[str]:
-    """Return a note on the withheld files in *selection* or among the predicted inputs, if any."""
     withheld = selection.withheld | needs.select_matches(requirements.input_patterns).withheld
     return [describe_withheld(needs.function, withheld)] if withheld else []
 
@@ -70,7 +69,6 @@ class FilesToSend(NamedTuple):
         return sizes | {name: size_of(path) for name, path in self.large.items()}
 
     def credentials(self) -> Iterator[FoundCredential]:
-        """Yield the passwords and keys that these files seem to contain."""
         search = CredentialSearch()
         for name in sorted(self.small):
             yield from search.in_file(name, self.small[name])

@@ -1,12 +1,9 @@
 """Holds a function's packed archive, and works out which further files each of its jobs needs.
 
-The *archive* is the zip file that all of a function's jobs share.  A job may need more: for
-example, the files that its calls' arguments name, and any file in the archive that the program has
-changed since it was packed.  These go into the job's input as *attachments* (named byte strings).
+A job may need, for example, the files that its calls' arguments name, and any file in the archive
+that the program has changed since it was packed.  These go into the job's input as attachments.
 Whatever is too large for that, or needs a signature, goes into a *variant*: a copy of the archive
 with additions.
-
-A *trial* is the local test run that has found the archive's *requirements*.
 """
 
 from __future__ import annotations
@@ -175,7 +172,7 @@ class FunctionArchive:
         return {digest for _, digest in code}
 
     def _file_attachments(self, files: FilesToSend) -> dict[str, bytes]:
-        """Return the content of each small file, and a hash of each large one, for the cache."""
+        """Return the content of each small file, and the recorded state of each large one."""
         program = self.program
         attachments = {FILE_PREFIX + name: content for name, content in files.small.items()}
         for path in files.large.values():

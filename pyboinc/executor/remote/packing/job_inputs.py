@@ -1,10 +1,4 @@
-"""Builds the input of a job: its calls, its options, and the directories that it must create.
-
-A job runs on a host, or as a *trial*: a local test run in a sandbox that imitates a host.  The
-trial is *incomplete* if it has seen no call to its end; hosts must then observe more.  A job has a
-*quorum* if several hosts run it, and must return the same output.  *Attachments* are the named byte
-strings that go with the calls.
-"""
+"""Builds the input of a job or a sandboxed trial: its calls, options and directories."""
 
 from __future__ import annotations
 
@@ -218,7 +212,6 @@ class JobInputs:
         options: JobOptions,
         attachments: Mapping[str, bytes],
     ) -> PreparedJob:
-        """Add the directories to create and the output limit, and encode the job."""
         known = self.needs.known
         submitted_at = max(call.submitted_at for call in calls)
         for_outputs = self._output_directories.for_call(submitted_at, known.outputs.directories)

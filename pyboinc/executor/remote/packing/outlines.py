@@ -1,11 +1,8 @@
 """Builds a job's *outline*: the list of the unsent files in the work directories.
 
-The *work directories* are those that the program works in or names.  For each listed file, a host
-creates a dummy (a *placeholder*), and reports if a call reads it.  The names are readable there, so
-an outline lists only files that the host could request anyway.  Small files are *prefetched*: their
-content is sent with the outline.
-
-A *trial* is a local test run of the function's first calls.  If it is incomplete, they are slow.
+For each listed file, a host creates a dummy (a *placeholder*), and reports if a call reads it.  The
+names are readable there, so an outline lists only files that the host could request anyway.  Small
+files are *prefetched*: their content is sent with the outline.
 """
 
 from __future__ import annotations

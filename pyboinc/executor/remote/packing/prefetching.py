@@ -78,8 +78,6 @@ def is_hidden_from_others(path: str, top: str) -> bool:
 
 
 class SmallFile(NamedTuple):
-    """A file's content, with the size and time (*stamp*) that it had when it was read."""
-
     stamp: Stamp
     content: bytes | None
     """None if it cannot be read, or may be private.  A call that needs it asks for it."""

@@ -1,10 +1,6 @@
 """Describes what a function's calls need on a host, besides the program's code and variables.
 
-A *trial* finds these requirements: it runs a few calls on this computer, first in a fork and then
-in a *sandbox* that imitates a host.  Each archive (the zip file that a function's jobs share)
-stores its requirements, so that later runs can tell whether its results are valid.
-
-The *state* of a file or a variable is a string, usually a hash, that changes whenever it does.
+Each archive stores its requirements, so that later runs can tell whether its results are valid.
 """
 
 from __future__ import annotations
@@ -98,9 +94,9 @@ class Requirements:
     shares_home: bool = False
     """Whether ``~`` instead keeps its path, for hosts that mount the user's home directory."""
     are_hosts_private: bool | None = None
-    """Whether the hosts are the user's or the lab's own; None in archives of earlier releases."""
+    """Whether the files were selected for private hosts; None in archives of earlier releases."""
     trusts_results: bool = False
-    """Whether hosts pickle the results that PyBOINC's safe serializer refuses."""
+    """Whether hosts pickle the results that the codec refuses."""
     trial: TrialState = TrialState.UNRECORDED
     declared_programs: list[str] = field(default_factory=list)
     """The entries of the setting ``programs``."""

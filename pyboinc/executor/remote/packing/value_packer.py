@@ -1,8 +1,5 @@
 """Decides how each separate value of a job is sent, and what its archive needs for that.
 
-A *separate value* is a large or pickled argument or variable, which is stored once under its hash.
-The *archive* is the signed zip file that a function's jobs share.
-
 A value that only one call has is attached to the job's input, if it fits.  All others belong to a
 *variant* of the archive, which is a copy with additions: a large value as a file of its own, and
 small ones together in a zip file, a *pack*.  The variant also lists the digests of the code in the
@@ -173,7 +170,6 @@ class ValuePacker:
         return packs
 
     def _awaits_pack(self, value: SeparateValue) -> bool:
-        """Whether *value* is small and shared, but in no pack yet."""
         is_small = isinstance(value.content, bytes)
         return is_small and value.name not in self._packs and self.function.encoder.is_shared(value)
 

@@ -91,7 +91,6 @@ class DerivedOutputs:
 
     @classmethod
     def load(cls, state_directory: str, version: str) -> DerivedOutputs:
-        """Return what :meth:`save` has written for this *version*, or an empty record."""
         with suppress(FileNotFoundError):
             stored = json.loads(_path_of(state_directory, version).read_bytes())
             return _NOTHING.merged(cls(**stored))

@@ -94,7 +94,6 @@ class _EncodingAttempt(PickleReferences):
         self.items_left = max_items or 0
 
     def give_up(self) -> _NotForCodec:
-        """Return the exception that ends this attempt."""
         self.items_left = -1  # the codec would otherwise try its slower picklers
         return _NotForCodec()
 

@@ -4,8 +4,6 @@ Code reaches a host only in a signed archive, never in a job's input.  For examp
 ``pool.submit(fit, model=lambda x: SLOPE * x)`` has only a name in place of the lambda.  The lambda
 is a *definition*, and goes into the archive together with the variable ``SLOPE``.
 
-A *trial* is a local test run of a call, which also shows the classes that results contain.
-
 The calls of one job share a closure or a class-based decorator that they receive.  Such a decorator
 cannot hold a random generator, and may lack the ``__name__`` that ``update_wrapper`` gave it.
 """

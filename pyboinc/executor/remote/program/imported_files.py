@@ -5,7 +5,7 @@ A file has several names.  For example, with the job directory ``/home/ann/study
     path            /home/ann/study/data.csv
     name            ../data.csv                 on a host: relative to the job directory
     recorded name   /home/ann/study/data.csv    in dependencies: relative only if it is inside
-    archive path    _/_/study/data.csv          in the zip file; "_" hides a private directory
+    archive path    _/_/study/data.csv          "_" replaces a private or unportable name
 """
 
 from __future__ import annotations
@@ -148,7 +148,6 @@ class ImportedFiles:
         return os.path.dirname(self.script) or self.working_directory
 
     def name_for_include(self, name: str) -> str:
-        """Return the file *name* as the user would write it in the setting ``include``."""
         return relative_name(self.path_for(name), self.include_root)
 
     def archive_path(self, name: str) -> str:

@@ -79,7 +79,7 @@ class RemoteCall(PoolCall):
 
     local_call: PoolCall
     values: Collection[SeparateValue] = ()
-    """The large or pickled values that the call refers to, which are encoded separately."""
+    """The separately encoded values that the call refers to."""
     files: Collection[str] = ()
     """The files whose paths appear in the call's arguments."""
     returned_before: int = field(default_factory=lambda: len(RETURNED_PATHS))
@@ -268,7 +268,6 @@ class RemoteFunction(FunctionSnapshot):
                     yield finding
 
     def encode_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[PoolCall]:
-        """Encode a call of *function* for each of the *arguments*, locally and for hosts."""
         arguments = list(arguments)
         plain_function, bound_arguments, bound_keywords = split_callable(function)
         # A different function object with the same code, such as a closure, is sent with the call.

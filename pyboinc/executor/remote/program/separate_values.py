@@ -4,8 +4,8 @@ A *separate value* is named by its type and hash, so it is stored and sent once,
 share it.  ``slave/calls/job_values.py`` describes its formats, and ``packing/value_packer.py``
 decides how it is sent.
 
-Values are encoded with the *codec*, PyBOINC's safe serializer, or else with pickle.  *Plain data*
-is an array, a table, a string, or a container of numbers and strings.
+Values are encoded with the codec, or else with pickle.  *Plain data* is an array, a table, a
+string, or a container of numbers and strings.
 """
 
 from __future__ import annotations
@@ -89,7 +89,6 @@ class PickleReferences:
         self._by_id: dict[int, str] = {}
 
     def find(self, item: Any) -> str | None:
-        """Return the reference that :meth:`add` has given *item*, or None."""
         return self._by_id.get(id(item))
 
     def add(self, item: Any, value: SeparateValue) -> str:
@@ -175,7 +174,6 @@ class ValueEncoder:
         refers_to: PickleReferences,
         is_pickle: bool = False,
     ) -> SeparateValue:
-        """Return the separate value for *item*, which has been encoded as *content*."""
         if isinstance(content, bytes):
             digest = sha256(content).hexdigest()
             size = len(content)
@@ -194,7 +192,6 @@ class ValueEncoder:
         return value
 
     def on_disk(self, value: SeparateValue) -> SeparateValue:
-        """Return *value* with its content in the store, rather than in memory."""
         if isinstance(value.content, StoredValue):
             return value
         return replace(value, content=self._store.store(lambda file: file.write(value.content)))

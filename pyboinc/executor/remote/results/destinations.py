@@ -70,7 +70,6 @@ class Destinations:
         return self._forbidden_name(file) or reason_to_add_pattern(file) or self._conflict(file)
 
     def _forbidden_name(self, file: ReceivedFile) -> str | None:
-        """Return why no file may have the name of *file*, or None."""
         name = file.match.name
         if problem := problem_with_name(name, allows_hidden=file.job.requirements.returns_any_file):
             return problem
@@ -107,7 +106,6 @@ class Destinations:
         return reason_not_to_change(existing, has_same_content=is_same)
 
     def _existing(self, file: ReceivedFile) -> Existing:
-        """Classify what is at the path of *file* now."""
         path = file.path
         if not os.path.lexists(path):
             return Existing.NOTHING

@@ -1,6 +1,4 @@
-"""Records *doubts*: ways in which jobs on hosts have differed from the same calls here.
-
-Doubts are stored for each *archive*, which is the zip file that a function's jobs share.
+"""Records *doubts*: ways in which an archive's jobs have differed from the same calls here.
 
 A later run uses them to decide whether a new setting outdates the results, and repeats their
 warnings if it reuses them.  For example, a job has left ``plot.png`` on its host.  That is recorded
@@ -60,7 +58,6 @@ class ArchiveDoubts:
         return Doubt.LEFT_FILES in self or Doubt.DISPUTED_FILES in self
 
     def warnings(self) -> dict[Doubt, str]:
-        """Return the stored warning of each recorded doubt."""
         warnings = {}
         for doubt in Doubt:
             with suppress(FileNotFoundError):

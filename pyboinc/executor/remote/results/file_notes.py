@@ -36,7 +36,6 @@ class FileNotes:
             self._warn(message)
 
     def collision(self, file: ReceivedFile, copy: Path) -> None:
-        """Warn that *file* has replaced another call's, which is kept as *copy*."""
         name = file.match.name
         warning = Alert(
             f"two calls have returned {name}: the file of {file.function.name}() has replaced the "
@@ -48,7 +47,6 @@ class FileNotes:
         self._warn_once(file, "collision", warning)
 
     def equal_files(self, file: ReceivedFile) -> None:
-        """Warn that another call has returned the same file, with the same content."""
         warning = Alert(
             f"two calls have returned {file.match.name}, with the same content: if "
             f"{file.function.name}() appends to it, it has only one call's part; give each call "
@@ -75,7 +73,6 @@ class FileNotes:
         self._warn_once(file, "previous version", note)
 
     def left_out(self, file: ReceivedFile, problem: str) -> None:
-        """Warn that *file* is not written on this computer, because of a *problem*."""
         text = (
             f"{file.function.name}() has written {excerpt_line(file.display_name)} on a host, "
             f"which is left out: it {problem}"

@@ -7,8 +7,7 @@ only in the user's own program.  A pickle is loaded only if all of these hold:
 * the job was made with the setting, for private hosts;
 * no run since then has had public hosts, which might have computed the job.
 
-*Private* hosts belong to the user or the lab, and all others are *public*.  A job is *exposed* once
-public hosts could have computed it.
+A job is *exposed* once public hosts could have computed it.
 """
 
 from __future__ import annotations
@@ -56,7 +55,6 @@ class HostPickles:
             )
 
     def load_if_trusted(self, sequence: int, output: JobOutput) -> JobOutput:
-        """Return the *output* of job number *sequence*, with its pickles loaded if that is safe."""
         if output.pickles and self._is_trusted(sequence):
             return load_pickles(output, str(self._directory.path))
         return output

@@ -1,9 +1,7 @@
 """Warns when a job's use of files on a host differs from what it would be locally.
 
-*Trials* (local test runs) cover only a few calls.  For the others, the warnings are derived from
-their job's ``FileReport``.  Each warning is stored as a *doubt* about the job's *archive* (the zip
-file that a function's jobs share, identified by its digest), so that a run which reuses the results
-repeats it.
+Trials cover only a few calls.  For the others, the warnings are derived from their job's
+``FileReport``.  They are stored, so that a run which reuses the results repeats them.
 
 A search that misses an output file gets no warning in these cases:
 
@@ -93,7 +91,6 @@ class HostReports:
         return self.store(archive, _changes_not_returned(report))
 
     def of_missing_files(self, archive: str, warning: str) -> list[str]:
-        """Warn that a trial's imitation of a host has not written all of the local run's files."""
         return self.store(archive, {Doubt.MISSING_OUTPUTS: warning})
 
     def of_different_files(self, archive: str, names: Sequence[str]) -> list[str]:
@@ -248,7 +245,6 @@ class HostReports:
 
 
 def _changes_not_returned(report: FileReport) -> dict[Doubt, str]:
-    """Return warnings about the files that a job has left on its host, or has removed there."""
     warnings = {}
     if report.left_warning:
         warnings[Doubt.LEFT_FILES] = report.left_warning

@@ -35,7 +35,6 @@ def mark_imitated_lines(record: logging.LogRecord, handler: logging.Handler) -> 
         return record
     marked = copy(record)
     for name, text in texts.items():
-        # The spaces are matched possessively (`*+`), as in `_prefix_pattern`.
         line_start = "(?m:^)" if name in _TRACEBACK_ATTRIBUTES else r"(?<=\n)"
         setattr(marked, name, re.sub(f"{line_start}(?= *+{prefix})", _MARK, text))
     return marked

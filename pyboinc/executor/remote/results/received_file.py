@@ -1,8 +1,7 @@
 """Describes a file that a call has returned: where it belongs, and which patterns cover it.
 
-A pattern is *declared* in the setting ``outputs``, or *derived* from a *trial*, which is a local
-test run.  A file's *kind* says how the call has written it: ``WRITTEN`` whole, ``APPENDED`` to, or
-``BEGUN``, which means that the call has found it missing and has then appended to it.
+A file's *kind* says how the call has written it: ``WRITTEN`` whole, ``APPENDED`` to, or ``BEGUN``,
+which means that the call has found it missing and has then appended to it.
 """
 
 from __future__ import annotations

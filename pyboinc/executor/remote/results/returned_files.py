@@ -143,7 +143,6 @@ class ReturnedFiles:
             self._destinations.record_append(path)
 
     def _write(self, file: ReceivedFile, is_new: bool) -> None:
-        """Write the whole *file*, after keeping a copy of whatever it replaces."""
         if obstacle := obstacle_to(file.path, file.match.name):
             self._notes.collision(file, self._move_aside(obstacle))
         if has_content(file.path, file.content):
@@ -172,7 +171,6 @@ class ReturnedFiles:
     # Copies of what is replaced.
 
     def _keep_existing(self, file: ReceivedFile, is_new: bool) -> None:
-        """Keep a copy of the file that *file* is about to replace, and tell the user if needed."""
         path = file.path
         if self._is_collision(file):
             self._notes.collision(file, self._keep(path))

@@ -2,10 +2,6 @@
 
 A result is judged by these, not by the current run's settings.  For example, a local run may reuse
 the result of a lab's job, and must then put its files where the lab's run would have.
-
-The *archive* is the zip file that a function's jobs share, and its *requirements* list the files
-and variables in it.  A *prefetched* file was sent on a guess.  A file's *recorded name* is relative
-to the job directory if it is inside, and otherwise absolute.
 """
 
 from __future__ import annotations
@@ -44,7 +40,7 @@ class SentJob:
 
     @property
     def is_provisional(self) -> bool:
-        """Whether the job was sent while its function's local test run was still in progress."""
+        """Whether the job was sent while its function's trial was still running."""
         return self.requirements.trial is TrialState.RUNNING
 
     @cached_property
@@ -58,7 +54,6 @@ class SentJob:
 
     @cached_property
     def outline(self) -> Outline | None:
-        """The list of unsent files whose use the job's host has watched, if there was one."""
         return Outline.of(self.attachments)
 
     @cached_property
@@ -70,7 +65,6 @@ class SentJob:
     def full_requirements(self) -> Requirements:
         """The archive's requirements, plus the files and directories in the job's input."""
         directories = attached_directories(self.attachments)
-        # A directory has no digest.
         return self.requirements.with_files(self.digests | dict.fromkeys(directories, ""))
 
     @cached_property

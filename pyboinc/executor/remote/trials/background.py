@@ -1,6 +1,4 @@
-"""Lets a *trial* (a local test run of calls) wait for its processes while the pool does other work.
-
-The pool's work is done by one thread, its *master*.
+"""Lets a trial wait for its processes while the pool's master does other work.
 
 A :class:`BackgroundTask` is a coroutine.  It has a thread only to keep its stack: the task and the
 master never run at the same time, so they share objects without locks.  For example::

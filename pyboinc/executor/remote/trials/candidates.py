@@ -1,8 +1,8 @@
 """Proposes what a function's archive must contain, from a local run of its first call.
 
-The *archive* is the zip file that hosts get.  Each proposal is a set of *requirements*: the files,
-variables and arguments to pack.  The caller tests one after another in a sandbox that imitates a
-host, until the call gives the same result there.
+Each proposal is a set of *requirements*: the files, variables and arguments to pack.  The caller
+tests one after another in a sandbox that imitates a host, until the call gives the same result
+there.
 """
 
 from __future__ import annotations
@@ -59,7 +59,6 @@ def candidate_requirements(
 def _observed_requirements(
     context: FunctionContext, call: RemoteCall, local: Trial
 ) -> Requirements:
-    """Return the requirements that the *local* run of *call* has shown directly."""
     function = context.function
     program = function.program
     requirements = context.minimal_requirements()
@@ -88,7 +87,6 @@ def _observed_requirements(
 
 
 def _open_files(function: RemoteFunction) -> list[str]:
-    """Return the data files that this process has open for reading."""
     paths = {file.path for file in list_open_files(os.O_RDONLY, os.O_RDWR)}
     return sorted(map(function.program.recorded_name, filter(may_be_data, paths)))
 

@@ -1,7 +1,6 @@
 """Explains why calls behave differently in the sandbox than in the user's program.
 
-The *sandbox* runs calls on this computer with only what a host would get.  A pair of *trials* is
-one run there (``remote``) and one in a fork of the program (``local``).
+A pair of *trials* is a sandboxed run (``remote``) and a run in a fork of the program (``local``).
 
 Confirmed causes, such as a hard-coded absolute path, are listed before the difference itself.
 Possible causes are listed after it, and only if no path or variable explains the difference.
@@ -128,7 +127,6 @@ def _missing_variables(function: RemoteFunction, trials: TrialPair) -> Iterator[
 def _causes_in_files(
     archive: FunctionArchive, tried: TriedCalls, reports: HostReports
 ) -> Iterator[str]:
-    """Yield the possible causes that concern files which the sandbox did not have."""
     calls = tried.calls
     trials = tried.comparison.trials
     report = FileReport.read(trials.remote.stderr)

@@ -1,8 +1,5 @@
 """Runs calls both locally and in a sandbox that imitates a host, and compares the outcomes.
 
-Each run is a *trial*.  The local one is a fork of the program.  The sandbox has only the function's
-*archive* (the zip file for hosts) and the job's input.
-
 If the outcomes may differ, the sandbox is rerun with the files that the calls read locally or
 failed to find in the sandbox.  Adding files only at that point avoids sending unnecessary ones.
 """
@@ -91,13 +88,10 @@ class CallComparison(NamedTuple):
     """For each call, the extra paths that it had in the sandbox."""
 
     def observation_of(self, calls: Sequence[RemoteCall]) -> Observation:
-        """Return the observation that each of *calls* needs its extra paths."""
         return Observation(paths_by_call=dict(zip(calls, self.paths, strict=False)))
 
 
 class TriedCalls(NamedTuple):
-    """Some *calls*, with the *comparison* of their trials."""
-
     calls: Sequence[RemoteCall]
     comparison: CallComparison
 
@@ -222,8 +216,7 @@ class CallComparer:
     ) -> CallComparison:
         """Run copies of *calls* in the sandbox, adding missed files, and compare with *local*.
 
-        The result of the *early* sandbox, which has run beside *local*, is used if it had the same
-        inputs.
+        A run is skipped if the *early* sandbox, or an earlier master of a simulation, has made it.
         """
         directories = trial_files.directories_written_to(self.function, local)
         calls = _copy_calls(calls, [directories])

@@ -1,8 +1,7 @@
 """Decides how much of a trial a function's new archive gets, and runs that trial.
 
-The *archive* is the zip file that the function's jobs share.  A *trial* tests it by running a few
-calls on this computer.  A *probe* runs only the beginning of a call, and a *draft* is an untested
-archive.  The *findings* of an earlier pool's trial can make another one unnecessary.
+A *probe* runs only the beginning of a call, and a *draft* is an untested archive.  The *findings*
+of an earlier pool's trial can make another one unnecessary.
 
 If the trial takes long, hosts start with a draft, the *provisional* archive, and the trial
 continues in the background.  ``dispatch/pending_jobs.py`` holds back their results until it has
@@ -141,7 +140,6 @@ class TrialCoordinator:
         return archive
 
     def _from_findings(self, trial: FunctionTrial, findings: TrialFindings) -> FunctionArchive:
-        """Return a draft that starts from what an earlier pool's trial has found."""
         findings.pass_on(trial.needs, self.comparer.call_time)
         trial.inherited = findings.archive.requirements
         if findings.repeat is Repeat.PROBE:

@@ -1,7 +1,4 @@
-"""Lets the sandbox of a test run end before its calls do, without that counting as a crash.
-
-The sandbox leaves a marker file in its *slot*, which is its job's scratch directory.
-"""
+"""Lets a sandbox end before its calls do, without that counting as a crash."""
 
 from __future__ import annotations
 

@@ -1,12 +1,9 @@
-"""Saves time by running calls in a sandbox while they still run locally.
+"""Saves time by running the sandboxed trial in parallel with the local trial.
 
-A *trial* runs the same calls twice: locally, in a fork of the program, and in a *sandbox* that has
-only an *archive* of what a host would get.  The required files are only known after the local
-trial, so an *early sandbox* starts with a guess, and restarts with more files if its calls fail.
-
-Its result is used only if it had the same inputs as the regular sandbox would, and raised the same
-exceptions as the local trial.  Any problem that it finds is confirmed in a regular sandbox before
-being reported.
+The required files are only known after the local trial, so an *early sandbox* starts with a guess,
+and restarts with more files if its calls fail.  Its result is used only if it had the same inputs
+as the regular sandbox would, and raised the same exceptions as the local trial.  Any problem that
+it finds is confirmed in a regular sandbox before being reported.
 """
 
 from __future__ import annotations

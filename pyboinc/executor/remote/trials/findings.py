@@ -105,7 +105,6 @@ def _library_settings(function: RemoteFunction) -> dict[Any, str]:
 
 
 def _repeat_after(trial: FunctionTrial) -> Repeat:
-    """Decide how much of a finished *trial* later archives must repeat."""
     function = trial.function
     runs = trial.local_runs
     if not trial.launcher.has_slow_calls:

@@ -3,9 +3,8 @@
 For example, a public host returns ``odd.json``, which no pattern covers.  If the same call writes
 that file here, a pattern is added for it, and the host's copy is accepted.
 
-Such a *follow-up trial* runs in the background, one at a time.  It uses a *sandbox*, which has only
-what a host gets.  For *private* hosts (the user's or the lab's own), it has the usual time limit.
-For public hosts it has none, since nothing else can confirm their files.
+Such a *follow-up trial* runs in the background, one at a time.  For private hosts it has the usual
+time limit.  For public hosts it has none, since nothing else can confirm their files.
 """
 
 from __future__ import annotations
@@ -140,7 +139,7 @@ class FollowUpTrials:
 
         local = comparer.run_locally([call])
         comparison = comparer.compare(archive, local, [call])
-        trials, problem, supplied, [paths] = comparison  # one set of paths, for the one call
+        trials, problem, supplied, [paths] = comparison
         has_raised = bool(trials.remote.output.exceptions)
         if not has_raised:
             self._learn_outputs(archive, call.with_paths(paths), trials.remote)

@@ -174,7 +174,6 @@ class FunctionTrial:
     # The tested archive.
 
     def _run(self) -> FunctionArchive:
-        """Run the whole trial: compare the calls, and then complete the archive."""
         # The program may submit further functions meanwhile, which this archive need not have.
         imported_values = self.definitions.imported_values
         archive, first = self._try_first_call()
@@ -223,7 +222,6 @@ class FunctionTrial:
         requirements = self.context.minimal_requirements()
 
         def attempt(requirements: Requirements) -> tuple[FunctionArchive, CallComparison]:
-            """Pack an archive with these *requirements*, and compare the call with it."""
             nonlocal supplied
             archive = self.builder.pack(requirements)
             comparison = self.comparer.compare(archive, local, calls, early)

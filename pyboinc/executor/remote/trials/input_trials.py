@@ -126,7 +126,6 @@ def _widened_where_unobserved(
 
 
 def _file_predicate(function: RemoteFunction) -> Callable[[str], bool]:
-    """Return a function that tells whether a name is that of an existing file."""
     return lambda name: os.path.isfile(function.program.path_for(name))
 
 

@@ -4,9 +4,8 @@ The same calls run twice on this computer.  The *local* trial runs in a fork of 
 The *remote* trial runs in a sandbox that has only what a host would receive.  Messages for the
 user call the former "here" and the latter "there".
 
-Each job has a scratch directory, its *slot*, from which the trial is read afterwards.  A trial is
-*cut short* if its time limit interrupts it.  A simulation *keeps* slots, so that it need not repeat
-the same run (``simulated_trials.py``).
+A trial is *cut short* if its time limit interrupts it.  A simulation *keeps* slots, so that it need
+not repeat the same run (``simulated_trials.py``).
 """
 
 from __future__ import annotations
@@ -509,7 +508,6 @@ class TrialLauncher:
         return self._start(archive, job_input, is_sandboxed=True, variables={BESIDE_LOCAL: "1"})
 
     def _directory_for(self, archive: PackedArchive) -> TemporaryDirectory[str]:
-        """Create the temporary directory for a job's slot."""
         parent = None
         # As on a host, large files must be hard links, which cannot lead to another file system.
         state = Path(self.function.state_directory)
@@ -547,8 +545,8 @@ class TrialLauncher:
             closing(Worker(isolation, preload, variables=variables)) as worker,
         ):
             directory = os.path.realpath(temporary)  # as the job's own getcwd() will name it
-            # For a local trial, the path must be the one in the job directory.  By that path, the
-            # worker finds the idle fork of the program from which the job is to be forked.
+            # For a local trial, the path must be the one in the job directory: by it, the keeper
+            # finds the program copy that forks the job.
             path = Path(self.function.state_directory, ARCHIVES_DIRECTORY, f"{archive.digest}.zip")
             if is_sandboxed:
                 path = Path(directory, ARCHIVES_DIRECTORY, path.name)
@@ -581,7 +579,6 @@ class TrialLauncher:
         return 2.0 * (MAX_TRIAL_SECONDS if is_sandboxed else seconds)
 
     def _limit_reached(self, ended: EndedInstance) -> str | None:
-        """Return a message about the limit that has ended a job, or None if none has."""
         name = {"memory limit": "memory", "disk limit": "disk"}.get(ended.reason or "")
         if name is None:
             return ended.reason and f"{ended.reason} reached"

@@ -1,10 +1,8 @@
-"""Learns from test runs which files a function's calls write, and how they share them.
+"""Learns from sandboxed trials which files a function's calls write, and how they share them.
 
-A *trial* runs calls on this computer: locally, in a fork of the program, and in a *sandbox* that
-imitates a host.  A sandbox shows every file that a call writes, also through C code or a
-subprocess.  If several calls write the same file, one call is rerun with that file present, to see
-whether it appends or overwrites.  If several hosts must agree on each job (a *quorum*), calls are
-also rerun to find files that are not reproducible.
+A sandbox shows every file that a call writes, also through C code or a subprocess.  If several
+calls write the same file, one call is rerun with that file present, to see whether it appends or
+overwrites.  With a quorum, calls are also rerun to find files that are not reproducible.
 """
 
 from __future__ import annotations
@@ -66,7 +64,6 @@ class SandboxedCall(NamedTuple):
 
     @classmethod
     def all_of(cls, trial: Trial, calls: Sequence[RemoteCall]) -> Iterator[SandboxedCall]:
-        """Yield a record for each of the *calls* that has run in the sandboxed *trial*."""
         output = trial.output
         for position, (call, result) in enumerate(zip(calls, output.results, strict=False)):
             returned = output.returned_files.get(position, ())

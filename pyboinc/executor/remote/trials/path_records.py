@@ -1,7 +1,4 @@
-"""Defines the lists in which a sandbox records the absolute paths and the programs that it uses.
-
-The *sandbox* tests calls on this computer, with only what a host would get.  Each list is a file in
-its job's scratch directory (the *slot*), which the pool reads afterwards.
+"""Lists in which a sandboxed trial records the absolute paths and the programs that it uses.
 
 A path in a variable or an argument is translated for a host.  So a call that still uses one of the
 user's absolute paths has it in its code, or has got it from the environment or from a file.

@@ -1,7 +1,4 @@
-"""Keeps Python code from finding or starting one program, to test whether a call needs it.
-
-This runs in a *sandbox*: a job on the user's computer that imitates a host.
-"""
+"""Keeps a sandbox's Python code from finding or starting one program, to test the need for it."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
 """Finds out whether a call needs a program, by running it in a sandbox that lacks that program.
 
-The *sandbox* imitates a host on this computer, and each run in it is a *trial*.  A call may have a
-fallback, in which case hosts without the program must still get its jobs.
+A call may have a fallback, in which case hosts without the program must still get its jobs.
 
 The program is hidden only from Python code, which gets an exception.  A shell would carry on
 without it, and ``rm -r $(mktemp -d)/*`` would then destroy the user's files.
@@ -31,7 +30,6 @@ _BUDGET_SECONDS = 10.0
 
 
 def programs_named_in(local: Trial) -> set[str]:
-    """Return the installed programs in the commands of a *local* run."""
     records = local.output.records
     return {name for record in records for name in of_kind(record.reads, ReadKind.PROGRAM)}
 

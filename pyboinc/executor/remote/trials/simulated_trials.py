@@ -1,9 +1,8 @@
 """Caches the test runs of a function's calls, so that one simulation need not repeat them.
 
-Before a pool sends a function to hosts, it tests a few calls in a *trial*: a *local* run in a fork
-of the program, and a *sandboxed* run that imitates a host.  A simulation starts the same program
-many times, and the trial takes most of each start.  So each run's scratch directory (its *slot*) is
-kept: it is moved to a *place*, a directory that is named by a hash of the run's inputs.
+A simulation starts the same program many times, and the trial takes most of each start.  So each
+run's scratch directory (its *slot*) is kept: it is moved to a *place*, a directory that is named by
+a hash of the run's inputs.
 
 A program that is restarted after a kill still repeats the local run, which must see whatever files
 the killed program has left.
@@ -48,7 +47,6 @@ class KeptRuns:
     def place_of_sandbox(
         self, requirements: Requirements, job: PreparedJob, readable_paths: Set[str]
     ) -> Path | None:
-        """Return the place for a sandboxed run of *job*, which may read *readable_paths*."""
         if self._directory is None or not job.packed.data:
             return None
         # Leave out the manifest and the version file, which differ in each run: they contain the
@@ -64,7 +62,6 @@ class KeptRuns:
         return self._next_place(checksums, requirements, job.input, sorted(readable_paths))
 
     def place_of_local_run(self, calls: Sequence[PoolCall], options: TrialOptions) -> Path | None:
-        """Return the place for a local run of *calls*."""
         if not simulation_hooks.keeps_local_runs:
             return None
         return self._next_place([call.key for call in calls], options)
@@ -82,7 +79,6 @@ class KeptRuns:
         return self._directory / f"{name}.{self._runs[name]}"
 
     def stop_using(self) -> None:
-        """Neither reuse nor keep any further runs."""
         self._directory = None
         self.were_used = False
 

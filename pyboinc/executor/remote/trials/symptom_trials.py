@@ -81,7 +81,6 @@ def unknown(reason: str) -> SymptomVerdict:
 
 
 def reason_not_to_try(comparer: CallComparer, returned: ReturnedCall, symptom: Symptom) -> str:
-    """Return why the call cannot be repeated on this computer, or "" if it can."""
     if comparer.context.skips_trial:
         return "the trial is skipped"
     if comparer.launcher.lacks_gpu:

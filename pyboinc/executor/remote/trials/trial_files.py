@@ -3,9 +3,8 @@
 A missing input often causes no exception: a ``glob`` or a shell command simply finds nothing.
 Comparing return values is therefore not enough, and file accesses are compared too.
 
-A *trial* is one test run: either *local*, in a fork of the program, or in a *sandbox* that imitates
-a host.  Most of a local trial's writes are *private*: they go to an overlay, and are recorded as a
-``Change``.  The others are *real*.  A *state* is a string, usually a hash, that describes a file.
+Most of a local trial's writes are *private*: they go to an overlay, and are recorded as a
+``Change``.  The others are *real*.
 
 In this module, a *path* is absolute and a *name* is relative to the job directory.
 """
@@ -358,7 +357,7 @@ def observe_local_run(
 
 
 def _relabel_conda_programs(function: RemoteFunction, reads: Reads) -> None:
-    """Change the conda commands in *reads*, in place, into installed programs, which stay here."""
+    """Relabel the conda commands among the *reads* as installed programs, which are not sent."""
     for name in of_kind(reads, ReadKind.PATH):
         if is_conda_command(function.program.path_for(name)):
             state = reads.pop(Dependency(ReadKind.PATH, name))

@@ -1,8 +1,6 @@
 """Produces the warnings and remarks for a function that has passed its trial.
 
-A *trial* runs a few calls on this computer, both locally and in a *sandbox* that imitates a host.
-The argument *tried* holds the first call, and then a sample of the others.  The *archive* is the
-zip file that hosts get.
+The argument *tried* holds the first call, and then a sample of the others.
 """
 
 from __future__ import annotations
@@ -99,7 +97,6 @@ def out_of_memory(function: str) -> Remark:
 
 
 def _about_first_call(comparer: CallComparer, trials: TrialPair) -> Iterator[str]:
-    """Yield the notes on what the first call's *trials* could not check, or have warned of."""
     name, local, sandboxed = trials
     for record in local.output.records[-1:]:
         yield from (f"calls of {name}() {warning}" for warning in record.warnings)
@@ -119,7 +116,6 @@ def _about_first_call(comparer: CallComparer, trials: TrialPair) -> Iterator[str
 
 
 def _about_missing_gpu(function: RemoteFunction, trial: Trial) -> Iterator[Remark]:
-    """Yield the notes on a GPU job that was tried on a computer without one."""
     name = function.name
     if trial.first_error:
         yield Remark(
@@ -143,7 +139,6 @@ def _about_missing_gpu(function: RemoteFunction, trial: Trial) -> Iterator[Remar
 def _about_files(
     context: FunctionContext, archive: FunctionArchive, tried: Sequence[TriedCalls]
 ) -> Iterator[str]:
-    """Yield the warnings about files that hosts cannot return, or may miss unnoticed."""
     digest = archive.packed.digest
     first = tried[0].comparison.trials
     removed = trial_files.removed_locally(context.function, first.local)
@@ -157,7 +152,6 @@ def _about_files(
 
 
 def _about_commands(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> Iterator[str]:
-    """Yield the warnings about paths in commands, and about programs from a conda environment."""
     function = archive.function
     requirements = archive.requirements
     sandboxes = (comparison.trials.remote for _, comparison in tried)

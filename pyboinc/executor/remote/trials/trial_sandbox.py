@@ -1,10 +1,8 @@
-"""Hides the user's files from a sandboxed test run, so that it runs as it would on a host.
+"""Hides the user's files from a sandboxed trial, so that it runs as it would on a host.
 
-A *trial* runs the same calls twice: *locally*, in a fork of the user's program, and in this
-sandbox.  The sandbox's job is forked from a process that has imported this module, which subscribes
-to audit events.  The job's Python code can then open only those of the user's files that were sent
-with it.  Where the kernel can hide files (``worker/host_view.py``), that holds for C code and
-subprocesses too.  What the job has used is recorded in its scratch directory, the *slot*.
+The fork server of that job imports this module, which subscribes to audit events.  The job's Python
+code can then open only those of the user's files that were sent with it.  Where the kernel can hide
+files (``worker/host_view.py``), that holds for C code and subprocesses too.
 
 The module also records hashes of the variables that the function uses.  If the result differs from
 that of the same call in the user's program, they help to explain why.
@@ -101,7 +99,6 @@ def _on_job_begun(_: str, arguments: tuple[Any, ...]) -> None:
 
 
 def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
-    """Record or block what the job does at this *event*."""
     slot = os.environ.get(IN_SLOT)  # not set outside a job
     if not slot or _PAUSE.depth:
         return

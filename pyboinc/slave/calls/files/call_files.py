@@ -2,9 +2,6 @@
 
 :class:`DeclaredFiles` collects the files that the setting ``outputs`` names.  Without that setting,
 ``written_files.py`` collects them all.  A file that is not collected is *left* on the host.
-
-The pool passes the size limit and the directories for these files as *attachments*: named byte
-strings in the job's input.
 """
 
 from __future__ import annotations
@@ -52,7 +49,6 @@ def limit_attachments(max_output: int) -> dict[str, bytes]:
 
 
 def attached_limit(attachments: Mapping[str, bytes]) -> int:
-    """Return the output limit that :func:`limit_attachments` has encoded, or the default."""
     return int(attachments.get(_MAX_OUTPUT_ATTACHMENT, slave.MAX_OUTPUT))
 
 
@@ -63,7 +59,6 @@ def directory_attachments(names: Iterable[str]) -> dict[str, bytes]:
 
 
 def attached_directories(attachments: Mapping[str, bytes]) -> list[str]:
-    """Return the names that :func:`directory_attachments` has encoded."""
     text = attachments.get(_DIRECTORIES_ATTACHMENT, b"").decode("utf-8", "surrogatepass")
     return text.split("\0") if text else []
 
@@ -121,7 +116,7 @@ class CallFiles:
         """Add the file at *path*, or only its appended part, to the output of call *index*."""
         content = self._writes.take_appended(path) if is_append else read_bytes(path)
         if is_append and not content and not self._writes.uses[path].was_written:
-            return  # nothing was added
+            return
         name = self._program.name_of(path)
         content = self._program.paths.mark_file(content)  # makes this host's paths in it portable
         # A call has *begun* a file if it has found it missing, and has then appended to it.

@@ -1,8 +1,7 @@
 """Writes the files that come in a job's input, rather than in its archive.
 
-The *archive* is the signed zip file that all jobs of a function share.  A job's input carries more
-files as *attachments* (named byte strings), but is not signed.  So a file that could run without
-the program's asking for it, such as a module, is written only if the archive lists its digest.
+The input is not signed.  So a file that could run without the program's asking for it, such as a
+module, is written only if the archive lists its digest.
 """
 
 from __future__ import annotations
@@ -64,7 +63,6 @@ def digests_of_code(
 def require_signed_code(
     attachments: Mapping[str, bytes], program: ImportedProgram, values: JobValues
 ) -> None:
-    """Raise ``UnsignedInput`` if the input has a file of code that the archive does not list."""
     in_archive = program.manifest.get("data_files", ())
     for name, digest in digests_of_code(attachments, program.path_of, in_archive):
         values.require_signed(digest, f"the file {name!r:.80}")
@@ -120,7 +118,6 @@ def _prepare_path(name: str, program: ImportedProgram) -> str:
 
 
 def make_directories(names: Sequence[str], program: ImportedProgram) -> None:
-    """Create the directories with these *names*, except those outside the job's directory."""
     for path in map(program.path_of, names):
         if program.contains(path):
             with suppress(OSError, ValueError):  # this system forbids the name; few calls need it

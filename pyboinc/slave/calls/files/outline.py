@@ -39,7 +39,6 @@ class Outline(NamedTuple):
 
     @classmethod
     def of(cls, attachments: Mapping[str, bytes]) -> Outline | None:
-        """Return the outline among the *attachments* of a job's input, or None."""
         if _ATTACHMENT not in attachments:
             return None
         import zlib

@@ -3,9 +3,6 @@
 The user has not asked for these files by name, and some may be scratch files.  So a file that
 cannot be returned just stays behind, with a warning.  The call fails only if it returned None,
 because the files are then its only result.  Collected files stay on disk for later calls.
-
-A *stamp* is a file's size and modification time.  A *stream* is a file that was opened only for
-writing, and so may still grow.  A *trial* is a test run of a job on the user's computer.
 """
 
 from __future__ import annotations
@@ -226,7 +223,6 @@ class AllWrittenFiles(CallFiles):
 
 
 def _problem_with_names(names: Iterator[str]) -> str | None:
-    """Return why files with these *names* cannot be returned together, or None if they can."""
     try:
         check_names([split_parents(name)[1] for name in names], allows_hidden=True)
     except RejectedResult as error:

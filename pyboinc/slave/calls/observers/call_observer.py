@@ -1,10 +1,6 @@
 """Passes a job's events to its observers, and reports what each call has used or missed.
 
 The host only observes.  The submitting program decides what follows; see its ``call_review.py``.
-
-A *placeholder* is a dummy file in place of an unsent one; the kernel reports when it is read.  A
-*trial* is a test run of a call on the user's computer.  The *slot* is the job's scratch directory,
-and *attachments* are the named parts of its input.
 """
 
 from __future__ import annotations
@@ -114,7 +110,6 @@ class CallObserver:
         self.writes.on_file_event(event)
 
     def _on_lookup(self, event: FileEvent) -> None:
-        """Handle an open, listing or test of a path, and record it if the path is missing."""
         path = event.path
         creates = bool(event.flags & os.O_CREAT)
         if not self._program.contains(path):

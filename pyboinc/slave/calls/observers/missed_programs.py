@@ -122,7 +122,6 @@ class MissedPrograms:
         return [name for name, use in self._uses.copy().items() if use.was_sought]
 
     def _on_error(self, error: BaseException) -> None:
-        """Record which missing programs and libraries may have caused the call's *error*."""
         for name, use in self._uses.copy().items():
             use.has_caused_failure = use.was_attempted and _is_caused_by(error, name)
             use.was_named |= use.was_sought and not isinstance(error, (CallStopped, SlaveError))
@@ -131,7 +130,6 @@ class MissedPrograms:
             self._uses[library].has_caused_failure = True
 
     def _end(self, has_failed: bool) -> None:
-        """Classify what the call has done, and set ``findings``."""
         for name, start in self._shims.take_log():
             self._uses[name].start = max(start, self._uses[name].start)
         own = classify(self._uses.copy(), has_failed, can_report=self._options.reports)
@@ -158,7 +156,7 @@ class MissedPrograms:
         if not (isinstance(name, str) and _NAME_PATTERN.fullmatch(name)):
             return found
         if not found:
-            expose([name], self._slot)  # the host's user may have it outside the job's PATH
+            expose([name], self._slot)  # only for a job that runs on the user's computer
             found = real(*arguments, **keywords)
         if found:
             process_hooks.publish(PROGRAM_FOUND, (name,))

@@ -1,12 +1,9 @@
-"""Decides from inotify's events whether a call has read a placeholder.
+"""Turns inotify's events into the verdicts that ``placeholders.py`` lists.
 
-A *placeholder* is a dummy file in place of one that was not sent.  It counts as read if a process
-reads, executes, renames or appends to it, or opens it and does not overwrite it before the call
-ends.  A *prefetched* file is a real one that was sent on a guess.  It is judged in the same way,
-but reading it does not stop the call.
+It watches single files rather than directories, and each only until its verdict.  So it follows
+links and renamed directories, and a program's output causes no events.
 
-Single files are watched rather than directories, each until it has been judged.  So the watches
-follow links and renamed directories, and a program's output causes no events.
+A prefetched file gets the same verdicts, but reading it does not stop the call.
 
 The events are those of the manual page inotify(7).
 """

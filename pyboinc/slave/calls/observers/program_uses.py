@@ -55,8 +55,8 @@ class ProgramFindings(NamedTuple):
 def classify(uses: Mapping[str, ProgramUse], has_failed: bool, can_report: bool) -> ProgramFindings:
     """Decide which programs a call has needed.
 
-    A program that was started without data is normally not needed.  It is needed if the call
-    *has_failed*, or unless the job *can_report* it to the pool, which would warn or compare.
+    A call that *has_failed* has not coped without any program that it started.  Unless its job
+    *can_report* to the pool, which warns or compares, a start without data counts too.
     """
     may_do_without = can_report and not has_failed
     least_needed = Start.WITH_OUTPUT if may_do_without else Start.WITHOUT_DATA

@@ -27,7 +27,7 @@ ENDED = "ended"
 LACKED_PATH = "path"
 """The call has looked for a path that only the user has.  The pool derives this from a report."""
 
-MAX_IN_CALL = 4  # the most symptoms that one call reports
+MAX_IN_CALL = 4
 _MAX_TEXT_LENGTH = 200
 
 _VERSION = re.compile(r"[\d.]*(\.exe)?$")  # a host may know python3.11 as python
@@ -76,7 +76,6 @@ class Symptom(NamedTuple):
 
 
 def place_of(frame: FrameType, line: int) -> str:
-    """Return a location in the form of ``Symptom.place``."""
     return f"{os.path.basename(frame.f_code.co_filename)}, line {line}"[-_MAX_TEXT_LENGTH:]
 
 

@@ -6,8 +6,7 @@ and then creates it succeeds, unless that file is among the last 2,000 that this
 
 Listings and removals cannot be judged on a host, so they are collected for a ``FileReport``.
 
-A *trial* is a test run on the user's computer.  A file is *partial* if this host has only what its
-calls have appended to it.
+A file is *partial* if this host has only what its calls have appended to it.
 """
 
 from __future__ import annotations
@@ -152,10 +151,7 @@ class UnsentFiles:
                 os.mkdir(path)  # this is observed too, and so creates the parents first
 
     def _may_be_unlisted(self, directory: str) -> bool:
-        """Whether the user may have *directory*, although the hashed names do not cover it.
-
-        They cover only the work directories.  A complete trial would have shown any others.
-        """
+        """Whether the user may have *directory*, although neither the list nor a trial shows it."""
         names = self._options.work_directories if self._options.is_trial_incomplete else ()
         known = tuple(os.path.join(self._program.path_of(name), "") for name in names)
         return bool(known) and not os.path.join(directory, "").startswith(known)

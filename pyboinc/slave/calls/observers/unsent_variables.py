@@ -20,7 +20,7 @@ from pyboinc.slave.calls.observers.commands import ParsedCommand
 from pyboinc.slave.calls.observers.hashed_names import hash_of_name, split_hashes
 
 UNSENT_VARIABLES_ATTACHMENT = "unsent variables"
-"""The key, in a job's input, of the hashed names of the user's unsent variables."""
+"""The attachment of a job with the hashes of those variables' names."""
 
 COMMAND_LINE = "sys.argv"
 

@@ -16,8 +16,7 @@ if TYPE_CHECKING:
 class CallMessages:
     """Captures stdout, stderr and log records separately for each call of a job.
 
-    *slot* is the job's scratch directory.  If the job *is_resumed* after a restart, what its call
-    had printed before is kept.
+    If the job in *slot* *is_resumed* from a checkpoint, what its call had printed is kept.
 
     Create it before the user's script is imported, which may keep a reference to ``sys.stdout``.
     Nothing is captured unless the *options* ask for it.

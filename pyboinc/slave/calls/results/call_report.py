@@ -30,8 +30,7 @@ class CallReport(NamedTuple):
     The report is stored as JSON in the job's output.  So if several hosts run the job (a *quorum*),
     they must agree on it.  What concerns the job as a whole is in its ``FileReport``.
 
-    Below, "it" is the call.  A *placeholder* is a dummy file in place of an unsent one, and a
-    *prefetched* file is one that the pool has sent on a guess.
+    Below, "it" is the call.
     """
 
     stdout: str = ""
@@ -147,7 +146,6 @@ def shorten_text(text: str, keep: int) -> str:
 
 
 def left_out(count: int) -> str:
-    """Return the note that replaces *count* characters in the middle of a text."""
     return f"\n[... {count:,} characters left out ...]\n"
 
 

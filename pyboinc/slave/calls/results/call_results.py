@@ -1,8 +1,5 @@
 """Collects the results of an ``Executor``'s calls on a host, as a job's output.
 
-The *codec* is PyBOINC's serializer, whose loader is safe for untrusted data.  A *registry* tells it
-which classes are allowed.
-
 The server must be able to read the output without the user's classes.  If the results contain
 instances of such classes, the whole list is therefore replaced with the bytes that the codec
 encodes it to.  Likewise, if an exception's arguments or attributes contain such instances, both are

@@ -110,7 +110,6 @@ class RecordCollector:
             self._configure(name, description)
 
     def _configure(self, name: str, description: Sequence[int]) -> None:
-        """Apply one item of :func:`describe_loggers` to this process."""
         if name == _DISABLED_LEVEL:
             logging.disable(description[0])
         elif name.startswith(_MAY_REDACT):
@@ -128,7 +127,7 @@ class RecordCollector:
                 logger.handlers = [_Handler(name, handler_level, self._add)]
 
     def _add(self, logger: str, record: logging.LogRecord) -> None:
-        """Collect a *record*.  Beyond the size limit, only the most recent ones are kept."""
+        """Collect a *record*.  Of those beyond the size limit, only the last few are kept."""
         encoded = self._encode(logger, record)
         if self._show and record is not self._last_shown and self._may_show(record.name):
             self._last_shown = record

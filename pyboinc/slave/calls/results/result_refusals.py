@@ -20,8 +20,7 @@ def unsendable(
 ) -> EncodeError | None:
     """Explain the part of *result* that the codec refuses; None if no single part is to blame.
 
-    The codec is PyBOINC's safe serializer, with the classes of *registry* and the limits of
-    *budget*.  *label* names the result in the message.  *would_trust_help* says whether
+    *label* names the result in the message.  *would_trust_help* says whether
     ``trust_results=True``, which allows pickles, would let the result through.
     """
     found = find_unsendable(result, label, registry, budget)
