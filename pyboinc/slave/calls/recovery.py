@@ -204,7 +204,7 @@ class Recovery:
                 found=dict(self._writes.found or {}),
                 offsets=dict(self._writes.offsets),
                 begun=list(self._writes.begun),
-                partial_files=list(self._writes.partial),
+                partial_files=list(self._writes.partial_files),
             )
             data = json.dumps(self._saved_call).encode()
             write_atomically(f"{self._slot}/{_CURRENT_CALL_FILE}", data)
@@ -215,7 +215,7 @@ class Recovery:
         found.update({path: Stamp(*stamp) for path, stamp in saved.found.items() if stamp})
         self._writes.offsets = dict(saved.offsets)
         self._writes.begun = set(saved.begun)
-        self._writes.partial.update(saved.partial_files)
+        self._writes.partial_files.update(saved.partial_files)
 
     def _save_outputs(self, finished_calls: int) -> None:
         if finished_calls > self._saved_outputs:

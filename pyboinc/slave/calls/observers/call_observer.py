@@ -120,7 +120,7 @@ class CallObserver:
         if event.operation == file_events.STAT:
             self.prefetched.on_test(path)
         # A placeholder is only for code that cannot be observed: Python must not find one.
-        if self._placeholders.is_at(path):
+        if self._placeholders.has_placeholder_at(path):
             is_for_write = creates or event.writes
             if not is_for_write and self.unsent.was_listed(path):
                 return  # a listed file must not vanish; its search is reported, and so is a read

@@ -1,10 +1,17 @@
 """Observes how a job's Python code opens files for writing, to tell appends from other writes.
 
 An append is returned as the bytes that were added, so that the appends of all calls end up in the
-user's file.  A file counts as appended to until it is overwritten, renamed or removed.
+user's file.  What a call does first decides how a file is returned:
 
-A call that finds a file missing, and then appends to it, has *begun* that file: it may have written
-a header first.  A file that the initializer creates for the calls counts as begun too.
+================================================  ===============  =========================
+The call                                          The file is in   It is returned as
+================================================  ===============  =========================
+appends to the file                               ``offsets``      the added bytes
+finds it missing or empty, and appends to it      ``begun``        a header and added bytes
+overwrites, updates, renames or removes it        neither          a whole file
+================================================  ===============  =========================
+
+The last row also ends an earlier append.  A file that the initializer creates counts as *begun*.
 """
 
 from __future__ import annotations
@@ -42,10 +49,10 @@ class FileWrites:
         """The files that were ever opened only to write, and so may still grow."""
         self.begun: set[str] = set()
         """The files that this job has begun, and has not returned yet."""
-        self.partial: set[str] = set()
-        """The user's files of which this host has only what its calls have appended."""
+        self.partial_files: set[str] = set()
+        """The user's files of which this host has only the end; see ``unsent_files.py``."""
         self.found: Mapping[str, Stamp | None] | None = None
-        """Each file's size and time before the current call; None before the first call."""
+        """Each file's stamp before the current call, which the collector of files provides."""
         self.possible_outputs: Mapping[str, Stamp | None] = {}
         """The sent files that count as inputs only if a call reads them before they change."""
         self.has_started_program = False
@@ -56,7 +63,7 @@ class FileWrites:
         if self._observes_size:  # a call may test for an empty file with ``file.tell() == 0``
             process_hooks.wrap(builtins, "open", self._open_observed)
 
-    def has_had(self, path: str) -> bool:
+    def exists_or_was_created(self, path: str) -> bool:
         """Whether *path* exists, or the job's Python code has ever created it."""
         return path in self._created or path_exists(path)
 
@@ -79,7 +86,7 @@ class FileWrites:
         return content
 
     def require_valid_names(self) -> None:
-        """Raise if Windows has refused a name, or has made something other than a file of it."""
+        """Raise if a call has written to a name that is invalid or reserved on Windows."""
         if self._problem_with_name:
             raise UnsuitableHost(self._problem_with_name)
 
@@ -115,7 +122,7 @@ class FileWrites:
         elif event.flags & (os.O_TRUNC | os.O_EXCL):
             self._on_overwrite(path)
         else:
-            if event.writes:
+            if event.writes:  # it is updated in place, so its end is not all that changes
                 self.offsets.pop(path, None)
             if path in self.possible_outputs and self.possible_outputs[path] == Stamp.of(path):
                 self.uses[path].was_read = True
@@ -136,7 +143,7 @@ class FileWrites:
         self.uses[path].was_overwritten = True
 
     def _is_as_found(self, path: str) -> bool:
-        """Whether the file has nothing that the call has written unseen, as by a subprocess."""
+        """Whether the file is unchanged since the call began; a subprocess writes unobserved."""
         stamp = Stamp.of(path)
         return stamp is None or self.found is None or stamp == self.found.get(path)
 

@@ -140,7 +140,7 @@ class MissedFiles:
             self._uses[os.path.abspath(word.strip("'\",:()"))].may_be_missed = True
 
     def _on_interruption(self) -> None:
-        if self._placeholders.read():
+        if self._placeholders.paths_read():
             raise CallStopped
         self._stop_if_missing()
 
@@ -156,7 +156,7 @@ class MissedFiles:
         program = self._program
         if not program.contains(path) or path in program.given_files:
             return False
-        return not self._writes.has_had(path)
+        return not self._writes.exists_or_was_created(path)
 
     def _is_available(self, path: str) -> bool:
         """Whether the pool would send the call again with the user's file *path*."""

@@ -5,8 +5,9 @@ that log their own name (``shims.py``).  A library may also look for a program w
 ``shutil.which``, and give up without starting it.  A missing system library that fails a call is
 treated like a missing program.
 
-``program_uses.py`` decides which of these programs the call has needed.  The host may then
-*decline* the job, so that another host runs it.
+Each way is a field of ``ProgramUse``, from which ``program_uses.py`` decides whether the call has
+*missed* the program, or whether that was merely *absent*.  If it was missed, the host may *decline*
+the job, so that another host runs it.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ class MissedPrograms:
         self._started_at = time.monotonic()
         self._uses: defaultdict[str, ProgramUse] = defaultdict(ProgramUse)
         self._sought_before_calls: list[str] = []  # by the import or the initializer
-        self._of_initializer = ProgramFindings()
+        self._initializer_findings = ProgramFindings()
         self.findings = ProgramFindings()
         """The findings about the last call, which include those about the initializer."""
 
@@ -96,12 +97,12 @@ class MissedPrograms:
             self._end(has_failed)
             if is_initializer:
                 self._sought_before_calls = self._sought()
-                self._of_initializer = self.findings
+                self._initializer_findings = self.findings
             if not self._options.is_trial and (names := self._reasons_to_decline()):
                 raise HostLacksPrograms(*names)
 
     def queries(self) -> list[str]:
-        """Return the last call's *queries*: commands whose missing program would have had no input.
+        """Return the last call's *queries*: commands that only ask a missing program for text.
 
         Each begins with that program's name, as in ``nvidia-smi: /bin/sh -c nvidia-smi -L``.
         """
@@ -110,7 +111,7 @@ class MissedPrograms:
 
     def _begin(self, sought: Iterable[str]) -> None:
         """Reset the records for a new call; *sought* are the programs looked for before it."""
-        # Discard the import's attempts: the sent variables have replaced what it has computed.
+        # The import's attempts do not matter: the user's variables have overwritten its results.
         self._shims.take_log()
         self._uses.clear()
         for name in sought:  # a library may remember that it has not found one
@@ -133,7 +134,7 @@ class MissedPrograms:
         for name, start in self._shims.take_log():
             self._uses[name].start = max(start, self._uses[name].start)
         own = classify(self._uses.copy(), has_failed, can_report=self._options.reports)
-        earlier = self._of_initializer
+        earlier = self._initializer_findings
         # To check a query, the pool must be able to run the call to its end locally.
         can_be_compared = not self._options.is_trial_incomplete
         self.findings = ProgramFindings(
@@ -143,11 +144,11 @@ class MissedPrograms:
         )
 
     def _reasons_to_decline(self) -> list[str]:
-        """Return the listed programs that the last call has lacked, if its job has just begun."""
+        """Return the listed programs that the last call has needed, if its job has just begun."""
         if time.monotonic() - self._started_at > _MAX_DECLINE_SECONDS:
             return []
-        lacked = self.findings.missed - self.findings.queried
-        return [name for name in lacked if name in self._listed and is_missing(name)]
+        needed = self.findings.missed - self.findings.queried
+        return [name for name in needed if name in self._listed and is_missing(name)]
 
     def _which(self, real: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
         """Replace ``shutil.which``, and record each program that it does not find."""
@@ -176,13 +177,19 @@ class MissedPrograms:
             use = self._uses[command.executable]
             use.was_attempted = True
             use.was_named |= is_called_by_user(self._root)
-            return
+        else:
+            self._watch_shell(command, text, words - _LOOKUP_COMMANDS, may_add_shims=not has_lookup)
 
+    def _watch_shell(
+        self, command: ParsedCommand, text: str, words: set[str], may_add_shims: bool
+    ) -> None:
+        """Add a shim for each missing program among the *words*, or else record it as named."""
         for word in words_with_fallback(text):
             self._uses[word].has_fallback = True
-        missing = self._find_missing(command, words - _LOOKUP_COMMANDS)
+        missing = self._find_missing(command, words)
         names = {word for word in missing if not os.path.isabs(word)}
-        if names and not has_lookup and self._finds_shims(command, text) and self._shims.add(names):
+        can_use_shims = names and may_add_shims and self._finds_shims(command, text)
+        if can_use_shims and self._shims.add(names):
             missing -= names
             for name in names:
                 self._uses[name].commands.add(command.line)
@@ -205,7 +212,7 @@ class MissedPrograms:
                 missing.append(word)
 
         missing = [word for word in missing if not which(word, path=command.search_path)]
-        expose(missing, self._slot)
+        expose(missing, self._slot)  # on the user's computer, this may add some of them to PATH
         return {word for word in missing if not which(word, path=command.search_path)}
 
 

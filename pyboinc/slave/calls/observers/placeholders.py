@@ -13,7 +13,8 @@ opened or touched, and keeps its content until the end   has missed the file, at
 
 Python code that asks for a file by name is observed by ``call_observer.py``, which first removes
 the placeholder.  A host without inotify gets no placeholders, because a program would take them for
-real data, and nothing would notice.
+real data, and nothing would notice.  Small files that the pool has sent on a guess are watched in
+the same way, only to report their use (``prefetched_files.py``).
 """
 
 from __future__ import annotations
@@ -65,10 +66,14 @@ class Placeholders:
     def are_watched(self) -> bool:
         return self._watcher is not None
 
+    @property
+    def _is_in_fork(self) -> bool:
+        return self._process != os.getpid()
+
     def remove_leftovers(self) -> None:
         """Remove an interrupted attempt's unread placeholders, so that no import can read them."""
         for path in filter(is_placeholder, self._to_create):
-            if not os.lstat(path).st_mode & READ_MARK:
+            if not os.lstat(path).st_mode & READ_MARK:  # a read one must still be reported
                 _unlink(path)
 
     def create(self) -> None:
@@ -104,27 +109,27 @@ class Placeholders:
         if path in self._to_create:
             self._to_create.remove(path)
 
-    def is_at(self, path: str) -> bool:
+    def has_placeholder_at(self, path: str) -> bool:
         return self.are_watched and is_placeholder(path)
 
     def remove(self, path: str, is_for_write: bool) -> None:
         """Remove the placeholder at *path*, if there is one, until the next call.
 
         A fork of the job cannot report a missed file.  So it keeps the placeholder, and opens it
-        instead (unless it *is_for_write*), which makes the kernel report a read.
+        instead, which makes the kernel report a read.  A file that is to be written is not missed.
         """
-        if not self.is_at(path):
+        if not self.has_placeholder_at(path):
             return
         with suppress(FileNotFoundError):  # another thread was first
-            if self._process == os.getpid():
+            if not self._is_in_fork:
                 _unlink(path)
                 self._to_create.append(path)
             elif not is_for_write:
                 open_briefly(path)
 
-    def read(self) -> list[str]:
+    def paths_read(self) -> list[str]:
         """Return the paths of the placeholders that have been read."""
-        if self._watcher is None or self._process != os.getpid():
+        if self._watcher is None or self._is_in_fork:
             return []
         return self._watcher.read()
 
@@ -132,14 +137,14 @@ class Placeholders:
         return self._watcher.used_prefetched() if self._watcher else []
 
     def end_call(self) -> list[str]:
-        """Like :meth:`read`, but add those that the call has opened, and has not overwritten."""
-        if self._watcher and self._process == os.getpid():
+        """Return the placeholders that the call has read, or has opened without overwriting."""
+        if self._watcher and not self._is_in_fork:
             self._watcher.decide_open_cases()
             self.covers_all_files &= not self._watcher.has_lost_events
-        return self.read()
+        return self.paths_read()
 
     def close(self) -> None:
-        if self._watcher and self._process == os.getpid():
+        if self._watcher and not self._is_in_fork:
             self._watcher.close()
             self._watcher = None
 

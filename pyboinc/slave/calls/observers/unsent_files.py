@@ -91,9 +91,9 @@ class UnsentFiles:
         if event.flags & os.O_CREAT or event.target or is_new_directory:
             self._make_users_directory(os.path.dirname(event.target or event.path))
         if event.flags & os.O_TRUNC:
-            self._writes.partial.discard(event.path)
+            self._writes.partial_files.discard(event.path)
         elif self._appends_blindly(event):
-            self._writes.partial.add(event.path)
+            self._writes.partial_files.add(event.path)
 
     def on_failed_lookup(self, path: str) -> bool:
         """Record that the call has not found *path*; return False if only an import has looked."""
@@ -112,7 +112,7 @@ class UnsentFiles:
         if not self._program.contains(path):
             return
         if event.operation == file_events.OPEN and not event.flags & os.O_WRONLY:
-            if path in self._writes.partial and path in self._users_files:
+            if path in self._writes.partial_files and path in self._users_files:
                 self._record_miss(path)
             if path in self._uses and self._uses[path].was_missed:
                 self._uses[path].was_read_in_vain = True
@@ -190,8 +190,8 @@ class UnsentFiles:
             for path in self._uses.where(lambda use: use.was_missed)
             if is_needed(
                 self._uses[path],
-                is_created=writes.has_had(path),
-                is_continued=path in writes.partial or path in self.returned_files,
+                is_created=writes.exists_or_was_created(path),
+                is_continued=path in writes.partial_files or path in self.returned_files,
                 is_begun=self._options.is_trial_incomplete and path in writes.begun,
             )
         ]
@@ -223,14 +223,16 @@ class UnsentFiles:
             paths = self._uses.where(lambda use: use.was_looked_for)
         else:
             absent = self._uses.where(lambda use: use.was_absent)
-            never_had = (path for path in absent if not self._writes.has_had(path))
+            never_had = (path for path in absent if not self._writes.exists_or_was_created(path))
             paths = [*self._needed_paths(), *never_had]
         return sorted({*map(self._pattern_of, paths), *self.searches})
 
     def report(self) -> FileReport:
         """Return what all of the job's calls have searched for and changed."""
         name_of = self._program.name_of
-        absent = (path for path in list(self._absent) if not self._writes.has_had(path))
+        absent = (
+            path for path in list(self._absent) if not self._writes.exists_or_was_created(path)
+        )
         return FileReport(
             searched=self._searches.report().searched,
             removed=list(map(name_of, self._removed)),

@@ -129,7 +129,7 @@ def test_placeholder_is_no_file_to_the_collectors_and_replaces_none(tmp_path, cr
     assert Stamp.of(str(tmp_path / "db/a.txt")) is None
     placeholders.remove(str(tmp_path / "tool"), is_for_write=False)
     assert (tmp_path / "tool").read_text() == "sent"
-    assert placeholders.read() == []
+    assert placeholders.paths_read() == []
 
 
 @pytest.mark.linux
@@ -139,14 +139,14 @@ def test_removed_placeholder_is_back_for_the_next_call(tmp_path, create):
     assert not (tmp_path / "tool").exists()
     placeholders.create()
     (tmp_path / "tool").read_bytes()
-    assert placeholders.read() == [str(tmp_path / "tool")]
+    assert placeholders.paths_read() == [str(tmp_path / "tool")]
 
 
 @pytest.mark.linux
 def test_restarted_job_knows_what_its_interrupted_attempt_has_missed(tmp_path, create):
     interrupted = create()
     (tmp_path / "tool").read_bytes()
-    interrupted.read()
+    interrupted.paths_read()
     interrupted.close()
     with open(tmp_path / "db/a.txt", "a") as file:
         file.write("1")
@@ -155,7 +155,7 @@ def test_restarted_job_knows_what_its_interrupted_attempt_has_missed(tmp_path, c
     assert not (tmp_path / "db/b.txt").exists()
     placeholders = create()
     (tmp_path / "db/b.txt").read_bytes()
-    assert placeholders.read() == [str(tmp_path / name) for name in OUTLINE.names[:3]]
+    assert placeholders.paths_read() == [str(tmp_path / name) for name in OUTLINE.names[:3]]
 
 
 def test_unsigned_outline_creates_nothing_outside_the_job(tmp_path):
