@@ -7,7 +7,7 @@ from types import TracebackType
 from typing import Callable
 
 
-class PathUse:
+class ObservedUse:
     """What one call has done with one path.  Every fact is false until an observer has seen it."""
 
     #: Python code has looked for the file in vain, and the user does not have it either
@@ -42,7 +42,7 @@ class PathUse:
         return self.was_missed or self.was_absent
 
 
-def is_needed(use: PathUse, *, is_created: bool, is_continued: bool, is_begun: bool) -> bool:
+def is_needed(use: ObservedUse, *, is_created: bool, is_continued: bool, is_begun: bool) -> bool:
     """Whether a call's result may be wrong for lack of one of the user's files.
 
     A missed file is needed, unless the job has since created it (*is_created*).  A file that
@@ -56,18 +56,18 @@ def is_needed(use: PathUse, *, is_created: bool, is_continued: bool, is_begun: b
 
 
 class PathUses:
-    """The :class:`PathUse` of each absolute path, since the current call began."""
+    """The :class:`ObservedUse` of each absolute path, since the current call began."""
 
     def __init__(self) -> None:
-        self._uses: defaultdict[str, PathUse] = defaultdict(PathUse)
+        self._uses: defaultdict[str, ObservedUse] = defaultdict(ObservedUse)
 
-    def __getitem__(self, path: str) -> PathUse:
+    def __getitem__(self, path: str) -> ObservedUse:
         return self._uses[path]
 
     def __contains__(self, path: str) -> bool:
         return path in self._uses
 
-    def where(self, condition: Callable[[PathUse], bool]) -> list[str]:
+    def where(self, condition: Callable[[ObservedUse], bool]) -> list[str]:
         """Return the paths whose use meets the *condition*, in the order of their first use."""
         # The copy is for the call's threads, which may still add paths.
         return [path for path, use in self._uses.copy().items() if condition(use)]

@@ -14,7 +14,7 @@ from enum import IntEnum
 from typing import Mapping, NamedTuple
 
 
-class Start(IntEnum):
+class ShimStart(IntEnum):
     """How much data a missing program would have handled, had a shell been able to start it."""
 
     NEVER = 0
@@ -27,7 +27,7 @@ class ProgramUse:
     """What one call has done with one missing program."""
 
     def __init__(self) -> None:
-        self.start = Start.NEVER
+        self.start = ShimStart.NEVER
         self.commands: set[str] = set()
         """The command lines during which a logging script (a *shim*) stood in for the program."""
         self.was_attempted = False
@@ -59,7 +59,7 @@ def classify(uses: Mapping[str, ProgramUse], has_failed: bool, can_report: bool)
     *can_report* to the pool, which warns or compares, a start without data counts too.
     """
     may_do_without = can_report and not has_failed
-    least_needed = Start.WITH_OUTPUT if may_do_without else Start.WITHOUT_DATA
+    least_needed = ShimStart.WITH_OUTPUT if may_do_without else ShimStart.WITHOUT_DATA
     missed = set()
     absent = set()
     queried = set()
@@ -67,8 +67,8 @@ def classify(uses: Mapping[str, ProgramUse], has_failed: bool, can_report: bool)
         is_needed = use.start >= least_needed and (has_failed or not use.has_fallback)
         if is_needed or use.has_caused_failure:
             missed.add(name)
-        if use.was_named or (use.start is not Start.NEVER and not is_needed):
+        if use.was_named or (use.start is not ShimStart.NEVER and not is_needed):
             absent.add(name)
-        if is_needed and may_do_without and use.start is Start.WITH_OUTPUT:
+        if is_needed and may_do_without and use.start is ShimStart.WITH_OUTPUT:
             queried.add(name)
     return ProgramFindings(frozenset(missed), frozenset(absent), frozenset(queried))

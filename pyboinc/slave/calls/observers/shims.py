@@ -11,7 +11,7 @@ import os
 from contextlib import suppress
 from typing import Iterable
 
-from pyboinc.slave.calls.observers.program_uses import Start
+from pyboinc.slave.calls.observers.program_uses import ShimStart
 from pyboinc.slave.files import read_bytes, write_atomically
 from pyboinc.slave.job_environment import COMMANDS_DIRECTORY
 from pyboinc.slave.stamps import path_exists
@@ -20,7 +20,7 @@ from pyboinc.system.descriptors import standard_stream_paths
 _SCRIPT_FILE = ".shim"
 _LOG_FILE = ".not-found"
 
-_MARKS = {"-": Start.WITHOUT_DATA, "+": Start.WITH_OUTPUT}
+_MARKS = {"-": ShimStart.WITHOUT_DATA, "+": ShimStart.WITH_OUTPUT}
 """What may precede a name in the log.  A program without a mark would have had input."""
 
 # The command may have extended PATH, so the shim first searches that for the real program.
@@ -85,7 +85,7 @@ class Shims:
                 if entry.is_symlink():
                     os.unlink(entry.path)
 
-    def take_log(self) -> list[tuple[str, Start]]:
+    def take_log(self) -> list[tuple[str, ShimStart]]:
         """Remove the shims, and return each start of one since this was last called."""
         if not path_exists(self._script):  # a fork of this process may have written it
             return []
@@ -95,4 +95,6 @@ class Shims:
             return []
         entries = read_bytes(log).decode().split()
         os.unlink(log)
-        return [(entry.lstrip("-+"), _MARKS.get(entry[0], Start.WITH_INPUT)) for entry in entries]
+        return [
+            (entry.lstrip("-+"), _MARKS.get(entry[0], ShimStart.WITH_INPUT)) for entry in entries
+        ]

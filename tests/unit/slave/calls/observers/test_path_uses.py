@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyboinc.slave.calls.observers.path_uses import PathUse, PathUses, is_needed
+from pyboinc.slave.calls.observers.path_uses import ObservedUse, PathUses, is_needed
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,7 @@ from pyboinc.slave.calls.observers.path_uses import PathUse, PathUses, is_needed
     ],
 )
 def test_missed_file_is_needed_unless_the_call_replaces_it(facts, circumstances, expected):
-    use = PathUse()
+    use = ObservedUse()
     vars(use).update(dict.fromkeys(facts.split(), True))
     names = "is_created", "is_continued", "is_begun"
     assert is_needed(use, **{name: name in circumstances for name in names}) is expected

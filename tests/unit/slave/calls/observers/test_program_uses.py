@@ -4,26 +4,26 @@ from __future__ import annotations
 
 import pytest
 
-from pyboinc.slave.calls.observers.program_uses import ProgramUse, Start, classify
+from pyboinc.slave.calls.observers.program_uses import ProgramUse, ShimStart, classify
 
 
 @pytest.mark.parametrize(
     ("start", "facts", "call", "expected"),
     [
-        (Start.NEVER, "was_sought", "returns", ""),
-        (Start.NEVER, "was_attempted", "returns", ""),
-        (Start.NEVER, "was_named", "returns", "absent"),
-        (Start.NEVER, "was_attempted has_caused_failure", "fails", "missed"),
-        (Start.WITHOUT_DATA, "", "returns", "absent"),
-        (Start.WITHOUT_DATA, "", "fails", "missed"),
-        (Start.WITHOUT_DATA, "", "returns to a quorum", "missed"),
-        (Start.WITH_OUTPUT, "", "returns", "missed queried"),
-        (Start.WITH_OUTPUT, "", "fails", "missed"),
-        (Start.WITH_OUTPUT, "", "returns to a quorum", "missed"),
-        (Start.WITH_INPUT, "", "returns", "missed"),
-        (Start.WITH_INPUT, "has_fallback", "returns", "absent"),
-        (Start.WITH_INPUT, "has_fallback", "returns to a quorum", "absent"),
-        (Start.WITH_INPUT, "has_fallback", "fails", "missed"),
+        (ShimStart.NEVER, "was_sought", "returns", ""),
+        (ShimStart.NEVER, "was_attempted", "returns", ""),
+        (ShimStart.NEVER, "was_named", "returns", "absent"),
+        (ShimStart.NEVER, "was_attempted has_caused_failure", "fails", "missed"),
+        (ShimStart.WITHOUT_DATA, "", "returns", "absent"),
+        (ShimStart.WITHOUT_DATA, "", "fails", "missed"),
+        (ShimStart.WITHOUT_DATA, "", "returns to a quorum", "missed"),
+        (ShimStart.WITH_OUTPUT, "", "returns", "missed queried"),
+        (ShimStart.WITH_OUTPUT, "", "fails", "missed"),
+        (ShimStart.WITH_OUTPUT, "", "returns to a quorum", "missed"),
+        (ShimStart.WITH_INPUT, "", "returns", "missed"),
+        (ShimStart.WITH_INPUT, "has_fallback", "returns", "absent"),
+        (ShimStart.WITH_INPUT, "has_fallback", "returns to a quorum", "absent"),
+        (ShimStart.WITH_INPUT, "has_fallback", "fails", "missed"),
     ],
 )
 def test_program_is_missed_if_it_would_have_handled_data(start, facts, call, expected):
