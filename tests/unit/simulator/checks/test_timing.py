@@ -127,3 +127,5 @@ def test_job_that_is_cut_short_by_the_clock_gets_a_warning(tmp_path: Path) -> No
     (finding,) = check_in_process(tmp_path, "timing", slave).findings
     assert finding.severity == "warning"
     assert finding.title == "a job's output depends on how fast the clock runs"
+    assert (finding.location, finding.scenario.jobs) == ("app_slave.py:1", [0])
+    assert finding.cause.startswith("it reads the clock, first with time.time()")

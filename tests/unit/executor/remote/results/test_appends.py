@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 from pools.pool_files import Landing
 
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
+from pyboinc.executor.remote.results import appends as appends_module
 from pyboinc.executor.remote.results.appends import Appends
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.jobdir.text_log import TextLog
@@ -79,3 +82,12 @@ def test_cached_rows_are_not_repeated_once_a_trial_has_seen_the_file_continued(t
             landing.receive("a", b"h\n%d\n" % number, BEGUN, sequence=number)
         RETURNED_PATHS.clear()
         assert (tmp_path / "a").read_text().split() == ["h", "1", "2"]
+
+
+def test_only_one_of_two_equal_appends_can_claim_the_start_of_a_file(tmp_path):
+    path = tmp_path / "rows.csv"
+    positions = SimpleNamespace(get=lambda key: appends_module._START)
+    path.write_bytes(b"1,a\n")
+    appends = Appends(positions)
+    claims = [appends.claim_start(key, path, b"1,a\n") for key in ("first", "second")]
+    assert claims == [True, False]
