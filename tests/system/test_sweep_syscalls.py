@@ -9,6 +9,7 @@ PARTS=syscalls`` tries all of them.
 
 from __future__ import annotations
 
+import os
 import random
 import socket
 import subprocess
@@ -190,3 +191,15 @@ def test_missing_strace_is_reported(tmp_path: Path) -> None:
     )
     assert run.returncode == 1
     assert "apt-get install strace" in run.stderr
+
+
+def test_command_tries_the_points_that_are_named() -> None:
+    """The command forks its masters and their servers, unlike the other tests here."""
+    run = subprocess.run(
+        [sys.executable, "-m", "sweep", "syscalls", "--only", "first: EIO at fsync 3 of*"],
+        env={**os.environ, "PYTHONPATH": IMPORT_PATH},
+        capture_output=True,
+        text=True,
+    )
+    assert run.returncode == 0, run
+    assert "2 injection points: EIO," in run.stdout

@@ -28,6 +28,7 @@ import threading
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from importlib import import_module
 from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from types import ModuleType
@@ -324,7 +325,7 @@ def _serve(command: Sequence[str], environ: Mapping[str, str], streams: Sequence
     os.environ.update(environ)
     _forget_modules_in(os.getcwd())  # those of the user's program
     _reset_interpreter(command, environ["PYTHONPATH"].partition(os.pathsep)[0])
-    server = sys.modules[command[command.index("-m") + 1]]
+    server = import_module(command[command.index("-m") + 1])  # the tracer of a sweep unloads it
     end(lambda: sys.exit(server.main(list(command[-1:]))))
 
 
