@@ -215,16 +215,21 @@ class PoolMaster:
 
             if batch.count_outstanding():
                 return True
-            may_compare = self._grouper.has_calls_to_compare and not batch.has_ctrl_c()
-            if batch.jobs.are_waiting_for_trial or may_compare:
+            if self._awaits_trial():
                 self._wait_for_trial()
                 continue
             with self._allowing_forks():
                 has_new_calls = self._inbox.wait_for_calls(_LINGER_SECONDS)
-            if not has_new_calls:
+            # The program may have caught more exceptions meanwhile, which calls for a comparison.
+            if not has_new_calls and not self._awaits_trial():
                 if not self._inbox.expects_more:
                     batch.cancel_uncalled_once()
                 return False
+
+    def _awaits_trial(self) -> bool:
+        """Whether a run on this computer has yet to check what hosts have returned."""
+        may_compare = self._grouper.has_calls_to_compare and not self.batch.has_ctrl_c()
+        return self.batch.jobs.are_waiting_for_trial or may_compare
 
     def _record_jobs(self) -> bool:
         """Queue the calls from the inbox, and record jobs; see ``CallGrouper.record_jobs``."""

@@ -230,8 +230,10 @@ def test_other_error_at_the_same_line_is_another_symptom(tmp_path):
 
 def test_script_that_catches_every_exception_is_warned_and_keeps_its_exit_code(tmp_path):
     body = "if lacks_something(): raise RuntimeError('no licence')"
-    catches = "with suppress(RuntimeError): result.get()"
-    ran = run_to_exit(script(tmp_path, body, for_each=catches))
+    # Handling takes a moment, so the master runs out of jobs before the last exception is caught.
+    catches = "with suppress(RuntimeError): result.wait(); time.sleep(0.3); result.get()"
+    tuning = "import pyboinc.executor.dispatch.pool_master as master; master._LINGER_SECONDS = 60"
+    ran = run_to_exit(script(tmp_path, body, tuning=tuning, for_each=catches))
     assert (ran.returncode, FAULT in ran.stderr) == (0, True), ran.stderr
 
 
