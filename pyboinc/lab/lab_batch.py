@@ -12,22 +12,22 @@ from __future__ import annotations
 import asyncio
 import json
 import math
+import os
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, TypeVar
 
 from pyboinc.backends.boinc.backend import BoincBackend
-from pyboinc.errors import BackendError, RejectedResult
+from pyboinc.errors import BackendError, JobDirectoryError, RejectedResult
 from pyboinc.jobs.backend_api import NOTE, Backend, Counts, failure_from_bytes
 from pyboinc.jobs.backend_api.pace import RateEstimator, time_left
-from pyboinc.jobs.jobdir import ERROR, JobDirectory, RunRecord, read_outcome
+from pyboinc.jobs.jobdir import ERROR, OUTPUT, JobDirectory, OutcomeFile, RunRecord, read_outcome
 from pyboinc.jobs.jobdir.large_file_store import LargeFileStore
 from pyboinc.jobs.project.policy import STICKY_SECONDS
 from pyboinc.lab.fair_share import BatchKey
-from pyboinc.lab.fetched_outputs import FetchedOutputs
 from pyboinc.lab.hosted_batch import HostedBatch
 from pyboinc.lab.lab_project import LabProject
 from pyboinc.utils.filesystem import disk
@@ -42,6 +42,8 @@ NOT_STARTED = (
     "this batch has not been started at the lab, or the lab no longer has it (it was restored or "
     "cleaned); run the program again to send its jobs"
 )
+
+_MIN_FREED_BYTES = 1 << 16  # smaller outputs free little, and the page shows them
 
 
 class LabProgress:
@@ -369,3 +371,46 @@ class LabBatch:
         if metadata != self.metadata:
             disk.publish(self._metadata_file, json.dumps(metadata).encode())
             self.metadata = metadata
+
+
+class FetchedOutputs:
+    """Frees the space of the fetched outputs in *directory*, the lab's copy of a batch.
+
+    A master acknowledges an output only once it is safe on its own disk.  The lab keeps its copy in
+    old/ for the batch's page, and for a master that loses the file.  To free it, the file is
+    *emptied*: its name still shows that the job is finished.  If a master asks for it again, the
+    job runs again.
+    """
+
+    def __init__(self, directory: JobDirectory) -> None:
+        self._old = directory.old
+        self._unexamined: set[str] | None = None  # None stands for all of old/
+
+    def add(self, outcomes: Iterable[OutcomeFile]) -> None:
+        if self._unexamined is not None:
+            self._unexamined.update(outcome.file for outcome in outcomes)
+
+    def empty(self) -> int:
+        """Empty the large outputs; return how many bytes that has freed."""
+        names = disk.listing_if_any(self._old) if self._unexamined is None else self._unexamined
+        self._unexamined = set()
+        freed = 0
+        for path in (self._old / name for name in names if name.endswith(f".{OUTPUT}")):
+            with suppress(FileNotFoundError):  # its job is being run again
+                if (size := path.stat().st_size) >= _MIN_FREED_BYTES:
+                    _empty_file(path)
+                    freed += size
+        return freed
+
+    def discard_emptied(self, outcomes: Iterable[OutcomeFile]) -> None:
+        for path in (self._old / outcome.file for outcome in outcomes):
+            with suppress(FileNotFoundError):
+                if not path.stat().st_size:
+                    disk.remove(path)
+
+
+def _empty_file(path: Path) -> None:
+    try:
+        disk.publish(path, b"")  # a backup may be reading the file, or have a hard link to it
+    except JobDirectoryError:  # the disk has no room even for an empty file
+        os.truncate(path, 0)

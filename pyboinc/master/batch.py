@@ -41,7 +41,6 @@ from pyboinc.master.batch_opening import BatchOpener, save_record_and_switch_arc
 from pyboinc.master.caller import Caller, relative_program_name
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.master.exits import Interrupts
-from pyboinc.master.few_remarks import FewRemarks
 from pyboinc.master.outcome_loader import OutcomeLoader
 from pyboinc.master.reporting.next_command import RUN_CELL_AGAIN, directory_suffix, master_command
 from pyboinc.master.reporting.progress import Display
@@ -53,8 +52,11 @@ from pyboinc.shipping.archive import large_files
 from pyboinc.shipping.archive.credential_guard import CredentialGuard
 from pyboinc.utils.filesystem.disk import crash_point
 from pyboinc.utils.messages.formatting import (
+    Detail,
     HostRequirement,
     Remark,
+    RoutineRemark,
+    SendingSummary,
     exit_on_broken_pipe,
     printable_line,
 )
@@ -74,6 +76,9 @@ _runs_aware_of_wrong_outputs: dict[Path, object] = {}
 """Likewise, the run that needs no further warning about the fault ``wrong``."""
 
 OutcomeHandler = Callable[[OutcomeFile, Any], object]
+
+_MAX_NOTES_IF_BRIEF = 2
+"""A first run prints up to six other lines."""
 
 
 class BatchOwner(Protocol):
@@ -470,6 +475,29 @@ class MasterBatch:
         if note not in self._notes_shown and not isinstance(note, Remark):
             sys.audit("pyboinc.warning", str(note))  # marshal refuses a subclass, such as Alert
         self.show_note_once(note)
+
+
+class FewRemarks:
+    """Keeps the output of a run with ``--ssh`` or ``--slurm`` short.  Warnings are always shown.
+
+    Once a few notes have been shown, routine remarks are left to the log and to ``--verbose``.
+    """
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._headlines: set[str] = set()
+
+    def select(self, note: str) -> list[str]:
+        """Return what to show or log in place of *note*."""
+        if isinstance(note, SendingSummary):
+            is_new = note.headline not in self._headlines
+            self._headlines.add(note.headline)
+            brief = Remark(f"{note.headline}: {note.brief}")
+            return [Detail(note), *(self.select(brief) if is_new else ())]
+        if isinstance(note, RoutineRemark) and self._count >= _MAX_NOTES_IF_BRIEF:
+            return [Detail(note)]
+        self._count += not isinstance(note, Detail)
+        return [note]
 
 
 def _require_inside_working_directory(outputs: Iterable[str]) -> None:

@@ -20,10 +20,13 @@ from pyboinc.jobs.backend_api import Failure
 from pyboinc.master.background_work import finish_background_work
 from pyboinc.master.caller import Caller, absolute_path, find_caller
 from pyboinc.master.calls import current_calls
-from pyboinc.master.exits import explaining_disk_errors, show_errors_briefly
+from pyboinc.master.exits import (
+    explaining_disk_errors,
+    show_errors_briefly,
+    warn_of_forgotten_master,
+)
 from pyboinc.master.master import Master
 from pyboinc.master.outcome_handling import Handler, check_functions
-from pyboinc.master.reporting.forgotten_master import warn_of_forgotten_master
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import PROGRAM_READS, start_recording
 from pyboinc.reuse.variables.random_states import restore_initial_random_states

@@ -39,7 +39,6 @@ from pyboinc.backends.boinc.files.large_files import LargeFiles
 from pyboinc.backends.boinc.job_maker import WorkunitMaker
 from pyboinc.backends.boinc.project import PYBOINC_SUBFOLDERS, find_project
 from pyboinc.backends.boinc.queries import results
-from pyboinc.backends.boinc.queries.attempt_listing import read_attempt_rows
 from pyboinc.backends.boinc.queries.host_gpus import read_host_gpus
 from pyboinc.backends.boinc.queries.hosts import BoincHost, read_host_sample
 from pyboinc.backends.boinc.queries.job_counts import OutcomeCounts
@@ -459,7 +458,7 @@ class BoincBackend(Backend):
         return None
 
     def attempt_rows(self, first: int, last: int) -> list[AttemptRow]:
-        return read_attempt_rows(self._session.batch, self._directory, range(first, last))
+        return results.read_attempt_rows(self._session.batch, self._directory, range(first, last))
 
     def measurements(self) -> BatchMeasurements:
         with suppress(BackendError):  # counts() already reports this error

@@ -6,21 +6,25 @@ or waits for the next shared one, and resends the commands that were not acknowl
 
 :mod:`pyboinc.server.emulated.server` lists the messages.  The first message to a shared server is
 an ``Introduction``, which identifies the master and its settings.
+
+Starting a server and its keepers takes far longer than a small pool's calls, so a pool leaves it
+*paused* for the next one.  It has then closed all files in the job directory and released its lock,
+so other programs can use or remove the directory.  It exits unless it is resumed within seconds.
 """
 
 from __future__ import annotations
 
 import os
+import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, dataclass, field
 from functools import cache
 from socket import socket
 from typing import Any
 
 from pyboinc import errors
-from pyboinc.backends.local.paused_server import PausedServer
 from pyboinc.config import Settings
 from pyboinc.config.readers import format_value
 from pyboinc.jobs.jobdir import JobDirectory, copies
@@ -40,6 +44,8 @@ _POLL_SECONDS = 0.1  # while a shared server is starting up or shutting down
 # A master connects again for each phase, and twice more for --fresh, but should announce the shared
 # server only once.
 _say_once = cache(say)
+
+_latest_paused: list[PausedServer] = []
 
 
 class ServerLink:
@@ -247,3 +253,64 @@ def _request_pause(channel: Channel) -> bool:
         if "paused" in message:
             return True
     return False
+
+
+@dataclass(eq=False)
+class PausedServer:
+    """A server that was started with *options*, and has confirmed that it is paused.
+
+    A program keeps only the latest one.  Otherwise a loop over many job directories would
+    accumulate processes and descriptors.
+    """
+
+    options: ServerOptions
+    channel: Channel
+    process: ServerProcess
+    _owners: list[int] = field(default_factory=lambda: [os.getpid()])
+
+    def __post_init__(self) -> None:
+        _end_paused_server()
+        _latest_paused.append(self)
+
+    def resume(self, options: ServerOptions) -> bool:
+        """Make the server open its batch again; return False if a new one is needed instead."""
+        if not self._claim():
+            return False
+        if options == self.options:
+            self.channel.send({"resume": True})
+            if self.channel.wait_for_message():
+                return True
+        self._wait_for_exit()
+        return False
+
+    def end(self) -> None:
+        """End the server, unless it has been resumed or ended already."""
+        if self._claim():
+            self._wait_for_exit()
+
+    def _claim(self) -> bool:
+        """Return True for just one caller, of whichever thread, and never in a fork."""
+        try:
+            return self._owners.pop() == os.getpid()
+        except IndexError:
+            return False
+
+    def _wait_for_exit(self) -> None:
+        self.channel.end()
+        with suppress(OSError):
+            self.process.wait()
+
+
+def _end_paused_server() -> None:
+    with suppress(IndexError):
+        while True:
+            _latest_paused.pop().end()
+
+
+def _end_before_fork() -> None:
+    """A program that forks may call ``os.wait()``, which must not return the server instead."""
+    if _latest_paused and not sys._getframe(1).f_globals.get("__name__", "").startswith("pyboinc."):
+        _end_paused_server()
+
+
+os.register_at_fork(before=_end_before_fork)

@@ -26,6 +26,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any
 
@@ -61,12 +62,11 @@ from pyboinc.lab.members.master_schema import (
     unavailable,
 )
 from pyboinc.lab.members.master_session import MasterSession
-from pyboinc.lab.members.upload_check import MAX_CHECKED_BYTES, upload_check_route
 from pyboinc.lab.packages.program_packages import ProgramPackages
 from pyboinc.lab.real_project import NO_SIGNING_KEY, OWN_COMPARE_NOTE
 from pyboinc.server.scheduler.files.keys import same_secret
 from pyboinc.server.web.routes import Audience, Route
-from pyboinc.server.web.schemas import Fields, PassThrough
+from pyboinc.server.web.schemas import Fields, PassThrough, Schema, validate_url
 from pyboinc.server.web.transfers import Transfers
 from pyboinc.server.web.wrong_passwords import WrongPasswords
 from pyboinc.utils.messages.log import log
@@ -87,6 +87,9 @@ _NO_COMPUTERS_NOTE = (
 _EXPIRED = pack({"expired": True})
 
 _Body = bytes | AsyncIterator[bytes]
+
+MAX_CHECKED_BYTES = MAX_WHEEL_BYTES
+"""A member can send as much in one request anyway."""
 
 
 class MasterApi:
@@ -356,3 +359,33 @@ async def _stream(head: bytes, chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
     for chunk in chunks:
         yield chunk
         await asyncio.sleep(0)  # a fast receiver would otherwise hold up the event loop
+
+
+class BodySizeSchema(Schema[int]):
+    """A request with any body, of which the handler gets only the size."""
+
+    max_body = MAX_CHECKED_BYTES
+
+    def __init__(self, transfers: Transfers) -> None:
+        self._transfers = transfers
+
+    @asynccontextmanager
+    async def read(self, request: web.Request) -> AsyncIterator[int]:
+        validate_url(request, self.url_fields)
+        size = 0
+        async for chunk in self._transfers.read_chunks(request):
+            size += len(chunk)
+        yield size
+
+
+def upload_check_route(path: str, transfers: Transfers) -> Route[int]:
+    """Return the route that counts the bytes of a request and discards them.
+
+    With it, ``pyboinc doctor --lab`` finds out whether a proxy would refuse a job's output.
+    """
+    schema = BodySizeSchema(transfers)
+    return Route(("POST",), f"{path}door/upload-check", _report_size, Audience.SUBMITTERS, schema)
+
+
+async def _report_size(request: web.Request, size: int) -> web.Response:
+    return web.Response(body=pack({"received": size}), content_type="application/octet-stream")

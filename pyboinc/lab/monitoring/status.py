@@ -11,7 +11,7 @@ import asyncio
 import shutil
 import time
 from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum, auto
@@ -20,18 +20,19 @@ from typing import NamedTuple
 
 from pyboinc.errors import PyboincError
 from pyboinc.jobs.backend_api import WaitReason
+from pyboinc.jobs.backend_api.attempts import Phase
 from pyboinc.jobs.jobdir import ERROR, OUTPUT
 from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.fair_share import BatchKey
 from pyboinc.lab.hosted_batch import HostedBatch, RunningTask
 from pyboinc.lab.hosts.account_manager import Schedule
-from pyboinc.lab.hosts.computer_trouble import RecentErrors, describe_transfers, recent_errors
 from pyboinc.lab.hosts.computers import NoWork, Presence
 from pyboinc.lab.lab_batch import LabBatch
 from pyboinc.lab.lab_project import LabProject
 from pyboinc.lab.members.access_keys import AccessKeys
 from pyboinc.server.batch_database.processors import running_positions
 from pyboinc.server.scheduler.accounts_and_hosts import Host
+from pyboinc.server.scheduler.host_faults import MAX_RECENT_OUTCOMES
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import pluralize, span_text
 
@@ -52,6 +53,9 @@ _REASONS = {
     NoWork.NO_JOBS: "no job is waiting",
     NoWork.NO_SUITABLE_JOBS: "it has tried the waiting jobs, or lacks what they need",
 }
+
+_RECENT_SECONDS = 86400.0
+_FAILURES_IN_A_ROW = 4
 
 
 class ComputerState(StrEnum):
@@ -388,3 +392,54 @@ def count_unfetched(batch: LabBatch) -> int:
     """Count the outcomes that the master has not fetched, except those of cancelled jobs."""
     kinds = Counter(name.rpartition(".")[2] for name in disk.listing_if_any(batch.directory.new))
     return kinds[OUTPUT] + min(kinds[ERROR], max(0, batch.counts.failed - batch.progress.cancelled))
+
+
+class RecentErrors(NamedTuple):
+    """*errors* of a computer's last *jobs* have failed; the *latest* was in a job of *person*."""
+
+    errors: int
+    jobs: int
+    latest: str
+    person: str
+    #: whether its latest jobs have all failed, apart from programs that fail everywhere
+    is_failing: bool
+
+
+def recent_errors(
+    host: str, batches: Mapping[BatchKey, HostedBatch], now: float
+) -> RecentErrors | None:
+    outcomes = sorted(
+        (time, error, key.person, batch.dispatcher.faults.fails_everywhere)
+        for key, batch in batches.items()
+        for time, error in batch.dispatcher.faults.recent_outcomes.get(host, ())
+        if time > now - _RECENT_SECONDS
+    )[-MAX_RECENT_OUTCOMES:]
+    errors = [(error, person) for _, error, person, _ in outcomes if error]
+    if not errors:
+        return None
+    telling = [error for _, error, _, is_everywhere in outcomes if not is_everywhere]
+    is_failing = bool(telling) and all(telling[-_FAILURES_IN_A_ROW:])
+    return RecentErrors(len(errors), len(outcomes), *errors[-1], is_failing)
+
+
+def describe_transfers(host: str, batches: Iterable[HostedBatch]) -> list[str]:
+    """Sum up, over the *batches*, what the computer *host* does besides running jobs."""
+    phases: Counter[str] = Counter()
+    stalled = 0
+    for batch in batches:
+        if host in batch.project.held_results.holders():
+            held = batch.project.held_results.in_progress_at(host)
+            phases.update(job.executions[result.instance].phase for job, result in held)
+            stalled += len(batch.dispatcher.explainer.stalled_uploads_of(host))
+    texts = []
+    if count := phases[Phase.SILENT]:
+        texts.append(f"no news of {pluralize(count, 'job')}: offline, or pausing after an error")
+    if count := phases[Phase.DOWNLOADING]:
+        texts.append(f"downloading the files of {pluralize(count, 'job')}")
+    if stalled:
+        texts.append(
+            f"{pluralize(stalled, 'computed output has', 'computed outputs have')} not arrived"
+        )
+    elif count := phases[Phase.UPLOADING]:
+        texts.append(f"uploading {pluralize(count, 'output')}")
+    return texts

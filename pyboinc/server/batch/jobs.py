@@ -18,9 +18,9 @@ from functools import partial
 from typing import Any
 
 from pyboinc.config.limits import Limits
-from pyboinc.config.soft_limits import has_too_many_stops
+from pyboinc.config.soft_limits import DEFAULTS, has_too_many_stops, raised_message
 from pyboinc.jobs import project as rules
-from pyboinc.jobs.backend_api import GIVEN_UP, failure_to_bytes
+from pyboinc.jobs.backend_api import GIVEN_UP, NOTE, failure_to_bytes
 from pyboinc.jobs.backend_api.attempts import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.jobs.backend_api.causes import FirstErrors
 from pyboinc.jobs.backend_api.hosts import is_emulated
@@ -37,7 +37,6 @@ from pyboinc.jobs.project import (
     policy,
 )
 from pyboinc.jobs.project.states import EXIT_ABORTED_BY_PROJECT
-from pyboinc.server.batch.memory_reservation import MemoryReservation
 from pyboinc.server.batch.output_checker import OutputChecker
 from pyboinc.server.batch.unsent import UnsentQueue
 from pyboinc.server.batch.uploads import Uploads
@@ -65,6 +64,11 @@ On Linux ``time.monotonic`` stops during suspend, so the project's time would fa
 time.  Hosts check deadlines against their own clocks.  After this computer had slept for a few
 nights, they would find every new instance overdue.
 """
+
+_MEMORY_MARGIN = 1.25  # other jobs may need a little more
+
+_MIN_RESERVED_BYTES = DEFAULTS["memory"] / 2
+"""However many cores a host has, it starts at most twice as many jobs as the default allows."""
 
 
 class BatchJobs:
@@ -413,6 +417,37 @@ class BatchJobs:
         for job_id in changed_ids:
             self.release_job(job_id)
         return True
+
+
+class MemoryReservation:
+    """The bytes that a host reserves for a job, if the user has not set ``memory``.
+
+    The first increase is added to *notes*.
+    """
+
+    def __init__(self, store: Store, batch: int, notes: list[str]) -> None:
+        self._store = store
+        self._key = f"memory of batch {batch}"
+        self._notes = notes
+        rows = store.execute("select value from served where name = ?", (self._key,))
+        self._needed: float = rows[0][0] if rows else _MIN_RESERVED_BYTES
+
+    def size_for(self, share: float) -> float:
+        """Return the reservation on a host that has *share* bytes for a job if all cores are busy.
+
+        The default is only a guess, so it should not leave cores idle.
+        """
+        return max(self._needed, min(DEFAULTS["memory"], share))
+
+    def raise_to(self, size: float) -> None:
+        if size <= self._needed:
+            return
+        if self._needed <= DEFAULTS["memory"] < size:
+            self._notes.append(f"{NOTE}: {raised_message('memory', _MEMORY_MARGIN * size)}")
+        self._needed = size
+        if size > DEFAULTS["memory"]:  # earlier releases would read a smaller one as a limit
+            sql = "replace into served values (?, ?)"
+            self._store.stage_statement(self._key, sql, (self._key, size))
 
 
 def _always_agree(output: Output, other: Output) -> bool:

@@ -6,10 +6,15 @@ An instance is stored as a ``Result`` (BOINC's word for an instance) plus an ``I
 
 from __future__ import annotations
 
+import json
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from pyboinc.jobs.backend_api import WITHDRAWN, Attempt, Failure
+from pyboinc.jobs.backend_api.attempt_rows import AttemptRow
 from pyboinc.jobs.backend_api.attempts import (
+    IN_PROGRESS,
+    Phase,
     find_best_explanation,
     is_program_at_fault,
     mark_uncompared_as_success,
@@ -17,7 +22,8 @@ from pyboinc.jobs.backend_api.attempts import (
 from pyboinc.jobs.project import Result, ServerState
 from pyboinc.jobs.project.states import EXIT_ABORTED_BY_PROJECT, REASONS_OF_ERRORS, describe_outcome
 from pyboinc.server.batch_database.records import InstanceExecution, StoredJob
-from pyboinc.worker.slots import has_begun, read_printed, read_stderr
+from pyboinc.server.batch_database.store import Store
+from pyboinc.worker.slots import has_begun, read_printed, read_stderr, start_time_in
 
 
 def failure_of(job: StoredJob) -> Failure:
@@ -72,6 +78,26 @@ def live_attempts_of(job: StoredJob, slots_directory: str) -> tuple[Attempt, ...
         elif _reserved_slot(job, result) is None:
             attempts.append(attempt)
     return tuple(attempts)
+
+
+def read_attempt_rows(
+    store: Store, job_ids: Sequence[int], slots_directory: str
+) -> list[AttemptRow]:
+    """Return the rows of ``pyboinc jobs`` and of the timeline."""
+    return [row for job in store.load_jobs(job_ids) for row in _rows_of(job, slots_directory)]
+
+
+def _rows_of(job: StoredJob, slots_directory: str) -> Iterator[AttemptRow]:
+    for attempt in attempts_of(job):
+        execution = job.executions[attempt.instance]
+        phase = execution.phase
+        started_at = execution.started_at
+        if attempt.outcome == IN_PROGRESS and execution.slot is not None:  # on an emulated host
+            slot = find_running_slot(job, job.results[attempt.instance], slots_directory)
+            phase = Phase.RUNNING if slot else Phase.WAITING
+            started_at = max(attempt.sent, start_time_in(slot)) if slot else 0.0
+        measurements = json.loads(execution.measurements)
+        yield AttemptRow.of(job.details.sequence, attempt, measurements, phase, started_at)
 
 
 def find_running_slot(job: StoredJob, result: Result, slots_directory: str) -> str | None:

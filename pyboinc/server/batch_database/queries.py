@@ -15,11 +15,11 @@ from pyboinc.jobs.backend_api.measurements import BatchMeasurements
 from pyboinc.jobs.backend_api.statuses import InstanceStatus
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.server.batch_database import running_progress, trickles
-from pyboinc.server.batch_database.attempt_listing import read_attempt_rows
 from pyboinc.server.batch_database.attempts_from_rows import (
     attempts_of,
     execution_to_replay,
     live_attempts_of,
+    read_attempt_rows,
 )
 from pyboinc.server.batch_database.reading import open_to_read
 from pyboinc.server.batch_database.records import (

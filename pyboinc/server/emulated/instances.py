@@ -25,17 +25,18 @@ from pyboinc.jobs.jobdir.paths import JobPaths
 from pyboinc.jobs.jobdir.text_log import TextLog
 from pyboinc.jobs.project import Result, ServerState, fit
 from pyboinc.server.batch.jobs import BatchJobs
-from pyboinc.server.batch_database.records import InstanceExecution, StoredJob
+from pyboinc.server.batch_database.records import InstanceExecution, StoredJob, WorkunitDetails
 from pyboinc.server.batch_database.running_progress import SentInstance
-from pyboinc.server.emulated.gpu_reservations import GpuReservations
 from pyboinc.server.emulated.hosts import PLATFORM_NAME, PYTHON_VERSION, EmulatedHosts, InstancePlan
 from pyboinc.server.emulated.reporter import Reporter, StartedInstance
 from pyboinc.server.emulated.server_process import ServerOptions
 from pyboinc.server.emulated.worker_pool import Lane, WorkerPool
+from pyboinc.slave.gpus import NO_DEVICE
 from pyboinc.utils.filesystem import disk, rmtree
 from pyboinc.utils.filesystem.disk import AppendLog
-from pyboinc.utils.messages.formatting import pluralize
+from pyboinc.utils.messages.formatting import format_size, pluralize
 from pyboinc.utils.messages.log import log
+from pyboinc.worker.local_gpus import local_gpus
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.worker import EndedInstance
 
@@ -305,6 +306,44 @@ class InstanceRunner:
         for slot in slots.difference(map(str, self._used_slots)):
             with suppress(OSError):
                 rmtree.remove(f"{self._slots_directory}/{slot}")
+
+
+class GpuReservations:
+    """Gives out this computer's GPUs to the instances of emulated hosts, one to each.
+
+    The GPUs are looked for only once a job asks for one.
+    """
+
+    def __init__(self) -> None:
+        self._by_instance: dict[str, str] = {}
+
+    def describe_missing(self, job: WorkunitDetails) -> str | None:
+        """Say which GPU *job* needs, if this computer has no such GPU."""
+        if not job.gpus or local_gpus(job.gpu_memory):
+            return None
+        size = f" with {format_size(job.gpu_memory)}" if job.gpu_memory else ""
+        return (
+            f"a job asks for an NVIDIA GPU{size}, but this computer has none with a working driver"
+        )
+
+    def must_wait(self, job: WorkunitDetails) -> bool:
+        """Whether *job* needs a GPU that other instances have."""
+        return bool(job.gpus and local_gpus(job.gpu_memory)) and not self._free_gpus(job)
+
+    def _free_gpus(self, job: WorkunitDetails) -> list[str]:
+        return [gpu for gpu in local_gpus(job.gpu_memory) if gpu not in self._by_instance.values()]
+
+    def reserve(
+        self, instance: str, job: WorkunitDetails, batch_uses_gpus: bool = True
+    ) -> str | None:
+        """Return what *instance* may see, as ``RunRequest.gpu`` has it."""
+        if not job.gpus:
+            return NO_DEVICE if batch_uses_gpus else None
+        self._by_instance[instance] = next(iter(self._free_gpus(job)), NO_DEVICE)
+        return self._by_instance[instance]
+
+    def release(self, instance: str) -> None:
+        self._by_instance.pop(instance, None)
 
 
 def _time_limit(job: StoredJob, plan: InstancePlan) -> float:

@@ -42,6 +42,7 @@ from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
 from pyboinc.errors import PyboincError
+from pyboinc.jobs.backend_api import Counts
 from pyboinc.jobs.backend_api.hosts import is_emulated
 from pyboinc.jobs.jobdir.paths import JobPaths
 from pyboinc.jobs.project import Result
@@ -51,13 +52,12 @@ from pyboinc.server.batch.submission import Submission
 from pyboinc.server.batch_database.running_progress import SentInstance, counts_of
 from pyboinc.server.emulated.hosts import check_quorum
 from pyboinc.server.emulated.instances import InstanceRunner
-from pyboinc.server.emulated.master_link import MasterLink
 from pyboinc.server.emulated.server_process import ServerOptions
 from pyboinc.server.emulated.worker_pool import WorkerPool
 from pyboinc.shipping.validation.output_rules import ValidatorProtocol
 from pyboinc.shipping.validation.user_classes import UserClasses
 from pyboinc.slave.emulated_instance import SEED_RECORDS, VARIABLE_RECORDS
-from pyboinc.system.polling import wait_readable
+from pyboinc.system.polling import is_writable, wait_readable
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.log import log, say, start_log
 from pyboinc.worker import isolated_validator
@@ -107,6 +107,50 @@ class _CommitPacer:
     def seconds_to_next(self, has_idle_worker: bool) -> float:
         pause = _COMMIT_PAUSE_IF_IDLE_SECONDS if has_idle_worker else _COMMIT_PAUSE_SECONDS
         return max(0.0, self._last_end + max(pause, self._last_duration) - time.monotonic())
+
+
+class MasterLink:
+    """A server's end of the channel to its master.
+
+    It collects news between commits, because the master may only hear of durable changes.
+    """
+
+    def __init__(self, channel: Channel) -> None:
+        self.channel = channel
+        self.is_connected = True
+        self.may_resume = False
+        """Whether the master has disconnected only for a pause."""
+        self._acknowledgements = 0
+        self._given_up = 0
+        self._reported_counts = Counts()
+
+    def acknowledge(self) -> None:
+        """Note that a command has been carried out."""
+        self._acknowledgements += 1
+
+    def note_given_up(self) -> None:
+        """Note that a job was withdrawn from a BOINC client that can't be reached."""
+        self._given_up += 1
+
+    @property
+    def awaits_acknowledgement(self) -> bool:
+        return self.is_connected and self._acknowledgements > 0
+
+    def is_reading(self) -> bool:
+        """Whether a message can be sent without blocking; a suspended master reads nothing."""
+        return self.is_connected and is_writable(self.channel)
+
+    def send_news(self, counts: Counts, errors: list[str]) -> None:
+        """Send whatever has changed since the last message."""
+        news = {"ack": self._acknowledgements, "given_up": self._given_up, "errors": errors}
+        message: dict[str, Any] = {key: value for key, value in news.items() if value}
+        self._acknowledgements = 0
+        self._given_up = 0
+        if counts != self._reported_counts:
+            message |= counts.to_message()
+            self._reported_counts = counts
+        if message:
+            self.channel.send(message)
 
 
 class EmulatorServer:

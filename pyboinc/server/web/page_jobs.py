@@ -29,11 +29,11 @@ from pyboinc.jobs.jobdir.ownership import MAX_RECORD_BYTES
 from pyboinc.jobs.jobdir.paths import JobPaths
 from pyboinc.jobs.project import ErrorMask
 from pyboinc.server.batch_database import running_progress, trickles
-from pyboinc.server.batch_database.attempt_listing import read_attempt_rows
 from pyboinc.server.batch_database.attempts_from_rows import (
     failure_of,
     find_running_slot,
     live_attempts_of,
+    read_attempt_rows,
 )
 from pyboinc.server.batch_database.records import StoredJob
 from pyboinc.server.batch_database.running_progress import SentInstance

@@ -28,7 +28,6 @@ from pyboinc.worker.isolated_validator import IsolatedValidator
 from pyboinc.worker.worker import Isolation
 from pyboinc_simulator.answers.compare import Answer
 from pyboinc_simulator.answers.files_written import WrittenFile
-from pyboinc_simulator.campaign.kept_files import KeptFiles
 from pyboinc_simulator.campaign.master_program import MasterProgram
 from pyboinc_simulator.campaign.masters.kill_points import KillPoint, downtime, kill_points_of
 from pyboinc_simulator.campaign.masters.local_workers import LocalWorkers
@@ -41,7 +40,7 @@ from pyboinc_simulator.campaign.masters.master_process import (
 from pyboinc_simulator.campaign.masters.master_report import FileUse
 from pyboinc_simulator.campaign.masters.simulated_master import MasterStart
 from pyboinc_simulator.campaign.restarted_answer import comparable_answer
-from pyboinc_simulator.campaign.run_files import Leftover, RunFiles
+from pyboinc_simulator.campaign.run_files import KeptFiles, Leftover, RunFiles
 from pyboinc_simulator.campaign.scenario import TIME_KINDS, Kind, Scenario
 from pyboinc_simulator.campaign.scratch import ScratchDirectory
 from pyboinc_simulator.campaign.simulated_project import SimulatedProject

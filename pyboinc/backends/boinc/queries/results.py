@@ -13,6 +13,7 @@ to the job directory.
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
 from html import unescape
@@ -27,12 +28,12 @@ from pyboinc.backends.boinc.batch_rows import (
 )
 from pyboinc.backends.boinc.database import Database, as_text
 from pyboinc.backends.boinc.queries.hosts import host_label
-from pyboinc.backends.boinc.queries.measured_columns import measured_sql
 from pyboinc.backends.boinc.scheduling.backup_rows import IS_WITHDRAWN_SQL
 from pyboinc.backends.boinc.scheduling.raised_limits import RaisedLimits
 from pyboinc.config.limits import REQUIREMENTS, Limits, deadline_message, limit_message
 from pyboinc.config.soft_limits import DEFAULTS, exhausted_message, is_soft, with_given
 from pyboinc.jobs.backend_api import WITHDRAWN, Attempt, Failure
+from pyboinc.jobs.backend_api.attempt_rows import AttemptRow
 from pyboinc.jobs.backend_api.attempts import (
     CLIENT_ERROR,
     mark_uncompared_as_success,
@@ -43,7 +44,13 @@ from pyboinc.jobs.backend_api.client_stderr import (
     TaskReport,
     read_task_report,
 )
-from pyboinc.jobs.backend_api.measurements import MEASUREMENTS, BatchMeasurements, Total
+from pyboinc.jobs.backend_api.measurements import (
+    MEASUREMENTS,
+    MIN_SAMPLED_SECONDS,
+    BatchMeasurements,
+    Measurement,
+    Total,
+)
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.jobs.project.fit import describe_missing
 from pyboinc.jobs.project.states import (
@@ -56,6 +63,7 @@ from pyboinc.jobs.project.states import (
     describe_outcome,
 )
 from pyboinc.slave.boinc_api import EXIT_MEMORY_EXCEEDED, EXIT_STATUS_PREFIX
+from pyboinc.slave.memory_use import PEAK_PREFIX, USED_PREFIX
 from pyboinc.slave.needed_programs import read_missing
 
 _SELECT_SENT_RESULTS = f"""
@@ -357,3 +365,53 @@ def describe_error_mask(error_mask: int) -> str:
     cancel_bits = error_mask & (ErrorMask.COULDNT_SEND_RESULT | ErrorMask.CANCELLED)
     reasons = [text for bit, text in REASONS_OF_ERRORS.items() if bit & (cancel_bits or error_mask)]
     return ", ".join(reasons) or "given up"
+
+
+def read_attempt_rows(batch: BatchRows, directory: JobDirectory, jobs: range) -> list[AttemptRow]:
+    """Return the rows of ``pyboinc jobs`` for these *jobs*, with three queries for all of them.
+
+    The attempts that the project has purged are left out.
+    """
+    workunits = batch.find_by_name(batch.all_names(jobs))
+    sequences = {workunit.id: workunit.sequence for workunit in workunits}
+    if not sequences:
+        return []
+    results_by_job: dict[int, list[ResultRow]] = defaultdict(list)
+    for result in read_sent_results(batch.database, list(sequences)):
+        results_by_job[sequences[result.workunit_id]].append(result)
+    measurements = _read_measurements(batch, list(sequences))
+    rows = []
+    for sequence, results in sorted(results_by_job.items()):
+        attempts = make_attempts(results, directory, sequence)
+        for result, attempt in zip(results, attempts, strict=True):
+            rows.append(AttemptRow.of(sequence, attempt, measurements.get(result.name, {})))
+    return rows
+
+
+def _read_measurements(batch: BatchRows, workunit_ids: list[int]) -> dict[str, dict[str, float]]:
+    """Return the known measurements of these workunits' results, by the name of the result."""
+    columns = ", ".join(map(measured_sql, MEASUREMENTS))
+    query = f"select r.name, {columns} from result r force index (res_wuid) where workunitid in %s"
+    by_result = {}
+    for name, *values in batch.database.execute(query, workunit_ids):
+        pairs = zip(MEASUREMENTS, values, strict=True)
+        by_result[name] = {measurement.name: value for measurement, value in pairs if value}
+    return by_result
+
+
+def measured_sql(measurement: Measurement) -> str:
+    """Return the expression for a *measurement* of the result ``r``, which is null if unknown.
+
+    It is the SQL form of :func:`pyboinc.jobs.backend_api.measurements.known_values`, so that a
+    batch's total needs no transfer of rows.
+    """
+    reported = f"nullif(r.{measurement.result_column}, 0)"
+    if measurement.name != "peak_memory":
+        return reported
+    sampled = f"if(r.elapsed_time>={MIN_SAMPLED_SECONDS}, {reported}, null)"
+    return f"coalesce({_bytes_after(PEAK_PREFIX)}, {_bytes_after(USED_PREFIX)}, {sampled})"
+
+
+def _bytes_after(prefix: str) -> str:
+    megabytes = f"cast(left(substring_index(r.stderr_out, '{prefix}', -1), 9) as signed)"
+    return f"if(instr(r.stderr_out, '{prefix}'), nullif(greatest({megabytes}, 0), 0) * 1e6, null)"

@@ -18,17 +18,21 @@ import signal
 import sys
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from fnmatch import fnmatchcase
+from hashlib import sha256
 from pathlib import Path
 from threading import current_thread, main_thread
 from typing import Any, NamedTuple
 
+from pyboinc import process_hooks
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor import simulation_hooks
 from pyboinc.file_events import is_within
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.master.program_lookup import Program
 from pyboinc.master.program_runner import run_program
+from pyboinc.master.reporting import slave_reports
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.variables.random_states import restore_initial_random_states
 from pyboinc.utils.filesystem import disk
@@ -36,7 +40,6 @@ from pyboinc.worker.channel import Channel
 from pyboinc_simulator.campaign import shared_large_files
 from pyboinc_simulator.campaign.masters.entropy import fix_entropy
 from pyboinc_simulator.campaign.masters.first_wait import exit_at_first_wait
-from pyboinc_simulator.campaign.masters.import_probes import share_import_probes
 from pyboinc_simulator.campaign.masters.kill_points import END_STEP, FIRST_RESULT, KillPoint
 from pyboinc_simulator.campaign.masters.local_date import change_local_time
 from pyboinc_simulator.campaign.masters.local_workers import (
@@ -206,6 +209,30 @@ def _move_sockets_of_multiprocessing(directory: str | None) -> None:
     from multiprocessing import current_process
 
     vars(current_process())["_config"]["tempdir"] = directory
+
+
+def share_import_probes(directory: Path) -> None:
+    """Make masters share the results of ``pyboinc/worker/import_probe.py``, in *directory*.
+
+    That probe starts an interpreter and imports the slave's modules.  It depends only on an
+    archive, whose name is its digest.
+    """
+
+    def probe_once(
+        probe: Callable[..., bytes], job_directory: Path, archive: Path, *names: str
+    ) -> bytes:
+        file = directory / sha256(repr((archive.name, names)).encode()).hexdigest()
+        with process_hooks.UNOBSERVED, suppress(FileNotFoundError):
+            return file.read_bytes()
+        report = probe(job_directory, archive, *names)
+        with process_hooks.UNOBSERVED:
+            directory.mkdir(exist_ok=True)
+            partial_file = file.with_suffix(f".{os.getpid()}")
+            partial_file.write_bytes(report)
+            partial_file.rename(file)
+        return report
+
+    process_hooks.wrap(slave_reports, "variables_in_slave", probe_once)
 
 
 def _count_calls_as_steps() -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyboinc.master.few_remarks import FewRemarks
+from pyboinc.master.batch import FewRemarks
 from pyboinc.utils.messages.formatting import Alert, Detail, Remark, RoutineRemark, SendingSummary
 
 

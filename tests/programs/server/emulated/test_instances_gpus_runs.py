@@ -1,6 +1,6 @@
 """In a real run, a job that waits for a GPU holds up no other job.
 
-The quick tests are in ``test_gpu_reservations.py``.
+The quick tests are in ``test_instances_gpus.py``.
 """
 
 from __future__ import annotations

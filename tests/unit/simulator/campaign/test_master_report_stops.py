@@ -6,7 +6,7 @@ import runpy
 from pathlib import Path
 
 import pytest
-from pyboinc_simulator.campaign.masters.deliberate_stops import deliberate_stop_in
+from pyboinc_simulator.campaign.masters.master_report import deliberate_stop_in
 
 START = """\
 import argparse, os, pathlib, sys

@@ -8,7 +8,7 @@ import pytest
 
 from pyboinc.config.limits import Limits
 from pyboinc.errors import ConfigurationError
-from pyboinc.server.emulated.gpu_reservations import GpuReservations
+from pyboinc.server.emulated.instances import GpuReservations
 from pyboinc.worker import local_gpus
 
 
