@@ -15,7 +15,8 @@ from pyboinc.cli.common.server_command import ServerCommand, refuse_address_flag
 from pyboinc.config import readers
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
-from pyboinc.master.program_runner import run
+from pyboinc.master.program_lookup import Program
+from pyboinc.master.program_runner import run_program
 from pyboinc.server.serve.server_discovery import SERVER_SETTINGS
 from pyboinc.utils.messages.formatting import shell_quote
 
@@ -62,7 +63,7 @@ def command(program: Path, arguments: tuple[str, ...], **flags: Any) -> None:
     # A program only serves its jobs if the setting `serve` has an address, so supply a default.
     if flags["serve"] is None and config.load(program.absolute().parent).serve is None:
         flags["serve"] = _ANY_FREE_PORT
-    run(program, arguments, config.as_argv(flags))
+    run_program(Program(program), arguments, config.as_argv(flags))
 
 
 def _refuse_misplaced_address(word: str) -> None:

@@ -46,8 +46,6 @@ MIN_PERIOD_SECONDS = 1.0
 
 @dataclass(frozen=True, slots=True)
 class BatchStatus:
-    """A batch's progress."""
-
     jobs: Counts
     handled: int
     quarantined: int  # files in new/ that the master refused

@@ -24,8 +24,6 @@ DEBIAN_MIRROR = "https://deb.debian.org/debian/"
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """The declaration of one setting."""
-
     name: str
     #: Parses a string or a Python value; raises ValueError if it is invalid.
     read: readers.Reader

@@ -270,7 +270,6 @@ class BatchManager:
                     log.info("%s: deleted %s of fetched outputs", batch, format_size(freed))
 
     async def forget_if_deleted(self, batch: LabBatch) -> None:
-        """Forget *batch* if somebody has deleted its directory."""
         with suppress(OSError):  # a disk error does not mean that it was deleted
             # `last_used` is None if the batch's metadata file is gone.
             if batch.metadata and batch.last_used is None and self._path.is_dir():

@@ -34,16 +34,6 @@ _LAUNCHER_FILES = (__file__, os.path.dirname(str(importlib.__file__)), "<frozen 
 """File name prefixes of the frames that launch a program, which its tracebacks omit."""
 
 
-def run(
-    program: Path,
-    arguments: Sequence[str],
-    flags: Sequence[str] = (),
-    prepare: Callable[[], object] = lambda: None,
-) -> None:
-    """Run the script *program*, as :func:`run_program` does."""
-    run_program(Program(program), arguments, flags, prepare)
-
-
 def run_program(
     program: Program,
     arguments: Sequence[str],

@@ -25,6 +25,7 @@ import re
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from hashlib import md5
 
 from pyboinc.backends.boinc.batch_files import BatchFiles
@@ -107,47 +108,38 @@ _JobGroups = dict[JobShape, dict[str, JobFiles]]
 """The files of each workunit by its name, grouped by the template that it needs."""
 
 
+@dataclass(eq=False)
 class WorkunitMaker:
     """Creates the workunits of one batch."""
 
-    def __init__(
-        self,
-        directory: JobDirectory,
-        project: Project,
-        batch: BatchRows,
-        archives: Archives,
-        large_files: LargeFiles,
-        held: HeldJobs,
-        needs: JobNeeds,
-        raised: RaisedLimits,
-    ) -> None:
-        self._directory = directory
-        self._project = project
-        self._batch = batch
-        self._archives = archives
-        self._large_files = large_files
-        self._held = held
-        self._needs = needs
-        self._raised = raised
-        self._files = BatchFiles(project.pyboinc_folder, batch.id)
+    directory: JobDirectory
+    project: Project
+    batch: BatchRows
+    archives: Archives
+    large_files: LargeFiles
+    held: HeldJobs
+    needs: JobNeeds
+    raised: RaisedLimits
+
+    def __post_init__(self) -> None:
+        self._files = BatchFiles(self.project.pyboinc_folder, self.batch.id)
         self._has_checked_quorum = False
 
     def _require_quorum(self, quorum: int) -> None:
         """Raise if the project could not compare outputs, as a *quorum* above 1 requires."""
         if quorum > 1 and not self._has_checked_quorum:
-            check_batch_quorum(self._project, quorum, self._directory.path, self._batch)
+            check_batch_quorum(self.project, quorum, self.directory.path, self.batch)
             self._has_checked_quorum = True
 
     def _limits_of(self, call: SpooledCall, batch_limits: Limits) -> Limits:
-        """Return the limits for the workunit of *call*."""
         limits = with_given(call.limits, batch_limits) if call.limits else batch_limits
-        limits = self._raised.apply(call.sequence, limits)
-        if large_bytes := self._archives.listed_files(call).large_bytes:
+        limits = self.raised.apply(call.sequence, limits)
+        if large_bytes := self.archives.listed_files(call).large_bytes:
             return limits.replace(disk=disk_with_large_files(limits.disk, _round_up(large_bytes)))
         return limits
 
     def _stage_large_files(self, call: SpooledCall) -> None:
-        self._large_files.stage(self._archives.listed_files(call).large, call.sequence)
+        self.large_files.stage(self.archives.listed_files(call).large, call.sequence)
 
     # Workunits that exist already.
 
@@ -164,26 +156,26 @@ class WorkunitMaker:
         exists = bytearray(stop - start)  # a flag for each job; a set would be far larger
         outdated: list[WorkunitRow] = []
         unfinished_ids: list[int] = []
-        batch_limits = Limits(**self._directory.job_limits)
+        batch_limits = Limits(**self.directory.job_limits)
         for workunit in self._read_workunits(start, stop):
             exists[workunit.sequence - start] = 1
-            call = self._directory.spool.call(workunit.sequence)
+            call = self.directory.spool.call(workunit.sequence)
             self._check_input(workunit, call)
             if workunit.finished:
                 was_discarded = str(workunit.name) in discarded
-                is_outdated = was_discarded and not has_outcome(self._directory, workunit.sequence)
+                is_outdated = was_discarded and not has_outcome(self.directory, workunit.sequence)
             else:
                 unfinished_ids.append(workunit.id)
                 self._restore_input(workunit, call)
                 try:
-                    is_outdated = self._archives.stage(call) != workunit.archive
+                    is_outdated = self.archives.stage(call) != workunit.archive
                 except NotSigned:
                     is_outdated = True
                 is_outdated |= self._needs_other_app(workunit, call, batch_limits)
                 if not is_outdated:
                     self._stage_large_files(call)  # in case they were lost
-                    self._held.note_workunit(call, workunit.is_held)
-            if is_outdated and self._batch.is_latest(workunit.name):
+                    self.held.note_workunit(call, workunit.is_held)
+            if is_outdated and self.batch.is_latest(workunit.name):
                 outdated.append(workunit)
         if outdated or discarded:
             self._discard_outputs(outdated, discarded)
@@ -197,16 +189,16 @@ class WorkunitMaker:
         """Return whether the job has gained or lost its GPU; raise if it can't have the GPU."""
         wants_gpu = bool(call.limits.get("gpus", limits.gpus))
         if wants_gpu:
-            self._needs.require(self._archives.listed_files(call), self._limits_of(call, limits))
+            self.needs.require(self.archives.listed_files(call), self._limits_of(call, limits))
         return wants_gpu != workunit.uses_gpu
 
     def _read_workunits(self, start: int, stop: int) -> Iterator[WorkunitRow]:
         for page in split_into_pages(range(start, stop)):
-            yield from self._batch.find_by_name(self._batch.all_names(page))
+            yield from self.batch.find_by_name(self.batch.all_names(page))
 
     def _check_input(self, workunit: WorkunitRow, call: SpooledCall) -> None:
         digest = md5(usedforsecurity=False)
-        for chunk in self._directory.spool.data_chunks(call):
+        for chunk in self.directory.spool.data_chunks(call):
             digest.update(chunk)
         if digest.hexdigest() != workunit.input_md5:
             raise CheckpointMismatch(
@@ -218,13 +210,13 @@ class WorkunitMaker:
     def _restore_input(self, workunit: WorkunitRow, call: SpooledCall) -> None:
         """Stage the workunit's input again if it was lost, as in a power cut."""
         name = workunit.input_file or ""
-        if not _INPUT_NAME_PATTERN.fullmatch(name) or is_staged(self._project, name, call.size):
+        if not _INPUT_NAME_PATTERN.fullmatch(name) or is_staged(self.project, name, call.size):
             return
-        stage_file(self._project, name, self._directory.spool.data_chunks(call))
-        disk.sync_file_system(self._project.download_folder)
+        stage_file(self.project, name, self.directory.spool.data_chunks(call))
+        disk.sync_file_system(self.project.download_folder)
         # If the job finished meanwhile, BOINC's file deleter may have run already, so clean up.
-        if any(row.finished for row in self._batch.find_by_id([workunit.id])):
-            unstage_file(self._project, name)
+        if any(row.finished for row in self.batch.find_by_id([workunit.id])):
+            unstage_file(self.project, name)
 
     def _discard_outputs(self, outdated: Sequence[WorkunitRow], discarded: set[str]) -> None:
         """Have the assimilator discard the outputs of *outdated* workunits from now on.
@@ -236,7 +228,7 @@ class WorkunitMaker:
         workunit was replaced.  Otherwise the user has undone the edit of the code, and the output
         is wanted again.
         """
-        replaced = discarded.intersection(self._batch.superseded_names())
+        replaced = discarded.intersection(self.batch.superseded_names())
         self._files.write_discard_list([*(str(workunit.name) for workunit in outdated), *replaced])
 
     def update_limits(self, unfinished_ids: Sequence[int]) -> None:
@@ -248,8 +240,8 @@ class WorkunitMaker:
         So a row that has the batch's current limits is up to date, and the query skips it, unless
         its large files need more disk space.
         """
-        directory = self._directory
-        batch = self._batch
+        directory = self.directory
+        batch = self.batch
         batch_limits = Limits(**directory.job_limits)
         # Each of a job's backups, which `opaque` counts, has raised some of its limits by one.
         columns = [name + "-opaque" * (name in RAISED_LIMITS) for name in _COMPARED_COLUMNS]
@@ -259,7 +251,7 @@ class WorkunitMaker:
             select id, name, {", ".join(columns)} from workunit force index (primary)
             where id in %s and {UNFINISHED_SQL}
             and (not ({equals_batch_limits}) or instr(xml_doc, '{STORED_NAME_PREFIX}'))"""
-        batch_values = _column_values(self._raised.apply(None, batch_limits))
+        batch_values = _column_values(self.raised.apply(None, batch_limits))
         for page in split_into_pages(unfinished_ids):
             rows = batch.database.execute(query, page, *batch_values)
             outdated: dict[Limits, list[int]] = defaultdict(list)  # IDs, by their new limits
@@ -270,7 +262,7 @@ class WorkunitMaker:
                 call = directory.spool.call(job.sequence)
                 job_limits = self._limits_of(call, batch_limits)
                 if tuple(map(float, values)) != _column_values(job_limits):
-                    self._needs.require(self._archives.listed_files(call), job_limits)
+                    self.needs.require(self.archives.listed_files(call), job_limits)
                     outdated[job_limits].append(int(workunit_id))
             for job_limits in outdated:
                 self._require_quorum(job_limits.quorum)
@@ -284,7 +276,7 @@ class WorkunitMaker:
         ordered = sorted(set(sequences))
         if ordered:
             self._stop_deliveries(ordered)
-        self._batch.supersede(ordered)
+        self.batch.supersede(ordered)
         self.create(ordered)
 
     def _stop_deliveries(self, sequences: Sequence[int]) -> None:
@@ -294,11 +286,11 @@ class WorkunitMaker:
         the file.  If it read the list before this update, the output already exists under its
         temporary or its final name.  So both files are removed after the list is written.
         """
-        names = {str(self._batch.latest_name(sequence)) for sequence in sequences}
+        names = {str(self.batch.latest_name(sequence)) for sequence in sequences}
         self._files.write_discard_list(sorted(names | self._files.read_discard_list()))
-        outputs = {self._directory.outcome(sequence, OUTPUT).file for sequence in sequences}
+        outputs = {self.directory.outcome(sequence, OUTPUT).file for sequence in sequences}
         for files in ({f".{output}.tmp" for output in outputs}, outputs):
-            for folder in (self._files.kept_directory, self._directory.new):
+            for folder in (self._files.kept_directory, self.directory.new):
                 for name in files.intersection(disk.listing_if_any(folder)):
                     disk.remove(folder / name)
 
@@ -315,23 +307,23 @@ class WorkunitMaker:
             sequences = missing
         last_error = f" ({errors[-1]})" if errors else ""
         raise BackendError(
-            f"{self._project.program_path('create_work')} failed to create {len(sequences)} of the "
+            f"{self.project.program_path('create_work')} failed to create {len(sequences)} of the "
             f"jobs{last_error}; fix that and run the same command again to create the rest"
         )
 
     def _find_missing(self, sequences: Sequence[int]) -> list[int]:
         missing: list[int] = []
         for page in split_into_pages(sequences):
-            workunits = self._batch.find_latest(page)
+            workunits = self.batch.find_latest(page)
             missing += [sequence for sequence in page if sequence not in workunits]
         return missing
 
     def _try_to_create(self, sequences: Sequence[int]) -> Iterator[str]:
         """Stage the files of these jobs and run create_work; yield its error messages."""
         for page in split_into_pages(sequences):
-            spool = self._directory.spool
+            spool = self.directory.spool
             calls = {
-                str(self._batch.latest_name(sequence)): spool.call(sequence) for sequence in page
+                str(self.batch.latest_name(sequence)): spool.call(sequence) for sequence in page
             }
             yield from self._run_create_work(self._stage_jobs(calls))
 
@@ -350,44 +342,44 @@ class WorkunitMaker:
             )
 
     def _run_create_work(self, groups: _JobGroups) -> Iterator[str]:
-        project = self._project
-        state = self._directory.state
+        project = self.project
+        state = self.directory.state
         # After a power cut, no workunit may exist without its files.
         disk.sync_file_system(project.download_folder)
         for shape, jobs in groups.items():
-            if error := run_create_work(project, self._batch.id, jobs, shape, state):
+            if error := run_create_work(project, self.batch.id, jobs, shape, state):
                 yield error
 
     def _stage_jobs(self, calls: Mapping[str, SpooledCall]) -> _JobGroups:
         """Stage the files for these *calls*, which are keyed by the names of their workunits."""
-        spool = self._directory.spool
+        spool = self.directory.spool
         secret = self._files.read_or_create_secret()
-        batch_limits = Limits(**self._directory.job_limits)
+        batch_limits = Limits(**self.directory.job_limits)
         limits = {name: self._limits_of(call, batch_limits) for name, call in calls.items()}
         # All uses of a large file must be known before it is decided whether that is sticky.
         for name, call in calls.items():
             self._require_quorum(limits[name].quorum)
-            self._needs.require(self._archives.listed_files(call), limits[name])
-            if any(self._archives.programs_of(call)) and not JobKind.of(call.slave).is_pool:
-                self._needs.require_program_check()  # a pool's archive has its own
+            self.needs.require(self.archives.listed_files(call), limits[name])
+            if any(self.archives.programs_of(call)) and not JobKind.of(call.slave).is_pool:
+                self.needs.require_program_check()  # a pool's archive has its own
             self._stage_large_files(call)
-        states_cores = read_app_cores(self._project) > 1
+        states_cores = read_app_cores(self.project) > 1
         # The project's owner may add the GPU app while a master runs.
-        self._batch.gpu_app_id = find_gpu_app_id(self._batch.database, self._project)
-        reserves_gpus = bool(self._batch.gpu_app_id)
+        self.batch.gpu_app_id = find_gpu_app_id(self.batch.database, self.project)
+        reserves_gpus = bool(self.batch.gpu_app_id)
         jobs: _JobGroups = defaultdict(dict)
         for name, call in calls.items():
-            sticky, others = self._large_files.split(self._archives.listed_files(call).large)
+            sticky, others = self.large_files.split(self.archives.listed_files(call).large)
             sticky_flags = (True,) * len(sticky) + (False,) * len(others)
-            archive = self._archives.stage(call)
+            archive = self.archives.stage(call)
             files = JobFiles(archive, _input_name(secret, name), (*sticky, *others))
-            is_held = self._held.must_hold(call)
+            is_held = self.held.must_hold(call)
             shape = JobShape(limits[name], is_held, sticky_flags, states_cores, reserves_gpus)
             jobs[shape][name] = files
-            stage_file(self._project, files.input, spool.data_chunks(call))
+            stage_file(self.project, files.input, spool.data_chunks(call))
             # A master of release 0b6a8a18 or earlier staged the input under this name, and left the
             # file behind if it was killed before it ran create_work.
-            unstage_file(self._project, f"{name}.in")
+            unstage_file(self.project, f"{name}.in")
         return jobs
 
 

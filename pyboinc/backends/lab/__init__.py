@@ -642,7 +642,6 @@ class FileReceiver:
 
 
 def hosts_of_lab(greeting: Mapping[str, Any]) -> Hosts:
-    """Return the hosts of a lab, given its reply to a *greeting*."""
     # A lab of an earlier release does not say whether it forwards, but only one that does has
     # advice on installing app versions at a project.
     if greeting.get("forwards", "after_adding" in greeting):

@@ -46,7 +46,6 @@ class HandledLog:
         self._numbers += array("Q", (job, KINDS.index(kind), calls_made, first_call))
 
     def forget(self, jobs: Collection[int]) -> None:
-        """Remove the outcomes of these *jobs*."""
         remaining = (row for row in self._rows() if row[0] not in jobs)
         self._numbers = array("Q", chain.from_iterable(remaining))
 
@@ -151,7 +150,6 @@ class CallJobMap:
         return sum(count for number, count in self._calls_per_phase.items() if number <= phase)
 
     def jobs_up_to(self, phase: int) -> Iterator[int]:
-        """Yield the jobs requested in the phases up to *phase*."""
         pairs = zip(self._jobs, self._phases, strict=True)
         return (job for job, job_phase in pairs if job_phase <= phase)
 

@@ -337,7 +337,6 @@ def has_shared_server(paths: JobPaths) -> bool:
 
 
 def directory_moved_error(job_directory: Path) -> JobDirectoryError:
-    """Return the error for a job directory that is no longer at its path."""
     return JobDirectoryError(
         f"{job_directory} was moved or replaced while a master was running in it; nothing is "
         "lost: run the same command where the directory is now"

@@ -136,7 +136,6 @@ def unpack(contents: Contents, directory: Path) -> dict[str, Path]:
 
 
 def has_content(path: Path, content: bytes | memoryview) -> bool:
-    """Return whether *path* is a regular file with this *content*."""
     with suppress(OSError, RejectedResult):
         return disk.read_bounded(path, len(content)) == content
     return False

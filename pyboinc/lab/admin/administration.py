@@ -96,13 +96,7 @@ class Administration:
         """Return the batch whose ``PERSON/TOKEN`` begins with *name*; the slash is required."""
         batches = self._batches.all() if "/" in name else []
         matches = [batch for batch in batches if batch.key.name.startswith(name)]
-        if len(matches) > 1:
-            names = shorten_list([batch.key.name for batch in matches], 5)
-            raise ConfigurationError(f"{name!r} could be {names}; give one of those")
-        if not matches:
-            raise ConfigurationError(
-                f"the lab has no program {name!r}; pyboinc lab status DIR lists them"
-            )
+        _require_one("program", name, [batch.key.name for batch in matches])
         return matches[0]
 
     async def _cancel(self, batch: LabBatch, person: str) -> str:
@@ -152,13 +146,7 @@ class Administration:
         matches = [host for host in hosts if host.name == name] or [
             host for host in hosts if host.domain_name == name
         ]
-        if len(matches) > 1:
-            names = shorten_list([host.name for host in matches], 5)
-            raise ConfigurationError(f"{name!r} could be {names}; give one of those")
-        if not matches:
-            raise ConfigurationError(
-                f"the lab has no computer {name!r}; pyboinc lab status DIR lists them"
-            )
+        _require_one("computer", name, [host.name for host in matches])
         return matches[0]
 
     def _set_removed(self, name: str, is_removed: bool) -> str:
@@ -223,3 +211,12 @@ class Administration:
         for path in paths:
             disk.remove_tree(path)
         return len(paths)
+
+
+def _require_one(kind: str, name: str, matches: list[str]) -> None:
+    if len(matches) > 1:
+        raise ConfigurationError(f"{name!r} could be {shorten_list(matches, 5)}; give one of those")
+    if not matches:
+        raise ConfigurationError(
+            f"the lab has no {kind} {name!r}; pyboinc lab status DIR lists them"
+        )

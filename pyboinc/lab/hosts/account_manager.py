@@ -95,8 +95,6 @@ CONFIGURATION = (
 
 
 class AttachedProject(NamedTuple):
-    """A project to which a client is attached."""
-
     url: str
     host_id: int
     is_managed: bool

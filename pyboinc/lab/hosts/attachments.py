@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import re
 import time
+from dataclasses import dataclass
 
 from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.hosts.account_manager import ComputerRequest, ProjectAccount, Role
@@ -33,20 +34,14 @@ After an outage it would otherwise back off for minutes.
 """
 
 
+@dataclass(eq=False)
 class Attachments:
     """Lists the accounts in the account manager's replies; runs in the project's thread."""
 
-    def __init__(
-        self,
-        project: LabProject,
-        batches: BatchManager,
-        urls: LabUrls,
-        real_project: ProjectAccount | None,
-    ) -> None:
-        self._project = project
-        self._batches = batches
-        self._urls = urls
-        self._real_project = real_project
+    project: LabProject
+    batches: BatchManager
+    urls: LabUrls
+    real_project: ProjectAccount | None
 
     def accounts_for(self, request: ComputerRequest, lab_url: str) -> list[ProjectAccount]:
         """Record a computer's *request*, and return the project accounts for the reply.
@@ -54,26 +49,26 @@ class Attachments:
         *lab_url* is the URL under which this computer knows the lab.
         """
         lab_url = self._url_in_use(request) or lab_url
-        own_url = f"{lab_url}{self._project.name}/"
+        own_url = f"{lab_url}{self.project.name}/"
         host_id = next((entry.host_id for entry in request.projects if entry.url == own_url), 0)
-        host = self._project.computers.record_manager_request(request, host_id)
-        self._project.computers.save()
+        host = self.project.computers.record_manager_request(request, host_id)
+        self.project.computers.save()
         if host is None:
             return []
         accounts = [self._own_account(host, own_url)]
-        if self._real_project is not None:
-            accounts.append(self._real_project)
+        if self.real_project is not None:
+            accounts.append(self.real_project)
         if host.is_removed:
             accounts = [account._replace(role=Role.DETACH) for account in accounts]
         for project in request.projects:
             match = _PROJECT_URL.fullmatch(project.url)
             if match is None or project.url == own_url:
                 continue
-            if match["lab"] == lab_url and self._batches.may_take_reports(match["name"]):
+            if match["lab"] == lab_url and self.batches.may_take_reports(match["name"]):
                 accounts.append(ProjectAccount(project.url, role=Role.FINISH, must_update=True))
             elif project.is_managed:
                 accounts.append(ProjectAccount(project.url, role=Role.DETACH))
-            elif match["lab"] in self._urls.all:
+            elif match["lab"] in self.urls.all:
                 # This is a project at one of the lab's addresses, but the client has since been
                 # attached to the lab again.  A client obeys DETACH only for a *managed* project,
                 # which is one that its present account manager has listed.  So list it now, and
@@ -83,9 +78,9 @@ class Attachments:
 
     def _url_in_use(self, request: ComputerRequest) -> str | None:
         """Return the lab's main URL if the computer has worked there: a move ends its tasks."""
-        url = f"{self._urls.current}{self._project.name}/"
+        url = f"{self.urls.current}{self.project.name}/"
         entries = (entry for entry in request.projects if entry.is_managed and entry.host_id)
-        return self._urls.current if any(entry.url == url for entry in entries) else None
+        return self.urls.current if any(entry.url == url for entry in entries) else None
 
     def _own_account(self, host: Host, url: str) -> ProjectAccount:
         """Return the entry for the lab's own project.
@@ -93,13 +88,13 @@ class Attachments:
         With a real project, a computer works for the lab's own only while that has unfinished
         batches.
         """
-        has_work = any(batch.is_unfinished for batch in self._batches.hosted().values())
-        role = Role.WORK if self._real_project is None or has_work else Role.FINISH
-        presence = self._project.computers.presence(host)
+        has_work = any(batch.is_unfinished for batch in self.batches.hosted().values())
+        role = Role.WORK if self.real_project is None or has_work else Role.FINISH
+        presence = self.project.computers.presence(host)
         silence = time.time() - presence.scheduler_contact
         if presence.is_resting:
             must_update = has_work or silence > RESTING_REQUEST_SECONDS + _UPDATE_SECONDS
         else:
             must_update = silence > _UPDATE_SECONDS
-        key = self._project.account_keys.current()
+        key = self.project.account_keys.current()
         return ProjectAccount(url, key, role, must_update)

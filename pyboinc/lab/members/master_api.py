@@ -27,6 +27,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
@@ -92,28 +93,20 @@ MAX_CHECKED_BYTES = MAX_WHEEL_BYTES
 """A member can send as much in one request anyway."""
 
 
+@dataclass(eq=False)
 class MasterApi:
     """Handles masters' requests."""
 
-    def __init__(
-        self,
-        keys: AccessKeys,
-        project: LabProject,
-        batches: BatchManager,
-        packages: ProgramPackages,
-        transfers: Transfers,
-        wrong_passwords: WrongPasswords,
-    ) -> None:
-        self._transfers = transfers
-        self._wrong_passwords = wrong_passwords
-        self._keys = keys
-        self._project = project
-        self._batches = batches
-        self._packages = packages
-        self._sessions: dict[LabBatch, MasterSession] = {}
+    keys: AccessKeys
+    project: LabProject
+    batches: BatchManager
+    packages: ProgramPackages
+    transfers: Transfers
+    wrong_passwords: WrongPasswords
+    _sessions: dict[LabBatch, MasterSession] = field(default_factory=dict, init=False)
 
     def routes(self, path: str) -> list[Route[Any]]:
-        schema = partial(MasterSchema, transfers=self._transfers, space=self._batches.space)
+        schema = partial(MasterSchema, transfers=self.transfers, space=self.batches.space)
         schemas = {
             "": schema(requests.Greeting, url_fields=Fields, max_fields=_MAX_GREETING_BYTES),
             "{token}/begin": schema(requests.Begin),
@@ -135,18 +128,18 @@ class MasterApi:
                 Route(post, f"{path}door/{name}", self._handle, submitters, schemas[name])
                 for name in schemas
             ),
-            upload_check_route(path, self._transfers),
+            upload_check_route(path, self.transfers),
             Route(post, path + "door/{token}/{action}", _refuse_action, submitters, unknown),
         ]
 
     async def authenticate(self, request: web.Request) -> str:
         """Return the invited person who sent *request*, or respond with 401."""
         key = request.headers.get("Authorization", "").removeprefix("Bearer ")
-        owner = self._keys.owner_of(key)
+        owner = self.keys.owner_of(key)
         if owner is not None and not owner.is_administrator:
             return owner.name
         if key and owner is None:
-            await self._wrong_passwords.log_and_delay(request, "invitation key")
+            await self.wrong_passwords.log_and_delay(request, "invitation key")
         error = ConfigurationError(
             "the lab does not know your key, or has withdrawn it; ask its administrator for a "
             "`pyboinc join ...` command"
@@ -174,7 +167,7 @@ class MasterApi:
             # Only for a plain disk error should the master wait and retry.  That would not help
             # with the subclasses, which mean a busy or a damaged batch.
             if type(error) is JobDirectoryError:
-                raise unavailable(self._batches.space, error) from None
+                raise unavailable(self.batches.space, error) from None
             return error_response(error)
         # Don't respond with status 500, after which the master would retry forever.
         except (KeyError, TypeError, ValueError) as error:
@@ -185,18 +178,18 @@ class MasterApi:
 
     async def _open_account(self, request: web.Request, person: str, password: str | None) -> _Body:
         """Return the project and the account key for the computers that *person* lends."""
-        if self._batches.has_real_project:
+        if self.batches.has_real_project:
             raise ConfigurationError(
                 "this lab forwards its jobs to a BOINC project, so it takes no lent computers; "
                 "attach them with the command that its administrator has"
             )
-        keys = self._project.account_keys
-        if password is not None and not same_secret(password, self._keys.office_password):
-            await self._wrong_passwords.log_and_delay(request, "office password")
+        keys = self.project.account_keys
+        if password is not None and not same_secret(password, self.keys.office_password):
+            await self.wrong_passwords.log_and_delay(request, "office password")
             raise ConfigurationError("that is not the lab's office password; ask its administrator")
-        invitation = self._keys.first_invitations()[person]
+        invitation = self.keys.first_invitations()[person]
         key = keys.for_member(invitation) if password is None else keys.current()
-        return pack({"project": self._project.name, "account_key": key})
+        return pack({"project": self.project.name, "account_key": key})
 
     async def _answer(self, person: str, master: str, message: MasterMessage[Any]) -> _Body:
         fields = message.fields
@@ -208,10 +201,10 @@ class MasterApi:
         if isinstance(fields, requests.Greeting):
             greeting = self._capabilities() | await self._describe_hosts(person)
             return pack(greeting | {"max_checked_bytes": MAX_CHECKED_BYTES})
-        await self._batches.ready.wait()
-        batch = await self._batches.find_stored(person, message.token)
+        await self.batches.ready.wait()
+        batch = await self.batches.find_stored(person, message.token)
         if batch is None and isinstance(fields, requests.Begin):
-            batch = self._batches.get_or_create(person, message.token)
+            batch = self.batches.get_or_create(person, message.token)
         if batch is None:
             return _answer_without_batch(fields)
         if batch not in self._sessions:
@@ -234,10 +227,10 @@ class MasterApi:
             case requests.Begin():
                 return await self._begin(batch, session, fields)
             case requests.Packages():
-                return pack(await self._packages.prepare(batch, fields))
+                return pack(await self.packages.prepare(batch, fields))
             case requests.WheelUpload():
                 await in_thread(batch.open)  # raises unless the batch has begun
-                await asyncio.to_thread(self._packages.wheels.add, message.data.chunks)
+                await asyncio.to_thread(self.packages.wheels.add, message.data.chunks)
             case requests.ArchiveUpload():
                 await in_thread(session.add_archive, fields.digest, message.data.chunks())
             case requests.LargeFileUpload():
@@ -277,7 +270,7 @@ class MasterApi:
         metadata = {name: getattr(fields, name) for name in _METADATA_FIELDS}
         reply = await batch.in_thread(session.begin, record, metadata, fields.revision)
         await batch.make_jobs()
-        reply["takes_packages"] = self._packages.is_offered_to(batch)
+        reply["takes_packages"] = self.packages.is_offered_to(batch)
         reply["takes_samples"] = True
         reply["takes_extras"] = True
         reply["takes_environment"] = True
@@ -289,7 +282,7 @@ class MasterApi:
             reply["note"] = OWN_COMPARE_NOTE
         counts = await batch.in_thread(session.count)
         needs_computers = batch.is_in_own_project and not batch.is_finished
-        if needs_computers and not await self._batches.has_computers(batch.person):
+        if needs_computers and not await self.batches.has_computers(batch.person):
             reply["note"] = _NO_COMPUTERS_NOTE
         reply |= await asyncio.to_thread(session.read_inventory, reply["bytes"], counts)
         features = {"makes_backups": True, "files_and_cores": True}
@@ -301,7 +294,7 @@ class MasterApi:
     ) -> _Body:
         await batch.in_thread(session.acknowledge, fields.received, fields.answers)
         await _wait_for_updates(session, fields.counts, fields.seconds)
-        await self._batches.forget_if_deleted(batch)
+        await self.batches.forget_if_deleted(batch)
         # The batch has been deleted while this request was waiting.
         if not batch.metadata and fields.session:
             return _EXPIRED
@@ -312,9 +305,9 @@ class MasterApi:
 
     async def _describe_hosts(self, person: str) -> dict[str, Any]:
         """Return whether jobs go on to a project, and each computer's cores, GPUs and contact."""
-        hosts = await self._batches.list_hosts(person)
+        hosts = await self.batches.list_hosts(person)
         return {
-            "forwards": self._batches.has_real_project,
+            "forwards": self.batches.has_real_project,
             "takes_environment": True,
             "hosts": {host.name: (host.cpus, host.last_rpc) for host in hosts},
             "gpu_hosts": {host.name: (host.gpus, host.last_rpc) for host in hosts if host.gpus},
@@ -322,7 +315,7 @@ class MasterApi:
 
     def _capabilities(self) -> dict[str, Any]:
         """Return the platforms and packages that jobs can use, and how to add a package."""
-        return {"add_package": self._packages.add_command, **self._batches.platforms_and_modules()}
+        return {"add_package": self.packages.add_command, **self.batches.platforms_and_modules()}
 
 
 async def _attach_staged_data(session: MasterSession, message: MasterMessage[Any]) -> None:

@@ -298,7 +298,6 @@ class MasterSession:
             self._batch.open().reissue(sequences, reuse_outcomes)
 
     def look_up(self, query: requests.Query) -> Any:
-        """Return the answer to *query*."""
         backend = self._batch.open()
         match query:
             case requests.CountsQuery():

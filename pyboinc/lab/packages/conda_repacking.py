@@ -52,7 +52,6 @@ def repack(record: RepoDataRecord, directory: Path, library: str, target: Path) 
 
 
 def programs_of_package(package: Path) -> set[str]:
-    """Return the names of the programs in a repacked *package*."""
     with ZipFile(package) as archive:
         manifest = json.loads(archive.read(MANIFEST))
     paths = (name.rpartition("/") for name in (*manifest["files"], *manifest["links"]))

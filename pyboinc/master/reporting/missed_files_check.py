@@ -92,7 +92,6 @@ class MissedFilesCheck:
         return sorted(matches - with_directories([os.curdir, *sent]))
 
     def _has_returned(self, file: OutcomeFile, pattern: str) -> bool:
-        """Whether the job has returned a file that matches *pattern*."""
         paths = set(map(str, files_of_job(self._directory, file.sequence)))
         unpacked = str(self._directory.paths.output_files / file.job_name)
         return bool(find_missed_files([unpacked], [pattern], (), paths.__contains__))

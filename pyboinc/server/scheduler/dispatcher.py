@@ -533,10 +533,7 @@ class Dispatcher:
         jobs = map(self._jobs.job, self._held_results.job_ids() if idle else ())
         held = [job for job in jobs if job.details.processor is self.processor]
         self._plan = self._stragglers.plan(
-            held,
-            loads,
-            lambda job: self.eligibility.hosts_unsuitable_for_backup(job, idle),
-            BACKUP_OVERHEAD_SECONDS,
+            held, loads, lambda job: self.eligibility.hosts_unsuitable_for_backup(job, idle)
         )
         self._plan_expiry = now + (len(held) + len(loads)) // 100 * _PLAN_CACHE_SECONDS
         return self._plan

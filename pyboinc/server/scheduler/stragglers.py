@@ -14,6 +14,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
 from typing import NamedTuple, cast
 
 from pyboinc.jobs.project import Result, ServerState, is_withdrawn, policy
@@ -32,45 +33,37 @@ class BackupPlan(NamedTuple):
     take_back: set[str]
 
 
+@dataclass(eq=False)
 class Stragglers:
     """Plans and creates backups; *hosts* are the clients, by name."""
 
-    def __init__(
-        self,
-        jobs: BatchJobs,
-        hosts: Mapping[str, HostActivity],
-        times: JobTimes,
-        max_backups: int,
-    ) -> None:
-        self._jobs = jobs
-        self._hosts = hosts
-        self._times = times
-        self._max_backups = max_backups
+    jobs: BatchJobs
+    hosts: Mapping[str, HostActivity]
+    times: JobTimes
+    max_backups: int
 
     def plan(
         self,
         jobs: Collection[StoredJob],
         loads: list[HostLoad],
         unsuitable: Callable[[StoredJob], Collection[str]],
-        start_seconds: float,
     ) -> BackupPlan:
         """Plan backups of the stragglers among *jobs*, for the idle cores in *loads*.
 
-        *unsuitable* returns the names of the hosts that must not get a job.  *start_seconds* is how
-        long it takes until a backup runs.
+        *unsuitable* returns the names of the hosts that must not get a job.
         """
-        now = self._jobs.now()
+        now = self.jobs.now()
         open_jobs = []
         waiting = {}
         for job in filter(self.may_need_backup, jobs):
             sent = [row for row in job.results if row.server_state == ServerState.IN_PROGRESS]
             refusals = sum(self._obstacle(row, now) is UploadObstacle.REFUSED for row in sent)
-            if refusals > job.workunit.min_quorum and not self._jobs.tally.done:
+            if refusals > job.workunit.min_quorum and not self.jobs.tally.done:
                 continue  # no host gets an output through
             movable = [row.name for row in sent if self._may_take_back(job, row, now)]
             if movable:
                 waiting[job.workunit.id] = movable[0]
-            if movable or self._backups_since_rerun(job) < self._max_backups:
+            if movable or self._backups_since_rerun(job) < self.max_backups:
                 needed = policy.successes_needed(job.workunit, job.results)
                 running = [self._as_running(row, now) for row in sent]
                 open_jobs.append(OpenJob(job.workunit.id, needed, running, 0, unsuitable(job)))
@@ -78,8 +71,8 @@ class Stragglers:
             open_jobs,
             loads,
             now,
-            start_seconds=start_seconds,
-            largest_size=self._times.largest_size,
+            start_seconds=policy.BACKUP_OVERHEAD_SECONDS,
+            largest_size=self.times.largest_size,
             chooses_host=True,
         )
         plan = BackupPlan(defaultdict(list), set())
@@ -93,7 +86,7 @@ class Stragglers:
     def may_need_backup(self, job: StoredJob) -> bool:
         """Whether *job* is unfinished, and waits only for instances that are at hosts."""
         # An undecided job waits for its master to compare the outputs, not for a host.
-        if job.workunit.finished or job.workunit.id in self._jobs.undecided:
+        if job.workunit.finished or job.workunit.id in self.jobs.undecided:
             return False
         return all(row.server_state != ServerState.UNSENT for row in job.results)
 
@@ -101,10 +94,10 @@ class Stragglers:
         """Count the backups of *job*, except those from before its latest rerun."""
         if not job.count_backups():
             return 0
-        return job.count_backups(self._jobs.store.disregarded_counts(job.workunit.id).results)
+        return job.count_backups(self.jobs.store.disregarded_counts(job.workunit.id).results)
 
     def _may_take_back(self, job: StoredJob, result: Result, now: float) -> bool:
-        host = self._hosts.get(result.host or "")
+        host = self.hosts.get(result.host or "")
         task = host.tasks.get(result.name) if host else None
         if host is None or task is None or task.waiting_at is None:
             return False
@@ -114,14 +107,14 @@ class Stragglers:
         )
 
     def _obstacle(self, result: Result, now: float) -> UploadObstacle | None:
-        host = self._hosts.get(result.host or "")
+        host = self.hosts.get(result.host or "")
         if host is None or result.name not in host.uploads:
             return None
         return host.stalled_uploads(now).get(result.name)
 
     def _as_running(self, result: Result, now: float) -> Running:
-        job_seconds = self._times.seconds_on(result.host or "")
-        host = self._hosts.get(result.host or "")
+        job_seconds = self.times.seconds_on(result.host or "")
+        host = self.hosts.get(result.host or "")
         if host is not None and result.name in host.uploads:
             if not self._obstacle(result, now):
                 return Running(job_seconds, now - job_seconds, fraction_done=1.0)
@@ -134,11 +127,11 @@ class Stragglers:
 
     def add_backup(self, job: StoredJob) -> JobResult:
         """Give *job* a backup instance, which is unsent and not in the queue."""
-        store = self._jobs.store
+        store = self.jobs.store
         job_id = job.workunit.id
         # If the backup fails, its error must not count towards the user's limit.  So raise the
         # job's number of disregarded errors by one: these are allowed on top of that limit.
         errors, results = store.disregarded_counts(job_id)
         store.stage_disregarded_counts(job_id, DisregardedCounts(errors + 1, results))
-        self._jobs.add_backup(job)
+        self.jobs.add_backup(job)
         return JobResult(job, job.results[-1])

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Annotated
 
 from aiohttp import web
@@ -77,6 +77,7 @@ class DownloadSchema(Url[DownloadFields]):
         return web.Response(text=f"no such file: {error}\n", status=404)
 
 
+@dataclass(eq=False)
 class SchedulerSchema(Schema[SchedulerRequest]):
     """A scheduler request, whose elements ``scheduler_request.py`` declares.
 
@@ -88,26 +89,20 @@ class SchedulerSchema(Schema[SchedulerRequest]):
     max_body = MAX_REQUEST_SIZE
     url_fields = ClientFields
 
-    def __init__(
-        self,
-        transfers: Transfers,
-        is_account_key: Callable[[str], bool],
-        empty_reply: Callable[[web.Request], SchedulerReply],
-    ) -> None:
-        self._transfers = transfers
-        self._is_account_key = is_account_key
-        self._empty_reply = empty_reply
+    transfers: Transfers
+    is_account_key: Callable[[str], bool]
+    empty_reply: Callable[[web.Request], SchedulerReply]
 
     @asynccontextmanager
     async def read(self, request: web.Request) -> AsyncIterator[SchedulerRequest]:
-        async with self._transfers.read_body(request, self._has_account_key) as body:
+        async with self.transfers.read_body(request, self._has_account_key) as body:
             yield replace(parse_request(body), address=request.remote or "")
 
     def _has_account_key(self, beginning: bytes) -> bool:
-        return self._is_account_key(account_key_in(beginning))
+        return self.is_account_key(account_key_in(beginning))
 
     def refusal(self, request: web.Request, error: RejectedRequest) -> web.Response:
-        reply = self._empty_reply(request)
+        reply = self.empty_reply(request)
         reply.min_delay = _DELAY_AFTER_INVALID_REQUEST
         reply.messages.append(("low", str(error)))  # "low" is the message's priority
         return scheduler_response(reply)

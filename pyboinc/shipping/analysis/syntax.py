@@ -74,7 +74,6 @@ def keyword_arguments(call: ast.Call, *names: str) -> list[ast.expr]:
 
 
 def called_names(tree: ast.AST) -> set[str]:
-    """Return the names of all functions that *tree* calls."""
     calls = (node for node, _ in walk_runtime_code(tree) if isinstance(node, ast.Call))
     return {name for call in calls if (name := last_name(call.func))}
 

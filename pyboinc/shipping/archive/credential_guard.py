@@ -87,7 +87,6 @@ class CredentialSearch:
         self._seen.clear()
 
     def in_file(self, name: str, content: bytes) -> Iterator[FoundCredential]:
-        """Yield the credentials in the file *name*, whose bytes are *content*."""
         is_python = name.endswith(".py")
         text = _decode(content if is_python else content[:MAX_BYTES_SEARCHED])
         line = 1

@@ -58,5 +58,4 @@ class JobKind(Enum):
         return self is JobKind.LOCAL_CALLS
 
     def slave_name(self, stem: str) -> str:
-        """Return the name for a generated slave of this kind."""
         return f"{stem}{self.value}"

@@ -72,7 +72,6 @@ class JobFormat:
         return self.slave
 
     def texts(self, job_input: bytes, output: bytes | None) -> JobTexts:
-        """Return a job's input and output as text."""
         output_text = "" if output is None else _text_of_value(output)
         return JobTexts(redact(_text_of_value(job_input)), output_text)
 

@@ -293,12 +293,10 @@ class Campaign:
                 raise project.last_error
             answer = self._answer_of_run(project, exits)
             run = self._summarise(project, exits, answer, time.monotonic() - began)
-            return self._made_comparable(replace(run, leftovers=leftovers), scenario or Scenario())
-
-    def _made_comparable(self, run: SimulatedRun, scenario: Scenario) -> SimulatedRun:
-        if self._baseline is None:
-            return run
-        return replace(run, answer=comparable_answer(run, scenario, self._baseline, self.slaves))
+            run = replace(run, leftovers=leftovers)
+            if self._baseline is not None:
+                answer = comparable_answer(run, scenario or Scenario(), self._baseline, self.slaves)
+            return replace(run, answer=answer)
 
     def _answer_of_run(self, project: SimulatedProject, exits: Sequence[MasterExit]) -> Answer:
         returned = (path for master_exit in exits for path in master_exit.report.files_returned)

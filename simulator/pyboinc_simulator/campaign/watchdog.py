@@ -94,14 +94,19 @@ class Watchdog:
         It is then not stuck, so there is no notice before the timeout.
         """
         self.on_poll()
-        is_late = self.timeout is not None and seconds >= self.timeout
-        if self._is_due(seconds) and (is_late or not is_calling):
-            where = f", and is at {location}" if (location := locate(is_late)) else ""
-            cause = (
-                f"the program has not submitted or awaited a job for {span_text(seconds)}{where}"
+        if self.timeout is None:
+            return
+        is_late = seconds >= self.timeout
+        if not is_late and (is_calling or self._has_notified or seconds < NOTICE_SECONDS):
+            return
+        where = f", and is at {location}" if (location := locate(is_late)) else ""
+        cause = f"the program has not submitted or awaited a job for {span_text(seconds)}{where}"
+        if is_late:
+            raise NoEnd(
+                cause, "If it is stuck, look there; or wait for it, with a longer --timeout"
             )
-            advice = "If it is stuck, look there" if is_late else ""
-            self._raise_or_notify(seconds, cause, advice)
+        limit = span_text(self.timeout) + ("" if self.limits_whole_job else " without progress")
+        self._notify_once(f"{cause}. Waiting up to {limit} (--timeout)")
 
     def job_is_running(
         self, slave: str, seconds: float, fraction_done: float, progressed_after: float = 0.0
@@ -152,20 +157,6 @@ class Watchdog:
                     cause, f"{_TRY_SMALLER_ADVICE}; or wait for it, with a longer --timeout"
                 )
             self._notify_once(f"{cause}. {_TRY_SMALLER_ADVICE}")
-
-    def _is_due(self, seconds: float) -> bool:
-        """Whether a wait of *seconds* calls for a notice or has reached the timeout."""
-        if self.timeout is None:
-            return False
-        return seconds >= self.timeout or (seconds >= NOTICE_SECONDS and not self._has_notified)
-
-    def _raise_or_notify(self, seconds: float, cause: str, advice: str) -> None:
-        assert self.timeout is not None
-        if seconds >= self.timeout:
-            raise NoEnd(cause, f"{advice}; or wait for it, with a longer --timeout")
-        limit = span_text(self.timeout) + ("" if self.limits_whole_job else " without progress")
-        sentences = cause, advice, f"Waiting up to {limit} (--timeout)"
-        self._notify_once(". ".join(filter(None, sentences)))
 
     def _notify_once(self, text: str) -> None:
         if not self._has_notified:

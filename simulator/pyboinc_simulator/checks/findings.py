@@ -104,8 +104,6 @@ def _rank(finding: Finding) -> tuple[bool, bool]:
 
 
 class CheckStatus(StrEnum):
-    """How a check has ended."""
-
     ERROR = "error"
     WARNING = "warning"
     INCOMPLETE = "incomplete"

@@ -58,7 +58,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     if limited := [job for job in done if not is_soft("memory", jobs.calls[job].limits.memory)]:
         result.add(_near_limit(jobs, limited, "memory", memory))
     result.add(_near_limit(jobs, done, "max_output", output))
-    result.add(_underestimated(experiments, jobs, done))
+    result.add(_underestimated(jobs, done))
     if on_cpus := [job for job in done if not jobs.calls[job].limits.gpus]:
         result.add(_too_slow(experiments, jobs, on_cpus))
     if on_gpus := [job for job in done if jobs.calls[job].limits.gpus]:
@@ -114,9 +114,7 @@ def _stated_operations(experiments: Experiments, job: int) -> float:
     return limits.fpops / limits.cores if _is_fpops_set(experiments, job) else 0.0
 
 
-def _underestimated(
-    experiments: Experiments, jobs: JobExperiments, done: list[int]
-) -> Finding | None:
+def _underestimated(jobs: JobExperiments, done: list[int]) -> Finding | None:
     """Warn if a job needs far more operations than its ``fpops``, judging by its time here."""
     speed = measure_gflops() * GIGA
 

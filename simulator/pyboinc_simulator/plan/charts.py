@@ -55,8 +55,6 @@ class Series:
 
 
 class TimeUnit(NamedTuple):
-    """The unit of a time axis."""
-
     name: str
     seconds: float
 

@@ -184,7 +184,6 @@ class Summary:
 
     @property
     def median_run(self) -> PlanRun:
-        """The run whose duration is the median."""
         ordered = sorted(self.runs, key=lambda run: run.metrics["days"])
         return ordered[_rank(50, len(ordered)) - 1]
 

@@ -25,7 +25,7 @@ from pyboinc.utils.introspection.user_code import is_users_file
 from pyboinc_simulator.repository import mounts
 from pyboinc_simulator.repository.file_functions import FileFunctions
 from pyboinc_simulator.repository.imports import MirrorFinder
-from pyboinc_simulator.repository.redirection import Redirector
+from pyboinc_simulator.repository.redirection import Redirector, is_exempt
 from pyboinc_simulator.repository.view import RecordKind, View
 
 VIEW_VARIABLE = "PYBOINC_SIMULATION_VIEW"
@@ -173,11 +173,7 @@ def _on_audit_event(name: str, arguments: tuple[Any, ...]) -> None:
 
 def _check_change(redirector: Redirector, real: str) -> None:
     view = redirector.view
-    if (
-        real.startswith(view.scratch)
-        or "__pycache__" in real.split(os.sep)
-        or not is_users_file(real)
-    ):
+    if real.startswith(view.scratch) or is_exempt(real):
         return
     if not view.is_in_repository(real):
         with suppress(OSError):

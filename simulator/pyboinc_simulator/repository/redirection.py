@@ -218,7 +218,7 @@ class Redirector:
         if not os.path.lexists(real):
             if self._is_only_in_mirror(os.path.dirname(real)):
                 return False
-            if access in (FileAccess.UPDATE, FileAccess.REPLACE) and not _is_exempt(real):
+            if access in (FileAccess.UPDATE, FileAccess.REPLACE) and not is_exempt(real):
                 self.view.record(
                     RecordKind.CREATED_BY_JOB if self._is_job else RecordKind.CREATED, real
                 )
@@ -241,7 +241,7 @@ class Redirector:
 
     def needs_protection(self, real: str, status: os.stat_result) -> bool:
         """Whether this file outside the repository is the user's, and not the simulation's."""
-        if is_special(status) or _is_exempt(real):
+        if is_special(status) or is_exempt(real):
             return False
         return all(
             self.view.detail_of(kind, path) is None
@@ -402,7 +402,7 @@ def _is_worth_fetching(status: os.stat_result, access: FileAccess) -> bool:
     return access is FileAccess.READ and is_small
 
 
-def _is_exempt(real: str) -> bool:
+def is_exempt(real: str) -> bool:
     return not is_users_file(real) or "__pycache__" in real.split(os.sep)
 
 

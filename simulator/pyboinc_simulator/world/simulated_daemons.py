@@ -77,6 +77,7 @@ class Counters:
         }
 
 
+@dataclass(eq=False)
 class _PeriodicDaemon:
     """A daemon that wakes at the times ``phase + n * interval`` and applies *event* to its jobs.
 
@@ -84,19 +85,13 @@ class _PeriodicDaemon:
     changes take effect *duration* seconds after it wakes.
     """
 
-    def __init__(
-        self,
-        backend: ProjectDaemons,
-        event: int,
-        interval: float,
-        phase: float,
-        duration: float = 0.0,
-    ) -> None:
-        self._backend = backend
-        self._event = event
-        self._interval = interval
-        self._phase = phase
-        self._duration = duration
+    backend: ProjectDaemons
+    event: int
+    interval: float
+    phase: float
+    duration: float = 0.0
+
+    def __post_init__(self) -> None:
         self._passes: deque[list[SimulatedJob]] = deque()  # the jobs of each scheduled pass
         self._wakes_at = 0.0  # the time of the last scheduled pass
 
@@ -105,21 +100,21 @@ class _PeriodicDaemon:
         if self._passes and now <= self._wakes_at:
             self._passes[-1].append(job)
             return
-        interval = self._interval
-        phase = self._phase
+        interval = self.interval
+        phase = self.phase
         self._wakes_at = ceil((now - phase) / interval) * interval + phase if interval else now
         self._passes.append([job])
-        clock.set_alarm(self, self._wakes_at + self._duration)
+        clock.set_alarm(self, self._wakes_at + self.duration)
 
     def ring(self, now: float) -> float:
         """Make the oldest scheduled pass.  The clock calls this; infinity means no new alarm."""
-        event = self._event
+        event = self.event
         for job in self._passes.popleft():
             state = job.state
             # A job may be queued twice, or may have changed its state since it was queued.
             if event in state.daemons_due:
                 # `changes` is the cache of after(), which is read directly for speed.
-                self._backend.apply(job, state.changes[0][event] or state.after(event))
+                self.backend.apply(job, state.changes[0][event] or state.after(event))
         return inf
 
 

@@ -10,12 +10,13 @@ from fakes import program_state
 
 from pyboinc import config
 from pyboinc.errors import ConfigurationError
-from pyboinc.master.program_runner import run
+from pyboinc.master.program_lookup import Program
+from pyboinc.master.program_runner import run_program
 
 
 def test_flags_are_forgotten_if_the_program_cannot_start(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match="there is no program"):
-        run(tmp_path / "missing.py", [], ["--serve=127.0.0.1:0"])
+        run_program(Program(tmp_path / "missing.py"), [], ["--serve=127.0.0.1:0"])
     assert not config.load(tmp_path).is_served
 
 

@@ -99,7 +99,6 @@ class ConfiguredDaemon(NamedTuple):
 
 
 def parse_daemons(xml_root: Element) -> list[ConfiguredDaemon]:
-    """Return all daemons in config.xml; *xml_root* is its root element."""
     return [
         ConfiguredDaemon(
             tag, tag.value("cmd"), tag.value("host"), tag.value("disabled") not in ("", "0")

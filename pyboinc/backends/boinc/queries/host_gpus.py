@@ -31,7 +31,6 @@ class HostGpus(NamedTuple):
 
 
 def read_host_gpus(database: Database, host_ids: Collection[int]) -> dict[int, HostGpus]:
-    """Return the GPUs of each of these hosts."""
     has_json = database.execute("show columns from host like 'misc'")
     column = "coalesce(nullif(misc, ''), serialnum)" if has_json else "serialnum"
     query = f"select id, {column} from host force index (primary) where id in %s"

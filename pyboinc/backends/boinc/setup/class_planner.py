@@ -45,7 +45,6 @@ class Reservation(NamedTuple):
 
 
 def plan_classes(project: OwnedProject, plan: SetupPlan, wanted: Reservation, force: bool) -> None:
-    """Plan to change the project's reservation to the *wanted* one."""
     current = Reservation.read(project)
     if wanted == current:
         return

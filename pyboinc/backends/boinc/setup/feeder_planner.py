@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from pyboinc.backends.boinc.configuration.daemon_config import ConfiguredDaemon
 from pyboinc.backends.boinc.configuration.xml_elements import TextReplacement
@@ -33,6 +34,7 @@ _FLAGS_THAT_ALLOCATE_SLOTS = {"allapps", "appids", "by_batch"}
 _MAX_APPS_SHOWN = 5
 
 
+@dataclass(eq=False)
 class FeederPlanner:
     """Edits the feeder commands in *config*, and adds notes about the changes to *plan*.
 
@@ -44,21 +46,14 @@ class FeederPlanner:
     runs of setup.
     """
 
-    def __init__(
-        self,
-        plan: SetupPlan,
-        config: ConfigEditor,
-        neighbours: Neighbours | None,
-        earlier_edits: Sequence[TextReplacement],
-    ) -> None:
-        self._plan = plan
-        self._config = config
-        self._neighbours = neighbours
-        self._earlier_edits = earlier_edits
+    plan: SetupPlan
+    config: ConfigEditor
+    neighbours: Neighbours | None
+    earlier_edits: Sequence[TextReplacement]
 
     def plan_flags(self) -> None:
-        if self._neighbours is None:
-            self._plan.warnings.append(
+        if self.neighbours is None:
+            self.plan.warnings.append(
                 "the database does not answer, so setup cannot tell what the feeder's flags do to "
                 "other apps; run it again when the database is back"
             )
@@ -68,7 +63,7 @@ class FeederPlanner:
             self._divide_slots_among_apps,
         ):
             # Go backwards, because an edit shifts the positions of later daemons in config.xml.
-            for daemon in reversed(self._config.daemons):
+            for daemon in reversed(self.config.daemons):
                 if daemon.program == "feeder":
                     plan_flag(daemon)
 
@@ -76,15 +71,15 @@ class FeederPlanner:
         """Remove ``--random_order`` if an earlier release added it, since it ignores priorities."""
         if "random_order" not in feeder.flags:
             return
-        if self._has_added(_RANDOM_ORDER) and self._plan.is_undecided("feeder order"):
-            self._plan.decide("feeder order")
+        if self._has_added(_RANDOM_ORDER) and self.plan.is_undecided("feeder order"):
+            self.plan.decide("feeder order")
             self._remove_flag(feeder, _RANDOM_ORDER)
-            self._plan.add_effect(
+            self.plan.add_effect(
                 f"feeder without {_RANDOM_ORDER}, which an earlier setup added: the priorities of "
                 "all apps' jobs apply again"
             )
         else:
-            self._plan.notes.append(
+            self.plan.notes.append(
                 f"the feeder's {_RANDOM_ORDER} ignores the priorities of jobs; PyBOINC does not "
                 "need it"
             )
@@ -100,40 +95,40 @@ class FeederPlanner:
             # of each job that it evicts, so the flag must not be set.
             if "purge_stale" in feeder.flags and self._still_has_added_flag(feeder, _PURGE_STALE):
                 self._remove_flag(feeder, _PURGE_STALE)
-                self._plan.add_effect(
+                self.plan.add_effect(
                     f"feeder without {_PURGE_STALE}, which an earlier setup added: apps with "
                     "homogeneous redundancy no longer get extra instances"
                 )
         elif "purge_stale" not in feeder.flags:
-            self._config.set_command(feeder, f"{feeder.command} {_PURGE_STALE}")
-            self._plan.add_effect(
+            self.config.set_command(feeder, f"{feeder.command} {_PURGE_STALE}")
+            self.plan.add_effect(
                 f"feeder {_PURGE_STALE}: a job of any app that no host has taken for a minute is "
                 "loaded anew; priorities stay as they are"
             )
 
     def _uses_homogeneous_redundancy(self) -> bool:
-        apps = self._neighbours.all_apps if self._neighbours else []
-        is_global = is_enabled(self._config.options, "homogeneous_redundancy")
+        apps = self.neighbours.all_apps if self.neighbours else []
+        is_global = is_enabled(self.config.options, "homogeneous_redundancy")
         return is_global or any(app.uses_homogeneous_redundancy for app in apps)
 
     def _divide_slots_among_apps(self, feeder: ConfiguredDaemon) -> None:
         """Give each app its own slots, or a large batch would hold up all newer jobs."""
-        if self._neighbours is None or len(self._neighbours.all_apps) == 1:
+        if self.neighbours is None or len(self.neighbours.all_apps) == 1:
             return
         if not feeder.flags.isdisjoint(_FLAGS_THAT_ALLOCATE_SLOTS):
             return
-        apps = self._neighbours.all_apps
-        if not self._plan.is_undecided("feeder slots") or min(app.weight for app in apps) <= 0:
-            self._plan.notes.append(
+        apps = self.neighbours.all_apps
+        if not self.plan.is_undecided("feeder slots") or min(app.weight for app in apps) <= 0:
+            self.plan.notes.append(
                 "a large batch holds up other apps' newer jobs of the same priority; to prevent "
                 f"that, give each app a weight above 0, and the feeder the flag {_ALL_APPS}"
             )
             return
-        self._plan.decide("feeder slots")
-        self._config.set_command(feeder, f"{feeder.command} {_ALL_APPS}")
+        self.plan.decide("feeder slots")
+        self.config.set_command(feeder, f"{feeder.command} {_ALL_APPS}")
         total = sum(app.weight for app in apps)
         shares = [f"{app.name} {app.weight / total:.0%}" for app in apps]
-        self._plan.add_effect(
+        self.plan.add_effect(
             f"feeder {_ALL_APPS}: each app gets its own share of the slots "
             f"({shorten_list(shares, _MAX_APPS_SHOWN)}), so a large batch can't hold up other "
             "apps; hosts still get the highest priority on offer first; the feeder must be "
@@ -143,7 +138,7 @@ class FeederPlanner:
     def _has_added(self, flag: str) -> bool:
         """Return whether an earlier run of setup added *flag* to a command."""
         name = flag.split(maxsplit=1)[0].lstrip("-")
-        return any(flag in edit.after and name not in edit.before for edit in self._earlier_edits)
+        return any(flag in edit.after and name not in edit.before for edit in self.earlier_edits)
 
     def _still_has_added_flag(self, feeder: ConfiguredDaemon, flag: str) -> bool:
         has_flag = re.search(rf"{flag}(?!\S)", feeder.command) is not None
@@ -154,4 +149,4 @@ class FeederPlanner:
         # `pyboinc setup --remove` reverts recorded edits, and would thereby put the flag back.  If
         # the command is still as setup wrote it, `--remove` also reverts the edit that added the
         # flag.  If the administrator has changed it since, it can't, so this edit is not recorded.
-        self._config.set_command(feeder, command, can_undo=self._config.has_written(feeder))
+        self.config.set_command(feeder, command, can_undo=self.config.has_written(feeder))

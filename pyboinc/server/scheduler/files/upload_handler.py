@@ -147,7 +147,6 @@ class UploadHandler:
     # These methods run in the web server's thread.
 
     async def answer(self, request: SizeQuery | Upload) -> bytes:
-        """Return the reply to a *request*."""
         request = replace(
             request, name=request.name.removeprefix(self._project.identity.task_prefix)
         )

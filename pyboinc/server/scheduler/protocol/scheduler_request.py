@@ -174,8 +174,6 @@ _SCANNED_IN_TASK = (
 
 @dataclass(frozen=True, slots=True)
 class FinishedTask:
-    """A client's report of one finished task."""
-
     name: str
     exit_status: int = 0
     client_state: int = 0

@@ -149,10 +149,9 @@ def _become_master(request: StartRequest, descriptors: list[int]) -> Channel:
     stdout, stderr, _, channel, *debugger = descriptors
     temporary = MasterStart(*request.start).temporary_directory
     stop_at_breakpoints(debugger or None)
-    if temporary is not None:
-        # Have breakpoint() leave a file there, so that the simulator can repeat this run later with
-        # a debugger attached.
-        note_breakpoints(Path(temporary).parent)
+    # Have breakpoint() leave a file there, so that the simulator can repeat this run later with a
+    # debugger attached.
+    note_breakpoints(Path(temporary).parent)
     # main() has turned the garbage collector off in the fork server.
     gc.enable()
     for descriptor, standard in ((stdout, 1), (stderr, 2)):

@@ -321,15 +321,10 @@ def _bytes_printed(default: int) -> int:
     if sys.__stdout__ is None or sys.__stdout__.closed:
         return default
     sys.__stdout__.flush()
-    return os.lseek(1, 0, os.SEEK_CUR) if _is_seekable(1) else 0
-
-
-def _is_seekable(descriptor: int) -> bool:
     try:
-        os.lseek(descriptor, 0, os.SEEK_CUR)
+        return os.lseek(1, 0, os.SEEK_CUR)
     except OSError:  # the program has redirected it
-        return False
-    return True
+        return 0
 
 
 def deliberate_stop_in(error: BaseException) -> BaseException | None:

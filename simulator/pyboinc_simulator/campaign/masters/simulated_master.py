@@ -19,6 +19,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from hashlib import sha256
 from pathlib import Path
@@ -79,31 +80,31 @@ TRIAL_RUN_MESSAGE = "trial run"
 class MasterStart(NamedTuple):
     """The settings that differ from one start of a master to the next."""
 
-    flags: Sequence[str] = ()
-    kill_point: Sequence[Any] | None = None
+    flags: Sequence[str]
+    kill_point: Sequence[Any] | None
     """The fields of a ``KillPoint``."""
-    entropy: int = 0
+    entropy: int
     """The seed that replaces the system's randomness (see ``entropy.py``)."""
-    temporary_directory: str | None = None
-    socket_directory: str | None = None
+    temporary_directory: str
+    socket_directory: str
     """A path to that directory that leaves room for the names of sockets."""
-    local_workers: str = ""
+    local_workers: str
     """A value of ``LocalWorkers`` if the master uses the emulator, without counting steps."""
-    hold_seconds: float | None = None
+    hold_seconds: float | None
     """For how many real seconds a pool's results may be held back, to make timeouts expire."""
-    results_before_time_change: int | None = None
-    time_change: str = ""
+    results_before_time_change: int | None
+    time_change: str
     """How the local time changes once ``results_before_time_change`` results have been handled.
 
     It is the text of a ``Kind`` of event, such as ``Kind.NEW_DAY.value``.
     """
-    large_files: str = ""
-    """The directory with the large files that earlier runs have stored, if there is one."""
-    digests: Mapping[str, str] = {}
+    large_files: str
+    """The directory with the large files that earlier runs have stored."""
+    digests: Mapping[str, str]
     """The digests that earlier runs have computed (see ``shared_large_files.py``)."""
-    is_sampling: bool = False
+    is_sampling: bool
     """Whether the master only makes its calls, and ends when it waits for a result."""
-    is_like_baseline: bool = False
+    is_like_baseline: bool
     """Whether the master begins with the baseline's files and random numbers."""
 
 
@@ -135,17 +136,15 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     arguments = [guard.translate(argument) for argument in request.arguments]
     observer = MasterObserver(request.directory)
     scratch = Path(view.directory).parent
-    if start.temporary_directory is not None:
-        os.environ["TMPDIR"] = start.temporary_directory
-        if "tempfile" in sys.modules:
-            vars(sys.modules["tempfile"])["tempdir"] = None
+    os.environ["TMPDIR"] = start.temporary_directory
+    if "tempfile" in sys.modules:
+        vars(sys.modules["tempfile"])["tempdir"] = None
     if start.socket_directory != start.temporary_directory:
         _move_sockets_of_multiprocessing(start.socket_directory)
     timeouts = ResultTimeouts(start.hold_seconds, observer.users_location)
     variables_log = scratch / f"changed-variables.{os.getpid()}"
     digests = dict(start.digests)
-    if start.large_files:
-        shared_large_files.reuse_in_master(Path(start.large_files), digests)
+    shared_large_files.reuse_in_master(Path(start.large_files), digests)
 
     def send_report(killed_before: str | None, steps: list[tuple[str, str, int]]) -> None:
         report = observer.report(killed_before, steps, timeouts)
@@ -204,7 +203,7 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
         steps.end()
 
 
-def _move_sockets_of_multiprocessing(directory: str | None) -> None:
+def _move_sockets_of_multiprocessing(directory: str) -> None:
     """A link in TMPDIR would not do: pools would take temporary files for inputs of their calls."""
     from multiprocessing import current_process
 
@@ -247,31 +246,26 @@ def _count_calls_as_steps() -> None:
     CallRegistrar.record_call = call_as_step  # type: ignore[method-assign, assignment]
 
 
+@dataclass(eq=False)
 class _MasterStepCounter:
     """Counts the steps of the master that *observer* watches, and kills it at *kill_point*."""
 
-    def __init__(
-        self,
-        kill_point: KillPoint | None,
-        send_report: Callable[[str | None, list[tuple[str, str, int]]], None],
-        observer: MasterObserver,
-        on_results: Callable[[int], None],
-        mirror: str,
-    ) -> None:
-        self._mirror = mirror
-        self._kill_point = kill_point
-        self._send_report = send_report
-        self._observer = observer
-        self._root = os.path.join(observer.directory, "")
+    kill_point: KillPoint | None
+    send_report: Callable[[str | None, list[tuple[str, str, int]]], None]
+    observer: MasterObserver
+    on_results: Callable[[int], None]
+    mirror: str
+
+    def __post_init__(self) -> None:
+        self._root = os.path.join(self.observer.directory, "")
         self._counts: Counter[tuple[str, str]] = Counter()
-        self._on_results = on_results
         self._results = 0
         self._matches = 0  # the steps so far that match the kill point's patterns
 
     def count(self, step: str, path: str) -> None:
         """Count a step, and die if it is the one at the kill point."""
         subject = "*" if step == _RETURNED_FILE_STEP else path.removeprefix(self._root)
-        if is_within(subject, self._mirror):
+        if is_within(subject, self.mirror):
             subject = os.path.relpath(subject, self._root)
         elif subject.startswith("/"):
             raise ConfigurationError(
@@ -283,13 +277,13 @@ class _MasterStepCounter:
         # what has been printed so far as mere progress messages.  A pool handles results in a
         # background thread, and its program may print the final answer at any time after "handle".
         if step == ("handled" if current_thread() is main_thread() else "handle"):
-            self._observer.mark_progress()
+            self.observer.mark_progress()
         if step == "handle":
-            self._observer.end_preparation()
+            self.observer.end_preparation()
         if step == "handled":
             self._results += 1
-            self._on_results(self._results)
-        if (point := self._kill_point) is not None:
+            self.on_results(self._results)
+        if (point := self.kill_point) is not None:
             if fnmatchcase(step, point.step) and fnmatchcase(subject, point.subject):
                 self._matches += 1
             if self._matches == point.occurrence or self._counts.total() == point.fallback:
@@ -299,7 +293,7 @@ class _MasterStepCounter:
         """Count the final step and send the last message.  Die now if a kill is still pending."""
         self.count(END_STEP, "")
         # A scenario that names a write which never comes must not seem to have happened.
-        if self._kill_point is not None and not self._kill_point.is_at_write:
+        if self.kill_point is not None and not self.kill_point.is_at_write:
             self.die_before(END_STEP)
         self._send_last_message(killed_before=None)
 
@@ -308,4 +302,4 @@ class _MasterStepCounter:
         os.kill(os.getpid(), signal.SIGKILL)
 
     def _send_last_message(self, killed_before: str | None) -> None:
-        self._send_report(killed_before, [(*kind, times) for kind, times in self._counts.items()])
+        self.send_report(killed_before, [(*kind, times) for kind, times in self._counts.items()])
