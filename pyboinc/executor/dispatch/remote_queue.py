@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
+from functools import partial
 
 from pyboinc.errors import ConfigurationError, EncodeError, JobsFailed, SlaveError
 from pyboinc.executor.cache.earlier_results import EarlierResults
@@ -33,6 +34,7 @@ from pyboinc.executor.remote.trials.comparison import CallComparer
 from pyboinc.executor.remote.trials.coordinator import TrialCoordinator
 from pyboinc.executor.remote.trials.findings import TrialFindings
 from pyboinc.executor.remote.trials.follow_up import FollowUpTrials
+from pyboinc.executor.remote.trials.function_trial import FunctionTrial
 from pyboinc.executor.remote.trials.launcher import TrialLauncher
 from pyboinc.executor.remote.trials.output_trials import OutputTrials
 from pyboinc.executor.value_store import LARGE_VALUE_BYTES
@@ -92,7 +94,8 @@ class RemoteCallQueue(CallQueue):
         )
         comparer = CallComparer(context, launcher, self.call_time)
         outputs = OutputTrials(comparer)
-        self._trials = TrialCoordinator(builder, comparer, outputs, findings, batch.show_note_once)
+        new_trial = partial(FunctionTrial, builder.pack, builder.repack, comparer, outputs)
+        self._trials = TrialCoordinator(new_trial, comparer, findings, batch.show_note_once)
         self._archives = ArchiveSelector(builder, self._trials, earlier, self.waiting)
         self._review = CallReview(context, batch.show_notes)
         self._follow_ups = FollowUpTrials(

@@ -20,7 +20,7 @@ and keeps those with which the sandbox gives the local result.
 To add a new kind of need, use the field ``programs`` as a model:
 
 1. Add a field to ``Observation`` and to ``merge``.  Fill it in a trial and in ``call_review``.
-2. Add one to ``Requirements``, and to ``_with_needs`` and ``_meets_needs`` in ``archive_builder``.
+2. Add it to ``Requirements``, ``archive_builder._with_needs`` and ``FunctionArchive.meets_needs``.
 3. Keep it for a later pool in ``TrialFindings.pass_on``, and for a later run in ``reload``.
 4. If it cannot be sent, a host that lacks it must decline the job: see ``slave/needed_programs``.
 

@@ -29,7 +29,11 @@ from pyboinc.executor.remote.packing.archive_contents import (
     names_in_archive,
     pack_archive,
 )
-from pyboinc.executor.remote.packing.function_archive import FunctionArchive, PreparedJob
+from pyboinc.executor.remote.packing.function_archive import (
+    FunctionArchive,
+    PreparedJob,
+    path_of_replaced_names,
+)
 from pyboinc.executor.remote.packing.include_matches import IncludeMatches
 from pyboinc.executor.remote.packing.job_inputs import JobInputs
 from pyboinc.executor.remote.packing.requirements import Requirements, variables_matching
@@ -38,18 +42,16 @@ from pyboinc.executor.remote.patterns.output_settings import declared_outputs, r
 from pyboinc.executor.remote.program.remote_function import RemoteCall, RemoteFunction
 from pyboinc.executor.remote.program.separate_values import values_in
 from pyboinc.executor.remote.results.host_reports import HostReports
-from pyboinc.executor.remote.variable_requests import has_variables, with_variables
+from pyboinc.executor.remote.variable_requests import with_variables
 from pyboinc.executor.remote.work_directories import WorkDirectories
 from pyboinc.jobs.backend_api import Hosts
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.jobs.jobdir.archive_store import programs_in
-from pyboinc.jobs.jobdir.paths import PARTS_DIRECTORY, JobPaths
+from pyboinc.jobs.jobdir.paths import JobPaths
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.reuse.record import ReadKind
 from pyboinc.shipping.analysis.send_policy import RequestedBy, SendRules
-from pyboinc.shipping.archive.packing import PackedArchive
 from pyboinc.slave.random_streams import chosen_seed
-from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import Alert
 
 _MANY_ARCHIVES = 50  # the user is told once a function's values have needed this many
@@ -135,12 +137,6 @@ class ArchiveBuilder:
         new.add_notes(note for note in archive.packed.notes if isinstance(note, Alert))
         return new
 
-    def repack_if_needs_grew(self, archive: FunctionArchive) -> FunctionArchive:
-        """Return *archive*, or its replacement if calls need more than it has."""
-        if _meets_needs(archive.requirements, self.needs.known):
-            return archive
-        return self.repack(archive, archive.requirements)
-
     def _with_current_states(self, requirements: Requirements) -> Requirements:
         """Add the files and variables that the settings name, and recompute all states."""
         included = self._included_files(requirements)
@@ -171,16 +167,6 @@ class ArchiveBuilder:
     def store(self, archive: FunctionArchive) -> None:
         self.context.archives.add_function(archive.packed)
         archive.packed = replace(archive.packed, data=b"")  # it is on disk now: free the memory
-
-    def save_replaced_names(self, archive: FunctionArchive, names: Sequence[str]) -> None:
-        """Store which definitions the program has replaced, so that a later run can warn too."""
-        path = self._path_of_replaced_names(archive.packed)
-        if names or path.exists():
-            disk.make_directory(path.parent)
-            disk.publish(path, "\n".join(names).encode())
-
-    def _path_of_replaced_names(self, packed: PackedArchive) -> Path:
-        return Path(self.function.state_directory, PARTS_DIRECTORY, f"replaced-{packed.digest}")
 
     # Archives of earlier runs.
 
@@ -227,7 +213,7 @@ class ArchiveBuilder:
         self.needs.add(Observation(programs=requirements.programs, modules=requirements.modules))
         self._packer.adopt(stored.path, self._large_files)
         with suppress(FileNotFoundError):
-            replaced = self._path_of_replaced_names(packed).read_text("utf-8").splitlines()
+            replaced = path_of_replaced_names(function, packed).read_text("utf-8").splitlines()
             packed = replace(packed, notes=tuple(map(notes.replaced_definition, replaced)))
         return FunctionArchive(self.needs, revision, requirements, packed, values)
 
@@ -304,13 +290,4 @@ def _with_needs(requirements: Requirements, known: Observation) -> Requirements:
         programs=dict(sorted(known.programs.items())),
         modules=dict(sorted(known.modules.items())),
         derived=known.outputs,
-    )
-
-
-def _meets_needs(requirements: Requirements, known: Observation) -> bool:
-    """Whether *requirements* cover the *known* needs, except outputs, which go with each job."""
-    return (
-        requirements.programs == known.programs
-        and requirements.modules == known.modules
-        and has_variables(requirements, known.variables)
     )

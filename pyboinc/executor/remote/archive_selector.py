@@ -106,9 +106,9 @@ class ArchiveSelector:
 
     def _with_current_needs(self, archive: FunctionArchive) -> FunctionArchive:
         """Return *archive*, or its replacement if calls have missed programs or variables."""
-        replacement = self._builder.repack_if_needs_grew(archive)
-        if replacement is archive:
+        if archive.meets_needs():
             return archive
+        replacement = self._builder.repack(archive, archive.requirements)
         replacement.inherited = archive.inherited
         replacement.returned_count = archive.returned_count
         self._archives.remove(archive)

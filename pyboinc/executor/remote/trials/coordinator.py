@@ -19,7 +19,6 @@ from typing import NamedTuple
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor import simulation_hooks
 from pyboinc.executor.remote import notes
-from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
 from pyboinc.executor.remote.program.remote_function import RemoteCall
@@ -29,7 +28,6 @@ from pyboinc.executor.remote.trials.comparison import CallComparer
 from pyboinc.executor.remote.trials.findings import Repeat, TrialFindings, key_of_code
 from pyboinc.executor.remote.trials.function_trial import MAX_WAIT_SECONDS, FunctionTrial, sample
 from pyboinc.executor.remote.trials.launcher import OutOfMemory, time_limit
-from pyboinc.executor.remote.trials.output_trials import OutputTrials
 
 
 class _BackgroundTrial(NamedTuple):
@@ -39,11 +37,10 @@ class _BackgroundTrial(NamedTuple):
 
 @dataclass
 class TrialCoordinator:
-    """Runs the trials of *builder*'s function.  All pools of a run share the *findings*."""
+    """Runs one function's trials, which *new_trial* makes.  A run's pools share the *findings*."""
 
-    builder: ArchiveBuilder
+    new_trial: Callable[[RemoteCall, Sequence[RemoteCall], Requirements | None], FunctionTrial]
     comparer: CallComparer
-    outputs: OutputTrials
     findings: dict[Hashable, TrialFindings]
     show_note: Callable[[str], None]
     _background: _BackgroundTrial | None = field(default=None, init=False)
@@ -64,9 +61,7 @@ class TrialCoordinator:
         the new one replaces.
         """
         context = self.comparer.context
-        trial = FunctionTrial(
-            self.builder, self.comparer, self.outputs, calls[0], other_calls, inherited
-        )
+        trial = self.new_trial(calls[0], other_calls, inherited)
         if background := self._background:
             trial.inherited = background.provisional.requirements
             return trial.draft(TrialState.RUNNING)

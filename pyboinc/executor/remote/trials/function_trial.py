@@ -25,7 +25,6 @@ from pyboinc.executor.local.trial_options import IMPORT_ONLY
 from pyboinc.executor.named_directories import own_directories_of
 from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.remote import notes
-from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.needs import MAX_BYTES_FOR_EACH_HOST
 from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
@@ -72,13 +71,16 @@ _HOME = Dependency(ReadKind.ENVIRONMENT, "HOME")
 
 @dataclass
 class FunctionTrial:
-    """A trial of *first_call* and a sample of *other_calls*, for an archive from *builder*.
+    """A trial of *first_call* and a sample of *other_calls*, which finds a function's archive.
+
+    *pack* makes an archive, and *repack* a replacement for one.
 
     If the archive replaces another, that one's requirements are *inherited*, since later calls may
     still need them.
     """
 
-    builder: ArchiveBuilder
+    pack: Callable[[Requirements], FunctionArchive]
+    repack: Callable[[FunctionArchive, Requirements], FunctionArchive]
     comparer: CallComparer
     outputs: OutputTrials
     first_call: RemoteCall
@@ -96,7 +98,6 @@ class FunctionTrial:
         self.needs = self.context.needs
         self.function = self.context.function
         self.definitions = self.function.definitions
-        self.late_files = self.function.late_files
         self.hosts = self.context.hosts
         self.launcher = self.comparer.launcher
         self._paths = UnsentPaths(self.comparer)
@@ -139,9 +140,9 @@ class FunctionTrial:
     def _adjust_contents(self, error: ConfigurationError) -> bool:
         """Change what a lab gets after *error*; return whether another attempt may succeed."""
         if isinstance(error, ArchiveTooLarge):
-            return self.late_files.leave_out()
+            return self.function.late_files.leave_out()
         # Compiled modules rule out hosts of other platforms, so they are the last resort.
-        return self.late_files.add_compiled_files()
+        return self.function.late_files.add_compiled_files()
 
     def _refusal(self, problem: str) -> ConfigurationError:
         return ConfigurationError(notes.refusal(self.hosts, problem, self.has_sent_jobs))
@@ -151,7 +152,7 @@ class FunctionTrial:
     def _draft(self, state: TrialState) -> FunctionArchive:
         first_run = self.local_runs.get(self.first_call)
         requirements = next(iter(self._candidates(first_run)))
-        archive = self.builder.pack(replace(requirements, trial=state))
+        archive = self.pack(replace(requirements, trial=state))
         if tried := [self._untested(archive, [call], run) for call, run in self.local_runs.items()]:
             self.outputs.learn_from_local_runs(archive, tried)
             archive = self._with_derived_inputs(archive, tried)
@@ -200,15 +201,16 @@ class FunctionTrial:
             required, warnings = try_without_programs(self.comparer, archive, tried[0])
             self.needs.add(required)
             hints += warnings
-        archive = self.builder.repack_if_needs_grew(archive)
+        if not archive.meets_needs():
+            archive = self.repack(archive, archive.requirements)
 
         if not all(self.launcher.is_complete(run) for run in self.local_runs.values()):
             # No result shows whether the settings of packages matter, so they are sent in any case.
             self.definitions.add_package_settings(first.trials.portable_package_settings())
             cut_short = replace(archive.requirements, trial=TrialState.CUT_SHORT)
-            archive = self.builder.repack(archive, cut_short)
+            archive = self.repack(archive, cut_short)
 
-        self.builder.save_replaced_names(archive, replaced)
+        archive.save_replaced_names(replaced)
         archive.add_notes(trial_notes.about(self.comparer, archive, tried, len(self.other_calls)))
         archive.add_notes([*hints, *self._paths.notes])
         return archive
@@ -217,13 +219,13 @@ class FunctionTrial:
         """Grow an archive until the first call has the same outcome with it as locally."""
         calls = [self.first_call]
         definitions = self.definitions
-        guess = partial(self.builder.pack, self.inherited or self.context.minimal_requirements())
+        guess = partial(self.pack, self.inherited or self.context.minimal_requirements())
         supplied = MissingFiles.none()
         requirements = self.context.minimal_requirements()
 
         def attempt(requirements: Requirements) -> tuple[FunctionArchive, CallComparison]:
             nonlocal supplied
-            archive = self.builder.pack(requirements)
+            archive = self.pack(requirements)
             comparison = self.comparer.compare(archive, local, calls, early)
             self.needs.add(comparison.observation_of(calls))
             supplied = supplied.joined(comparison.supplied)
@@ -356,12 +358,12 @@ class FunctionTrial:
             return archive
 
         try:
-            return self.builder.repack(archive, requirements)
+            return self.repack(archive, requirements)
         except ConfigurationError:  # the matches are too many, or one of them has a credential
             if not self.needs.inputs_for_every_host():
                 raise
         self._send_inputs_on_demand(archive, tried)
-        return self.builder.repack(archive, requirements)
+        return self.repack(archive, requirements)
 
     def _send_inputs_on_demand(self, archive: FunctionArchive, tried: Sequence[TriedCalls]) -> None:
         self.needs.add(Observation(has_too_many_inputs=True))
@@ -375,7 +377,7 @@ class FunctionTrial:
         if not imported or self.hosts.are_simulated:
             return archive
         requirements = replace(archive.requirements, imported_variables=imported)
-        return self.builder.repack(archive, requirements)
+        return self.repack(archive, requirements)
 
 
 def _passes_with_shared_home(comparison: CallComparison) -> bool:
