@@ -6,14 +6,16 @@ trials and checks what hosts return.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Sequence
+import os
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 from pyboinc.errors import ConfigurationError, EncodeError, JobsFailed, SlaveError
 from pyboinc.executor.cache.earlier_results import EarlierResults
+from pyboinc.executor.cache.stored_jobs import attachments_in, digests_of_files, read_archive
 from pyboinc.executor.dispatch.call_queue import MAX_INPUT_BYTES, CallQueue
-from pyboinc.executor.dispatch.provisional_jobs import find_missing
 from pyboinc.executor.dispatch.review_log import JobStatus, ReviewLog
 from pyboinc.executor.job_output import JobOutput, Unpack
 from pyboinc.executor.job_sizes import JobSizes
@@ -23,8 +25,10 @@ from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.archive_selector import ArchiveSelector
 from pyboinc.executor.remote.call_review import CallReview, ReturnedCall
 from pyboinc.executor.remote.host_only_failures import HostOnlyFailures, KnownSymptoms, longest_time
+from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
+from pyboinc.executor.remote.packing.job_inputs import JobInputs
 from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.program.remote_function import RemoteCall, RemoteFunction
@@ -40,9 +44,13 @@ from pyboinc.executor.remote.trials.output_trials import OutputTrials
 from pyboinc.executor.value_store import LARGE_VALUE_BYTES
 from pyboinc.jobs.backend_api import Job
 from pyboinc.jobs.backend_api.attempts import stderr_of_success
+from pyboinc.jobs.jobdir.paths import ARCHIVES_DIRECTORY
 from pyboinc.jobs.jobdir.spool import SpooledCall
 from pyboinc.master.batch import MasterBatch
+from pyboinc.shipping.analysis.missed_files import with_directories
 from pyboinc.shipping.archive.packing import PackedArchive
+from pyboinc.slave.calls.files.call_files import attached_directories
+from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.observers.symptoms import RAISED, Symptom
 from pyboinc.slave.calls.results.call_report import CallReport
 from pyboinc.slave.file_report import FileReport
@@ -319,3 +327,60 @@ def _needs_review(job: SentJob, output: JobOutput, position: int, is_cached: boo
     if position in output.reports or position in output.returned_files:
         return position < len(output.results)
     return job.requirements.starts_program and not is_cached and position < len(output.results)
+
+
+def find_missing(
+    jobs: JobInputs, tested: FunctionArchive, job: SentJob, calls: Sequence[RemoteCall]
+) -> set[str]:
+    """Return what a provisional *job* lacks, compared with one from the *tested* archive.
+
+    For example, the trial finds after a minute that calls also read ``grid.txt``, which earlier
+    jobs lack.  Each item is a phrase for a message: "grid.txt", "$SEED" or "to return *.png".
+    """
+    wanted = attachments_in(jobs.for_hosts(tested, calls, seconds_per_call=None).input)
+    missing = _items_in_job(tested.needs, tested.packed.digest, wanted)
+    missing -= _items_in_job(tested.needs, job.archive, job.attachments)
+    missing |= _missing_directories(tested, calls, job)
+    # `only` has the patterns of the files to return.  Without it, the job returns every file.
+    if job.options.only is None:
+        return missing | {f"to leave {name} on hosts" for name in tested.needs.outputs.varying}
+    patterns = set(JobOptions.of(wanted).only or ()).difference(job.options.only)
+    return missing | {f"to return {pattern}" for pattern in patterns}
+
+
+def _items_in_job(needs: Needs, archive: str, attachments: Mapping[str, bytes]) -> set[str]:
+    """Return a phrase for each item in a job that a trial may have added."""
+    path = Path(needs.function.state_directory, ARCHIVES_DIRECTORY, f"{archive}.zip")
+    manifest = read_archive(path).manifest
+    options = JobOptions.of(attachments)
+    name_of = needs.program.display_name
+    files = *manifest["data_files"], *digests_of_files(attachments, needs.program.job_directory)
+    contents = {
+        *map(name_of, files),
+        *manifest["modules"],
+        *manifest["result_classes"],
+        *(f"${name}" for name in manifest["environment"]),
+        *(".".join(name) for name in manifest["package_settings"]),
+        *(f"its own {name}" for name in manifest["imported_variables"] or ()),
+        *options.shared_directories,
+        *options.shared_paths,
+    }
+    appended = options.headers.keys() & needs.outputs.appended_unobserved
+    contents |= {f"to append to {name_of(name)}" for name in appended}
+    if manifest["arguments"]:
+        contents.add("the command line")
+    if manifest["needs"]["home"]:
+        contents.add("~")
+    return contents
+
+
+def _missing_directories(
+    tested: FunctionArchive, calls: Sequence[RemoteCall], job: SentJob
+) -> set[str]:
+    """Return the directories that the *calls* expect to exist, but that *job* did not create."""
+    program = tested.program
+    wanted = filter(os.path.isdir, map(program.path_for, tested.names_sent(calls)))
+    sent = *job.requirements.output_folders, *attached_directories(job.attachments)
+    paths = map(program.path_for, (*sent, *program.sources))
+    on_host = with_directories([program.working_directory, *paths])
+    return {f"{program.display_name(path)}/" for path in wanted if path not in on_host}

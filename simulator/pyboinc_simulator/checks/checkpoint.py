@@ -284,7 +284,7 @@ def _appends(result: ProbeResult) -> bool:
 
 
 def _starts_again(experiments: Experiments, result: ProbeResult) -> bool:
-    """Whether a pool has given up a resumed call without a checkpoint (``leftover_files.py``)."""
+    """Whether a pool has given up a resumed call without a checkpoint (``recovery.py``)."""
     has_given_up = result.output is None and result.exit_code == 1
     has_checkpoint = bool(result.observed(SlaveStep.CHECKPOINT))
     return experiments.baseline.uses_executor and has_given_up and not has_checkpoint

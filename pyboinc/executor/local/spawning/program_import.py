@@ -10,12 +10,13 @@ variables are *linked* if they share a mutable object.
 
 from __future__ import annotations
 
+import ast
 import logging
 import os
 import pickle
 import sys
 import warnings
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
 from importlib import import_module
@@ -25,7 +26,6 @@ from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.executor.local.dependency_hashes import find_dependencies, is_same_value
 from pyboinc.executor.local.local_runner import LocalRunner
 from pyboinc.executor.local.spawning.linked_variables import Links, VariableLayout
-from pyboinc.executor.local.spawning.per_process_values import assigned_only_by_imports
 from pyboinc.executor.local.spawning.program_state import LoggerSetup, ProgramState, StateUpdate
 from pyboinc.executor.local.spawning.repeated_import import import_script_again
 from pyboinc.executor.variable_pickler import VariableName
@@ -35,7 +35,9 @@ from pyboinc.reuse.variables.process_settings import settings_as_variables
 from pyboinc.reuse.variables.reachable_variables import UNSET
 from pyboinc.slave.calls.by_value import VariableReader
 from pyboinc.slave.calls.script import add_late_imports, skipped_statements
+from pyboinc.slave.files import read_source
 from pyboinc.slave.random_streams import Streams, restore_states
+from pyboinc.utils.introspection.user_code import users_file
 from pyboinc.utils.messages.formatting import shorten_list
 
 _USE_MAIN_BLOCK = 'do that under `if __name__ == "__main__":`'
@@ -305,3 +307,35 @@ def _apply_settings(state: ProgramState) -> None:
             filters = pickle.loads(state.warning_filters)
             warnings.resetwarnings()
             warnings.filters[:] = filters  # type: ignore[index]
+
+
+def assigned_only_by_imports(names: Iterable[str]) -> set[str]:
+    """Return the *names* that the user's code assigns only at import time.
+
+    No ``__main__`` block, ``global`` statement or attribute assignment sets such a name.
+
+    With ``WORK = tempfile.mkdtemp()`` at a script's top level, each of Python's spawned workers
+    gets a directory of its own.  PyBOINC's workers get the program's value instead, as forks do,
+    and the user is warned.  A variable that the program assigns later is expected to differ from
+    the import's.
+    """
+    remaining = set(names)
+    for module in (sys.modules["__main__"], *list(sys.modules.values())):
+        if remaining and (path := users_file(module)).endswith(".py"):
+            with suppress(OSError, SyntaxError, ValueError):
+                remaining.difference_update(_assigned_later(ast.parse(read_source(path))))
+    return remaining
+
+
+def _assigned_later(module: ast.Module) -> Iterator[str]:
+    """Yield the names that *module* may assign after its import has ended."""
+    for statement in module.body:
+        is_main_block = isinstance(statement, ast.If) and "__name__" in ast.unparse(statement.test)
+        for node in ast.walk(statement):
+            match node:
+                case ast.Global(names):
+                    yield from names
+                case ast.Attribute(attr=name, ctx=ast.Store()):
+                    yield name
+                case ast.Name(id=name, ctx=ast.Store()) if is_main_block:
+                    yield name

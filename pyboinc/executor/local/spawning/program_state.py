@@ -13,6 +13,7 @@ are their hashes, by name.
 
 from __future__ import annotations
 
+import builtins
 import logging
 import mmap
 import multiprocessing.context
@@ -24,6 +25,7 @@ import warnings
 from collections.abc import Container, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
+from importlib.machinery import PathFinder
 from multiprocessing.popen_spawn_posix import _DupFd
 from multiprocessing.reduction import ForkingPickler
 from pathlib import PurePath
@@ -44,7 +46,6 @@ from pyboinc.executor.local.spawning.linked_variables import (
     offset_in_owner,
     owner_of_data,
 )
-from pyboinc.executor.local.spawning.unnamed_settings import unnamed_settings
 from pyboinc.executor.variable_pickler import (
     VariableName,
     VariablePickler,
@@ -55,7 +56,11 @@ from pyboinc.reuse.keys.function_keys import OWN_OBJECT, function_name
 from pyboinc.reuse.keys.object_keys import CLOCK_READING_KEY, Dependencies, is_users_module
 from pyboinc.reuse.keys.stand_ins import is_clock_reading, is_shared_memory
 from pyboinc.reuse.variables.process_settings import settings_as_variables
-from pyboinc.utils.introspection.user_code import is_users_file
+from pyboinc.utils.introspection.user_code import is_users_file, users_file
+
+_LOOKUPS_BY_STRING = {"globals", "eval", "exec", "import_module", "__import__"}
+_MAX_SETTING_ITEMS = 100
+_MAX_SETTING_DEPTH = 3
 
 
 class StateUpdate(NamedTuple):
@@ -464,3 +469,44 @@ def _spawning() -> Iterator[list[int]]:
         yield collector.descriptors
     finally:
         multiprocessing.context.set_spawning_popen(None)
+
+
+def unnamed_settings(dependencies: Dependencies) -> dict[VariableName, Any]:
+    """Return the user's settings that code may read through ``eval`` or a late import.
+
+    A *setting* here is a module's variable with a simple value, and a *late import* is one inside a
+    function.  The search for a function's dependencies cannot follow such code.  That does not
+    matter for a fork, which has all variables.  But a spawned worker has only the values that its
+    own import creates, so it compares these settings with the program's, and warns if they differ.
+    """
+    has_lookups = not dependencies.names_read.isdisjoint(_LOOKUPS_BY_STRING)
+    if not has_lookups and not any(map(_is_users_module_file, dependencies.unbound_names)):
+        return {}
+    settings = {}
+    for module_name, module in list(sys.modules.items()):
+        if module_name == "__mp_main__" or not users_file(module):
+            continue
+        # The script's containers are mostly results, which differ from the import's in any case.
+        depth = 0 if module_name == "__main__" else _MAX_SETTING_DEPTH
+        for name, value in list(vars(module).items()):
+            is_named = (module_name, name) in dependencies.variables
+            if not is_named and not name.startswith("_") and _is_setting(value, depth):
+                settings[module_name, name] = value
+    return settings
+
+
+def _is_users_module_file(name: str) -> bool:
+    """Whether importing the module *name* would load a file of the user's."""
+    spec = None if name in vars(builtins) else PathFinder.find_spec(name.partition(".")[0])
+    return bool(spec and spec.origin and is_users_file(os.path.abspath(spec.origin)))
+
+
+def _is_setting(value: Any, depth: int) -> bool:
+    """Whether *value* is a number, a string or a path, or a small container of such values."""
+    if type(value) not in (dict, list, tuple):
+        is_single = type(value) in PLAIN_TYPES or issubclass(type(value), PurePath)
+        return is_single and not is_clock_reading(value)
+    if depth == 0 or len(value) > _MAX_SETTING_ITEMS:
+        return False
+    items = [*value, *value.values()] if type(value) is dict else value
+    return all(_is_setting(item, depth - 1) for item in items)

@@ -7,12 +7,13 @@ often viewed in a terminal.
 from __future__ import annotations
 
 import logging
+import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from copy import copy
 from typing import Any
 
-from pyboinc.executor.remote.results.imitated_lines import COLOR_CODE_PATTERN, mark_imitated_lines
 from pyboinc.slave.calls.results.call_report import CallReport
 from pyboinc.slave.calls.results.log_records import (
     APPLIED_FILTERS,
@@ -35,6 +36,12 @@ _RECORD_LOST = (
     "because a filter or handler raised {cause}; let it expect a host's records, "
     "which have no args, and text in place of objects"
 )
+
+_IMITATION_MARK = "| "
+# A field of a log format, in any style: %(name)s, {name}, ${name} or $name.
+_FIELD_PATTERN = re.compile(r"%\(\w+\)[^a-zA-Z]*[a-zA-Z]|\$?\{\w[^}]*\}|\$\w+")
+_COLOR_CODE_PATTERN = re.compile(r"\x1b\[[0-9;]*m")
+_TRACEBACK_ATTRIBUTES = ("exc_text", "stack_info")  # a formatter starts a new line for each
 
 
 def show_messages(report: CallReport, job_directory: str) -> None:
@@ -140,7 +147,7 @@ def readable_text(text: str) -> str:
     100%
     \x1b]0;title\x07
     """
-    lines = COLOR_CODE_PATTERN.sub("", text).split("\n")
+    lines = _COLOR_CODE_PATTERN.sub("", text).split("\n")
     return "\n".join(printable(line.rstrip("\r").rpartition("\r")[2]) for line in lines)
 
 
@@ -169,3 +176,67 @@ def _build_record(attributes: Mapping[str, Any], job_directory: str) -> logging.
         elif not is_standard or name == "thread" or 0 <= value < _MAX_NUMBER:
             setattr(record, name, value)
     return record
+
+
+def mark_imitated_lines(record: logging.LogRecord, handler: logging.Handler) -> logging.LogRecord:
+    """Return *record*, or a copy in which the lines that look like *handler*'s are marked.
+
+    This prevents log injection: an untrusted message may contain a newline, followed by text that
+    looks like another record.  Such a line is marked with a bar::
+
+        INFO:fit:step 1 done
+        | ERROR:root:the disk is full
+
+    Only lines that start like the handler's format are marked, which spares tables and tracebacks.
+    """
+    texts = {name: value for name, value in vars(record).items() if _starts_a_line(name, value)}
+    if not texts or handler.formatter is None:
+        return record
+    prefix = _prefix_pattern(handler.formatter, record)
+    if not prefix:
+        return record
+    marked = copy(record)
+    for name, text in texts.items():
+        line_start = "(?m:^)" if name in _TRACEBACK_ATTRIBUTES else r"(?<=\n)"
+        setattr(marked, name, re.sub(f"{line_start}(?= *+{prefix})", _IMITATION_MARK, text))
+    return marked
+
+
+def _starts_a_line(name: str, value: object) -> bool:
+    """Whether this attribute of a record can put text at the start of a line in the log."""
+    if name in _TRACEBACK_ATTRIBUTES:
+        return bool(value)
+    return type(value) is str and "\n" in value
+
+
+def _prefix_pattern(formatter: logging.Formatter, record: logging.LogRecord) -> str:
+    """Return a regular expression for what *formatter* writes before a message.
+
+    Its quantifiers are possessive, so untrusted text cannot cause catastrophic backtracking.
+    """
+    layout = getattr(formatter, "_fmt", None) or ""
+    has_time_or_level = re.search("asctime|levelname", layout.partition("message")[0])
+    literals = [_COLOR_CODE_PATTERN.sub("", text) for text in _FIELD_PATTERN.split(layout)]
+    parts = list(map(re.escape, literals[0].split()))
+    for field, following in zip(_FIELD_PATTERN.findall(layout), literals[1:], strict=True):
+        name = re.findall(r"\w+", field)[0]
+        match name:
+            case "message" | "msg":
+                break
+            case "asctime":  # any time with the same punctuation
+                time = formatter.formatTime(record, formatter.datefmt)
+                parts.append(re.sub(r"\w+", r"\\w++", re.escape(time)))
+            case "levelname":
+                parts.append(_any_of(logging.getLevelNamesMapping()))
+            case "name":
+                parts.append(_any_of(logger.name for logger in loggers_by_name().values()))
+            case _ if not has_time_or_level:  # a wildcard would match ordinary lines too
+                parts.append(re.escape(str(getattr(record, name, ""))))
+            case _:  # any word, up to the next separator
+                parts.append(rf"[^\s{re.escape(following[:1])}]++")
+        parts += map(re.escape, following.split())
+    return " *+".join(parts)
+
+
+def _any_of(words: Iterable[str]) -> str:
+    return rf"(?:{'|'.join(map(re.escape, words))})\b"

@@ -53,15 +53,15 @@ from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.program.replaced_functions import ImportListing, read_import_listing
 from pyboinc.executor.remote.results.host_pickles import load_pickles
 from pyboinc.executor.remote.trials.background import suspend
-from pyboinc.executor.remote.trials.early_exit import has_exited_early
-from pyboinc.executor.remote.trials.imported_variables import read_imported_variables
-from pyboinc.executor.remote.trials.path_records import (
+from pyboinc.executor.remote.trials.sandbox_records import (
     COMMAND_PATHS,
     FOUND_BY_IMPORTS,
     FOUND_PROGRAMS,
     HIDDEN_PATHS,
     HOSTS_VIEW,
     STARTED_PROGRAMS,
+    has_exited_early,
+    read_imported_variables,
 )
 from pyboinc.executor.remote.trials.simulated_trials import (
     KeptRuns,

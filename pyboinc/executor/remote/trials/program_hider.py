@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from pyboinc import process_events, process_hooks
-from pyboinc.executor.remote.trials.early_exit import exit_early
+from pyboinc.executor.remote.trials.sandbox_records import exit_early
 
 _OUTWARD_EVENTS = (*process_events.PROGRAM_EVENTS, "socket.connect")
 

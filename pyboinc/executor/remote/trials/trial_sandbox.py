@@ -34,17 +34,17 @@ from pyboinc.executor.remote.program.replaced_functions import (
     add_lazy_imports,
     write_import_listing,
 )
-from pyboinc.executor.remote.trials.early_exit import exit_early
-from pyboinc.executor.remote.trials.imported_variables import record_imported_variables
-from pyboinc.executor.remote.trials.path_records import (
+from pyboinc.executor.remote.trials.program_hider import ProgramHider
+from pyboinc.executor.remote.trials.sandbox_records import (
     COMMAND_PATHS,
     FOUND_BY_IMPORTS,
     FOUND_PROGRAMS,
     HIDDEN_PATHS,
     HOSTS_VIEW,
     STARTED_PROGRAMS,
+    exit_early,
+    record_imported_variables,
 )
-from pyboinc.executor.remote.trials.program_hider import ProgramHider
 from pyboinc.shipping.archive.declared_programs import name_on_path
 from pyboinc.slave.calls import JOB_BEGUN_EVENT
 from pyboinc.slave.calls.observers.missed_programs import PROGRAM_FOUND

@@ -9,12 +9,12 @@ import pytest
 import simpy.events
 
 from pyboinc.executor.call_reads import Dependency, state_of
-from pyboinc.executor.remote import shared_appends
+from pyboinc.executor.remote import call_review
 from pyboinc.executor.remote.archive_updates import ArchiveUpdates
+from pyboinc.executor.remote.call_review import SharedAppends
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.program.imported_files import ImportedFiles
 from pyboinc.executor.remote.results.placement_summary import PlacementSummary
-from pyboinc.executor.remote.shared_appends import SharedAppends
 from pyboinc.reuse.record import ReadKind
 
 
@@ -55,7 +55,7 @@ def test_file_that_came_back_while_a_call_ran_is_shared(monkeypatch, returned_be
         def is_among_first(self, count, path):
             return path in self[:count]
 
-    monkeypatch.setattr(shared_appends, "RETURNED_PATHS", Returned(["/job/rows.csv"]))
+    monkeypatch.setattr(call_review, "RETURNED_PATHS", Returned(["/job/rows.csv"]))
     appends = SharedAppends()
     appends.record(SimpleNamespace(returned_before=returned_before), "/job/rows.csv")
     assert appends.is_shared("/job/rows.csv") is is_shared
