@@ -210,7 +210,7 @@ class Recovery:
                 found=dict(self._writes.found or {}),
                 offsets=dict(self._writes.offsets),
                 begun=list(self._writes.begun),
-                partial_files=list(self._writes.partial_files),
+                partial_files=self._writes.history.where(lambda history: history.is_partial),
             )
             data = json.dumps(self._saved_call).encode()
             write_atomically(f"{self._slot}/{_CURRENT_CALL_FILE}", data)
@@ -221,7 +221,8 @@ class Recovery:
         found.update({path: Stamp(*stamp) for path, stamp in saved.found.items() if stamp})
         self._writes.offsets = dict(saved.offsets)
         self._writes.begun = set(saved.begun)
-        self._writes.partial_files.update(saved.partial_files)
+        for path in saved.partial_files:
+            self._writes.history[path].is_partial = True
 
     def _save_outputs(self, finished_calls: int) -> None:
         if finished_calls > self._saved_outputs:

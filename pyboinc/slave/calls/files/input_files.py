@@ -104,7 +104,7 @@ def write_headers(headers: Mapping[str, str], program: ImportedProgram, writes: 
         if not program.is_resumed:
             write_bytes(path, header.encode("latin-1"))
         writes.offsets[path] = len(header)
-        writes.partial_files.add(path)
+        writes.history[path].is_partial = True
 
 
 def _prepare_path(name: str, program: ImportedProgram) -> str:

@@ -25,7 +25,7 @@ from typing import Any, Callable, Mapping
 from pyboinc import file_events, process_hooks
 from pyboinc.file_events import FileEvent
 from pyboinc.slave.calls import UnsuitableHost
-from pyboinc.slave.calls.observers.path_uses import PathUses
+from pyboinc.slave.calls.observers.path_uses import ObservedUse, PathHistory, PathRecords
 from pyboinc.slave.files import problem_on_windows, read_bytes
 from pyboinc.slave.portable_paths import relative_name
 from pyboinc.slave.stamps import Stamp, path_exists
@@ -42,21 +42,19 @@ class FileWrites:
     def __init__(self, root: str, observes_size: bool = False) -> None:
         self._root = os.path.join(root, "")
         self._observes_size = observes_size
-        self.uses = PathUses()
+        self.uses = PathRecords(ObservedUse)
+        self.history = PathRecords(PathHistory)
         self.offsets: dict[str, int] = {}
         """For each file that is appended to, the position at which its unreturned part begins."""
         self.streams: set[str] = set()
         """The files that were ever opened only to write, and so may still grow."""
         self.begun: set[str] = set()
         """The files that this job has begun, and has not returned yet."""
-        self.partial_files: set[str] = set()
-        """The user's files of which this host has only the end; see ``unsent_files.py``."""
         self.found: Mapping[str, Stamp | None] | None = None
         """Each file's stamp before the current call, which the collector of files provides."""
         self.possible_outputs: Mapping[str, Stamp | None] = {}
         """The sent files that count as inputs only if a call reads them before they change."""
         self.has_started_program = False
-        self._created: set[str] = set()
         self._problem_with_name = ""
 
     def install(self) -> None:
@@ -65,7 +63,7 @@ class FileWrites:
 
     def exists_or_was_created(self, path: str) -> bool:
         """Whether *path* exists, or the job's Python code has ever created it."""
-        return path in self._created or path_exists(path)
+        return self.history[path].was_created or path_exists(path)
 
     def begin_call(self) -> None:
         self.uses.clear()
@@ -116,7 +114,7 @@ class FileWrites:
     def _on_open(self, event: FileEvent) -> None:
         path = event.path
         if event.flags & os.O_CREAT:
-            self._created.add(path)
+            self.history[path].was_created = True
         if event.flags & os.O_APPEND:
             self.on_append(path)
         elif event.flags & (os.O_TRUNC | os.O_EXCL):

@@ -1,10 +1,11 @@
-"""Records what the current call has done with each path, for all observers of files."""
+"""Records what a job and its current call have done with each path, for all observers of files."""
 
 from __future__ import annotations
 
-from collections import defaultdict
 from types import TracebackType
-from typing import Callable
+from typing import Callable, Dict, TypeVar
+
+_Record = TypeVar("_Record")
 
 
 class ObservedUse:
@@ -42,6 +43,19 @@ class ObservedUse:
         return self.was_missed or self.was_absent
 
 
+class PathHistory:
+    """What a job has done with one path, in any of its calls."""
+
+    #: Python code has opened the file in a way that creates it
+    was_created = False
+    #: some call has had ``ObservedUse.was_absent``
+    was_absent = False
+    #: SQLite has opened the user's database, which was not sent
+    was_extended = False
+    #: this host has only the end of the user's file: what its calls have appended
+    is_partial = False
+
+
 def is_needed(use: ObservedUse, *, is_created: bool, is_continued: bool, is_begun: bool) -> bool:
     """Whether a call's result may be wrong for lack of one of the user's files.
 
@@ -55,22 +69,16 @@ def is_needed(use: ObservedUse, *, is_created: bool, is_continued: bool, is_begu
     return is_continued or not is_created
 
 
-class PathUses:
-    """The :class:`ObservedUse` of each absolute path, since the current call began."""
+class PathRecords(Dict[str, _Record]):
+    """A record for each absolute path, which *new_record* makes at the path's first use."""
 
-    def __init__(self) -> None:
-        self._uses: defaultdict[str, ObservedUse] = defaultdict(ObservedUse)
+    def __init__(self, new_record: Callable[[], _Record]) -> None:
+        self._new_record = new_record
 
-    def __getitem__(self, path: str) -> ObservedUse:
-        return self._uses[path]
+    def __missing__(self, path: str) -> _Record:
+        return self.setdefault(path, self._new_record())
 
-    def __contains__(self, path: str) -> bool:
-        return path in self._uses
-
-    def where(self, condition: Callable[[ObservedUse], bool]) -> list[str]:
-        """Return the paths whose use meets the *condition*, in the order of their first use."""
+    def where(self, condition: Callable[[_Record], bool]) -> list[str]:
+        """Return the paths whose record meets the *condition*, in the order of their first use."""
         # The copy is for the call's threads, which may still add paths.
-        return [path for path, use in self._uses.copy().items() if condition(use)]
-
-    def clear(self) -> None:
-        self._uses.clear()
+        return [path for path, record in self.copy().items() if condition(record)]

@@ -5,8 +5,6 @@ hashed names of the user's files: at most 100,000, and no hidden ones.  A call t
 and then creates it succeeds, unless that file is among the last 2,000 that this run has returned.
 
 Listings and removals cannot be judged on a host, so they are collected for a ``FileReport``.
-
-A file is *partial* if this host has only what its calls have appended to it.
 """
 
 from __future__ import annotations
@@ -71,14 +69,12 @@ class UnsentFiles:
         self._options = options
         self._writes = writes
         self._uses = writes.uses
+        self._history = writes.history
         self.returned_files = HashedPaths(returned, program.directory, program.root)
         all_hashes = program.manifest["local_files"] + returned
         self._users_files = HashedPaths(all_hashes, program.directory, program.root)
         self._searches = FileSearches({program.root: program.directory})
-        # For the report on the whole job.
-        self._absent: set[str] = set()
-        self._extended: set[str] = set()
-        self._removed: set[str] = set()
+        self._removed: set[str] = set()  # by any call of the job
 
     # Handlers for the job's file events.
 
@@ -91,16 +87,17 @@ class UnsentFiles:
         if event.flags & os.O_CREAT or event.target or is_new_directory:
             self._make_users_directory(os.path.dirname(event.target or event.path))
         if event.flags & os.O_TRUNC:
-            self._writes.partial_files.discard(event.path)
+            if event.path in self._history:
+                self._history[event.path].is_partial = False
         elif self._appends_blindly(event):
-            self._writes.partial_files.add(event.path)
+            self._history[event.path].is_partial = True
 
     def on_failed_lookup(self, path: str) -> bool:
         """Record that the call has not found *path*; return False if only an import has looked."""
         is_import = calling_frame().f_code.co_filename.startswith("<frozen importlib")
         if path not in self._users_files:
             self._uses[path].was_absent = True
-            self._absent.add(path)
+            self._history[path].was_absent = True
         elif not is_import:
             self._record_miss(path)
         return not is_import
@@ -112,12 +109,13 @@ class UnsentFiles:
         if not self._program.contains(path):
             return
         if event.operation == file_events.OPEN and not event.flags & os.O_WRONLY:
-            if path in self._writes.partial_files and path in self._users_files:
+            if self._history[path].is_partial and path in self._users_files:
                 self._record_miss(path)
             if path in self._uses and self._uses[path].was_missed:
                 self._uses[path].was_read_in_vain = True
         elif event.operation == file_events.DATABASE and self._is_unsent(path):
-            self._extended.add(path)  # unlike Python's appends, SQLite's are not returned as such
+            # Unlike Python's appends, SQLite's are not returned as such.
+            self._history[path].was_extended = True
         elif event.operation in _REMOVALS:
             self._on_removal(event.operation, path)
 
@@ -191,7 +189,7 @@ class UnsentFiles:
             if is_needed(
                 self._uses[path],
                 is_created=writes.exists_or_was_created(path),
-                is_continued=path in writes.partial_files or path in self.returned_files,
+                is_continued=self._history[path].is_partial or path in self.returned_files,
                 is_begun=self._options.is_trial_incomplete and path in writes.begun,
             )
         ]
@@ -223,22 +221,23 @@ class UnsentFiles:
             paths = self._uses.where(lambda use: use.was_looked_for)
         else:
             absent = self._uses.where(lambda use: use.was_absent)
-            never_had = (path for path in absent if not self._writes.exists_or_was_created(path))
-            paths = [*self._needed_paths(), *never_had]
+            paths = [*self._needed_paths(), *self._never_had(absent)]
         return sorted({*map(self._pattern_of, paths), *self.searches})
 
     def report(self) -> FileReport:
         """Return what all of the job's calls have searched for and changed."""
         name_of = self._program.name_of
-        absent = (
-            path for path in list(self._absent) if not self._writes.exists_or_was_created(path)
-        )
+        extended = self._history.where(lambda history: history.was_extended)
+        absent = self._never_had(self._history.where(lambda history: history.was_absent))
         return FileReport(
             searched=self._searches.report().searched,
             removed=list(map(name_of, self._removed)),
-            extended=[name for name in map(name_of, self._extended) if not is_log_file(name)],
+            extended=[name for name in map(name_of, extended) if not is_log_file(name)],
             absent=[self._pattern_of(p) for p in absent if not p.endswith((".py", ".pyc"))],
         )
+
+    def _never_had(self, paths: list[str]) -> list[str]:
+        return [path for path in paths if not self._writes.exists_or_was_created(path)]
 
     def _pattern_of(self, path: str) -> str:
         return file_events.escape_wildcards(self._program.name_of(path))
