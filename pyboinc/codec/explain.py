@@ -8,9 +8,8 @@ itself unsupported.  An object that contains no others is tested by a *round tri
 and then loaded again.  A round trip of a container also fails if any of its items is unsupported,
 so containers are checked by rules for their type instead.
 
-The *registry* has the user's classes and functions that may be sent.  It holds a *rebuilder* for
-each class, which creates its instances in the loader.  Supported types of Python and of libraries
-have an entry in ``CONSTRUCTORS`` instead.  The *budget* limits what the loader may build.
+The registry holds a *rebuilder* for each class, which creates its instances in the loader.
+Supported types of Python and of libraries have an entry in ``CONSTRUCTORS`` instead.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 A *check* takes the loader's context and one argument from an untrusted pickle, and raises `Refusal`
 if the argument is invalid.  Some checks also count the work that pandas will do against the
-loader's *budget*, its limits for decoding one value.  They use ``type()``, because ``isinstance``
-reads an object's ``__class__``, which may be a property that runs code.
+loader's budget.  They use ``type()``, because ``isinstance`` reads an object's ``__class__``, which
+may be a property that runs code.
 
 `tables` lists one check for each argument.  Some checks are functions that are named after what
 they expect, such as `label`.  Others are created by a call, such as ``array_of("i")``.  A *kinds*

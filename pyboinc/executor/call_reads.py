@@ -1,8 +1,7 @@
 """Stores and checks the dependencies of a pool's call: what it has read, and the files it wrote.
 
-A call's dependencies are stored as the same ``Record`` as those of masters and slaves.  Each has a
-*state*: a string, usually a hash, that changes whenever the thing does.  In memory the record is
-flat, which makes it easy to filter and to merge:
+A call's dependencies are stored as the same ``Record`` as those of masters and slaves.  In memory
+the record is flat, which makes it easy to filter and to merge:
 
 >>> reads = {Dependency(ReadKind.PATH, "a.csv"): "9f86", Dependency(ReadKind.PROGRAM, "gmx"): "b3"}
 >>> as_record(reads)
@@ -13,8 +12,7 @@ True
 Paths in the job directory are relative to it.  A state such as ``"9f86|6030"`` accepts either of
 two contents, as for a private file that the call has read and then changed.
 
-These dependencies are not recorded.  Their change is noticed only by a *spot check*, which computes
-one cached call again and compares the results:
+These dependencies are not recorded.  Their change is noticed only by a spot check:
 
 * An unnamed file that only C code or a subprocess uses, if it is outside the job and working
   directories, or in a hidden or linked directory.

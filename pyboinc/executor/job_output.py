@@ -132,7 +132,6 @@ class JobOutput(NamedTuple):
     def real_writes(self, position: int) -> dict[str, str]:
         """Return the files that a call wrote directly, not as private files, with their states.
 
-        A *state* is a string, usually a hash, that changes with the file.
         Directories, whose state is ``EXISTS``, are left out.
         """
         if not self.records:

@@ -1,8 +1,8 @@
 """Collects the directories outside the job directory that a function's data refers to.
 
-A path in a variable or an argument suggests that calls will use that directory.  So the *trial*, a
-test run on this computer, watches it and hides its writes there, as in the job directory.  If a
-call misses a file on a host, the host also reports what it looked for in these directories.
+A path in a variable or an argument suggests that calls will use that directory.  So the trial
+watches it and hides its writes there, as in the job directory.  If a call misses a file on a host,
+the host also reports what it looked for in these directories.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """Describes what a job wrote to its private files, as a list of changes to the real directory.
 
-A job with *private files* sees the user's directories through an overlay file system, which hides
-its writes from other jobs.  They go to the *upper* layer, and the real directory is the *lower*
-layer.  When the job ends, a :class:`ChangeCollector` compares the two.  The changes are stored with
-the job's result, and are made to the real files whenever that result is used.
+A job's private files are in the *upper* layer of an overlay, whose *lower* layer is the real
+directory.  When the job ends, a :class:`ChangeCollector` compares the two.  The changes are stored
+with the job's result, and are made to the real files whenever that result is used.
 """
 
 from __future__ import annotations
@@ -193,7 +192,6 @@ class ChangeCollector:
 
 
 def hash_start(path: str, size: int) -> str:
-    """Return the hash of the first *size* bytes of a file."""
     digest = content_hash()
     for block in _read_blocks(path, size):
         digest.update(block)

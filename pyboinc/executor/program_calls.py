@@ -2,7 +2,6 @@
 
 A :class:`PoolCall` is a call that the program has submitted.  A :class:`CallRecord` is what the
 call returned and did.  A *plain* value is a number, a string or the like, which needs no pickling.
-An *attachment* is a named piece of data that is sent in a job's input along with the calls.
 
 To *reseed* a random generator is to give a call's copy of it a new state, so that calls do not all
 draw the same numbers.

@@ -8,7 +8,7 @@ become invalid.  The next run uses this log to tell the two cases apart.
 
 Each line is ``[edition, name, value, kind]``.  The name is a path, relative if it is inside the job
 directory.  The kind is omitted for file contents, and a later line overrides an earlier one of the
-same name and kind.  A *state* is a string, usually a hash, that changes whenever the file does::
+same name and kind::
 
     [0, "best.txt", false]               the file was changed; the value says if it existed before
     [0, "weights.csv", "9f86d0"]         the file was only read, and had this state

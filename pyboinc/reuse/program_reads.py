@@ -105,7 +105,6 @@ class ProgramReads(Recorder):
         self._initial_input_progress = standard_input_progress()
 
     def forget(self) -> None:
-        """Discard everything that has been recorded."""
         ProgramReads.__init__(self)
 
     def on_read(self, kind: ReadKind, name: str) -> None:

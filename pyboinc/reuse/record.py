@@ -1,9 +1,8 @@
 """Defines the record of what a program, a slave or a call has read, and finds what has changed.
 
 Cached results are valid only while everything that they were computed from is unchanged.  A
-:data:`Record` has a *state* for each thing that was read: a string, usually a hash, that changes
-whenever the thing does.  :class:`StateReader` computes states, and :func:`find_changes` compares a
-record with the current states.
+:data:`Record` has a :data:`State` for each thing that was read.  :class:`StateReader` computes
+states, and :func:`find_changes` compares a record with the current states.
 
 Records are stored in different ways, depending on who did the reading:
 

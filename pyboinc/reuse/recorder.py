@@ -1,7 +1,6 @@
 """Defines the interface through which ``listener.py`` reports what a process reads and changes.
 
-The *listener* watches the process's use of files and environment variables, mainly through Python's
-audit events.  A *recorder* stores what it reports, so that stale results can be detected later.
+A *recorder* stores what the listener reports, so that stale results can be detected later.
 
 There is one :class:`Recorder` subclass for a master program, one for its handlers, and one for a
 pool's calls.

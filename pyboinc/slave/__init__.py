@@ -96,7 +96,6 @@ class ModuleRegistry(codec.Registry):
         return codec.decode(data, self, budget)
 
     def knows(self, cls: type) -> bool:
-        """Return whether *cls* is one of the classes that this registry allows."""
         return cls in self.by_class or self.rebuilder(cls.__module__, cls.__qualname__) is not None
 
     def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:

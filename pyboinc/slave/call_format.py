@@ -83,7 +83,6 @@ def results_budget(max_output: int) -> Budget:
 
 
 def split_keys(keys: bytes) -> list[bytes]:
-    """Split the concatenated *keys* of a job's calls."""
     return [keys[start : start + KEY_BYTES] for start in range(0, len(keys), KEY_BYTES)]
 
 

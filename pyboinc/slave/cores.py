@@ -25,7 +25,6 @@ _MORE_THREAD_COUNT_VARIABLES = (
 
 
 def variables_for(cores: int) -> dict[str, str]:
-    """Return the environment variables for a job that has this many *cores*."""
     if cores == 1:
         return dict.fromkeys(THREAD_COUNT_VARIABLES, "1")
     names = (CORES_VARIABLE, *THREAD_COUNT_VARIABLES, *_MORE_THREAD_COUNT_VARIABLES)

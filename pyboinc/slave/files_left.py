@@ -1,7 +1,7 @@
 """Warns about files that a job writes on a host, and that the setting ``outputs`` does not declare.
 
 Such files are not sent back.  The warning goes to the job's stderr, where a master looks for it.  A
-pool finds it in its *trial*, the local test of its function before the first job is sent.
+pool finds it in its trial.
 
 Without ``outputs``, a master examines only its first, second, fourth, eighth result and so on.  It
 notices a file above the working directory only if Python code has created it or its directory.  On

@@ -95,7 +95,6 @@ def _is_valid(file: LargeFile) -> bool:
 
 
 def listed_in(program_directory: str) -> list[LargeFile]:
-    """Return the large files of the archive that is unpacked in *program_directory*."""
     try:
         with open(os.path.join(program_directory, LARGE_FILES_MEMBER), "rb") as file:
             return from_member(file.read())

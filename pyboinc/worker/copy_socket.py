@@ -1,8 +1,8 @@
 """Lets a keeper ask a program copy for a process that runs a pool's local jobs.
 
-The *program copy* is the idle process from which those jobs are started.  It listens on a Unix
-socket in a private temporary directory, because the job directory may have too long a path, or a
-file system without sockets.  A file in the job directory names that socket.
+The program copy, from which those jobs are started, listens on a Unix socket in a private temporary
+directory, because the job directory may have too long a path, or a file system without sockets.  A
+file in the job directory names that socket.
 
 The keeper connects and sends its pipes.  The copy then forks a *job server*, which answers with its
 process ID and memory size, and starts the keeper's jobs from then on.  If the pool uses long-lived

@@ -152,7 +152,6 @@ class IsolatedValidator:
             return _log_failure("validate", reason)
 
     def same(self, output: bytes, other: bytes) -> bool:
-        """Return whether two encoded outputs agree."""
         validator = OutputValidator(self.classes, self.max_output, self.rules)
         compare = self.rules.compare
         if output == other or compare in (None, bitwise) or isinstance(compare, CloseTo):

@@ -1,8 +1,7 @@
 """Defines the protocol between a keeper and a *server*, the process that forks its slaves.
 
 This is not the project's server.  It is either the keeper's own fork server or, for an
-``Executor``'s jobs, a *job server*: a fork of the program copy that does the same task.  Four pipes
-join the keeper to it::
+``Executor``'s jobs, a job server.  Four pipes join the keeper to it::
 
     orders    keeper -> server   a RunRequest, which describes the instance to run
     pids      server -> keeper   the slave's process ID, as a line of text

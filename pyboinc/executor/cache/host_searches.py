@@ -1,8 +1,8 @@
 """Notices new files that the calls of a pool's finished job would have found on their host.
 
-A job reports the names and patterns that its calls searched for.  Its *manifest* (the description
-of the program that was sent with it) lists the files that the user had at the time, by hashed name.
-A file that matches a search but is not in that list is new, and makes the job's results stale.
+A job reports the names and patterns that its calls searched for.  Its manifest lists the files that
+the user had at the time, by hashed name.  A file that matches a search but is not in that list is
+new, and makes the job's results stale.
 
 A match leads only to a note if the report or the list had to be shortened, or if the file matches
 the setting ``outputs`` and so may be the result of another program.

@@ -1,7 +1,7 @@
 """Groups the calls that have no cached result into jobs.
 
-To *record* a job is to append it to the spool, the job directory's log of jobs.  ``PoolMaster``
-then commits the recorded jobs and submits them to the backend.
+To *record* a job is to append it to the spool.  ``PoolMaster`` then commits the recorded jobs and
+submits them to the backend.
 """
 
 from __future__ import annotations
@@ -128,7 +128,6 @@ class CallGrouper:
         return self._capacities
 
     def add(self, submissions: Sequence[Submission]) -> None:
-        """Put each call into the queue of its function."""
         working_directories = set()
         for function, call in submissions:
             if function not in self.functions_of_phase:
@@ -195,7 +194,6 @@ class CallGrouper:
         return self._sizes_for(queue).has_room(queue.call_time, len(jobs))
 
     def _take_calls(self, queue: CallQueue) -> list[PoolCall]:
-        """Remove the calls of the next job from *queue*."""
 
         def take(taken: Sequence[PoolCall] = ()) -> list[PoolCall]:
             waiting = len(queue.waiting) + len(taken)

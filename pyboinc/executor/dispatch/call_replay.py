@@ -1,8 +1,8 @@
 """Repeats a call of an earlier run inside the user's program, for ``pyboinc replay``.
 
-The command writes the call's input to a scratch directory (the *slot*), and runs the program with
-the slot's path in the environment variable :data:`SLOT_VARIABLE`.  The program's pools then use a
-:class:`PoolReplay` instead of running jobs.
+The command writes the call's input to a slot, and runs the program with the slot's path in the
+environment variable :data:`SLOT_VARIABLE`.  The program's pools then use a :class:`PoolReplay`
+instead of running jobs.
 
 The original job saw the program's variables as they were when the function was first submitted.  So
 the replay waits until the program submits that function again.  The call is then executed in the

@@ -1,8 +1,8 @@
 """Imports all the code for jobs on other computers, which a local pool never loads.
 
 A pool imports this module as soon as it finds that a function's jobs are not local, before it forks
-the program.  The forks that run *trials*, the local tests of a function, then inherit the code.
-Loading it all at once also keeps an upgrade of PyBOINC during a long run from mixing two releases.
+the program.  The forks that run trials then inherit the code.  Loading it all at once also keeps an
+upgrade of PyBOINC during a long run from mixing two releases.
 """
 
 from __future__ import annotations

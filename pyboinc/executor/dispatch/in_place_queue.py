@@ -1,8 +1,8 @@
 """Queues the calls of a function that runs *in place*: on hosts that share the user's disk.
 
-Such calls write the real files.  So a job may run only while it has a *permit*, a signed file that
-the queue writes into the job directory.  The queue also makes sure that a job has stopped before
-its calls are redone, and waits until the job's writes are visible on this computer.
+Such calls write the real files.  So a job may run only while it has a permit, which the queue
+writes into the job directory.  The queue also makes sure that a job has stopped before its calls
+are redone, and waits until the job's writes are visible on this computer.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Holds the state of one job whose results the pool has not delivered yet.
 
-A running local job passes on each result as soon as it has it, through a file called its *call
-log*.  The log also shows which calls have not begun.  Those can be *taken back* and given to
-another job, so that they do not wait behind a slow one.
+A running local job passes on each result as soon as it has it, through its call log.  The log also
+shows which calls have not begun.  Those can be *taken back* and given to another job, so that they
+do not wait behind a slow one.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Takes a *snapshot* of the program at each function's first call; its jobs start from that.
 
 A snapshot preserves the variables that the function's calls will see.  This module chooses its
-kind: for local jobs, for jobs that run *in place* (on hosts that share the disk), or for jobs that
-are packed and sent.
+kind: for local jobs, for jobs that run in place, or for jobs that are packed and sent.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Applies the private files of finished jobs, and redoes the jobs whose files conflict.
 
-A job with *private files* writes to its own view of the user's directories, which no other job
-sees.  It returns its changes with its output, and they are *applied*: made to the real files.  A
-few files, such as databases, are *shared* instead: the job writes to the real ones directly.
+A job with private files returns its changes with its output, and they are *applied*: made to the
+real files.  A few files, such as databases, are *shared* instead: the job writes to the real ones
+directly.
 
 For example, two jobs at once read ``total.txt``, add to the number, and write it back.  Applying
 the second job's file would undo the first one's write.  After such a *conflict* the second job is

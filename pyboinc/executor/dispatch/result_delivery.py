@@ -1,8 +1,7 @@
 """Hands the result of a call to the program: shows what it printed, and completes its future.
 
-The result of a *spot check* goes to the cache instead.  A spot check computes one cached call
-again, to test whether its function's other cached results are still valid.  The calls that would
-reuse those results wait meanwhile, and are looked up again after the comparison.
+The result of a spot check goes to the cache instead.  The calls that would reuse the function's
+other results wait meanwhile, and are looked up again after the comparison.
 """
 
 from __future__ import annotations
@@ -38,7 +37,6 @@ class ResultDelivery:
         """The sequence of the job that has each queue's latest spot check."""
 
     def deliver(self, queue: CallQueue, call: PoolCall, output: JobOutput, position: int) -> None:
-        """Give *call* the result or the exception at *position* in a job's *output*."""
         queue.prepare_delivery(output, position)
         if call.is_spot_check:
             self.finish_spot_check(queue, output, position)

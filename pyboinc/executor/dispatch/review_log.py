@@ -1,11 +1,9 @@
 """Stores the verdicts on hosts' jobs and calls, so that a later run decides in the same way.
 
-The *verdict* on a call says whether its result was accepted, or the call was sent again.  A later
-run could not decide that anew, because the user's files may have changed by then.
+A later run could not review a call anew, because the user's files may have changed by then.
 
-A *provisional* job is one that hosts have started before its function's *trial*, a test run on this
-computer, ended.  None of its results is used until the trial confirms it.  If the program is killed
-before that, its next run keeps the job and repeats the trial.
+No result of a provisional job is used until the trial confirms it.  If the program is killed before
+that, its next run keeps the job and repeats the trial.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """Implements the BOINC task of a job that runs *in place*: on a host that shares the user's disk.
 
-The task checks the job's *permit*, a signed file that shows that the pool wants the job.  It takes
-a *lease*, which keeps other attempts at the job from running.  It then starts a worker process with
-a scratch directory (a *slot*) of its own, and relays the worker's progress to the BOINC client.
-The user's code never runs in this process, so no call can keep it from renewing the lease.
+The task checks the job's permit, and takes a lease.  It then starts a worker process with a slot of
+its own, and relays the worker's progress to the BOINC client.  The user's code never runs in this
+process, so no call can keep it from renewing the lease.
 """
 
 from __future__ import annotations

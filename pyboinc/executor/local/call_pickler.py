@@ -3,9 +3,9 @@
 The key is a hash of the function and the arguments, under which later runs look up the result.
 ``function_snapshot.py`` creates one :class:`CallPickler` for each function.
 
-Local jobs start from the *program copy*, an idle fork that was made at the function's first call
-and so already has the function.  A pickled call therefore consists of just the arguments.  The
-function is pickled too only if it differs from the one in the program copy.
+Local jobs start from the program copy, which already has the function.  A pickled call therefore
+consists of just the arguments.  The function is pickled too only if it differs from the one in the
+program copy.
 
 A random generator that several calls share is *reseeded* for each, so that they draw different
 numbers.  The generators of a closure are passed as an extra keyword argument for that purpose.

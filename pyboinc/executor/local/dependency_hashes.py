@@ -1,10 +1,8 @@
 """Records hashes of the variables and settings that a function may depend on.
 
-Before a function is sent to volunteers, it has two test runs, or *trials*: in a fork of the
-program, and in a process that imitates a volunteer's computer.  Each trial writes these hashes to a
-file.  If their results differ, a setting whose hashes differ too is shown to the user as the likely
-cause.  For a variable, only its type is hashed, because a path in its value is meant to differ.
-The entries have readable names::
+A trial's local run and its sandbox each write these hashes to a file.  If their results differ, a
+setting whose hashes differ too is shown to the user as the likely cause.  For a variable, only its
+type is hashed, because a path in its value is meant to differ.  The entries have readable names::
 
     5f0c... the type of __main__.RATE
     9a41... the time zone
@@ -58,7 +56,6 @@ def is_same_value(imported: object, original: object) -> bool:
 
 
 def write_dependency_hashes(function: Any, initializer: Any, directory: str) -> None:
-    """Write the hashes for *function* and the pool's *initializer* to a file in *directory*."""
     dependencies = find_dependencies((function, initializer), "the function")
     own_package = str(getattr(function, "__module__", "")).partition(".")[0]
     hashes = hash_process_settings()

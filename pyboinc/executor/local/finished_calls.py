@@ -193,7 +193,6 @@ class CallLogs:
         self._directory = Path(state_directory, CALL_LOGS_DIRECTORY)
 
     def path_for(self, instance: str, pid: int) -> str:
-        """Return the path of the log that the process *pid* writes for *instance*."""
         return f"{self._directory}/{instance}.{pid}"
 
     def by_sequence(self) -> dict[int, list[Path]]:

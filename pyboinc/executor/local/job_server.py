@@ -1,13 +1,11 @@
 """Runs each of a pool's local jobs in a fresh fork that has private files.
 
-With *private files*, a job's writes are hidden from other jobs until it ends.  Setting that up is
-slow, so it is done once, in a *job server*.  The job server is a fork of the program copy, and
-forks one job at a time.  It receives these jobs from a keeper, the process that enforces their
-limits.  Long-lived workers also use the functions here that start and end a job.
+Setting up private files is slow, so it is done once, in a *job server*.  The job server is a fork
+of the program copy, and forks one job at a time.  It receives these jobs from a keeper.  Long-lived
+workers also use the functions here that start and end a job.
 
-A *lifeline* is a pipe whose closing kills a process group.  Two lifelines ensure that no
-process is left behind: one kills the job server when its keeper dies, and the other kills the
-running job when the job server dies.
+Two lifelines ensure that no process is left behind: one kills the job server when its keeper dies,
+and the other kills the running job when the job server dies.
 """
 
 from __future__ import annotations

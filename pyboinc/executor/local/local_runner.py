@@ -1,7 +1,7 @@
 """Executes the calls of one job on this computer, in a process that starts from the program copy.
 
-That process is a long-lived worker process (``workers.py``), or a fresh fork if the job has
-*private files*, which means that its writes are hidden from other jobs (``job_server.py``).
+That process is a long-lived worker process (``workers.py``), or a fresh fork if the job has private
+files (``job_server.py``).
 
 Besides each call's result, the runner records what the call read, printed and wrote.  The program
 uses this ``CallRecord`` to reproduce the side effects, and to decide in later runs whether the
@@ -381,7 +381,6 @@ class LocalRunner:
     def _end_call(
         self, recorder: CallRecorder, view: PrivateView | None, outcome: CallOutcome
     ) -> CallRecord:
-        """Return the record of the call that has just ended."""
         printed = self._take_printed()
         logged = self.process.logs.take() if self.process.logs else {}
         seeds = self.random_streams.used_seeds()

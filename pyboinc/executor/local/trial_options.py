@@ -1,8 +1,7 @@
 """Passes options to the processes of a *trial*, a local test run of calls meant for hosts.
 
-A trial has two runs.  The *local* one starts from a fork of the program that was made before the
-options were chosen, so they are passed in a file.  The *sandbox* is a process that imitates a host,
-and gets its options through the environment variables below.
+The local run starts from a fork of the program that was made before the options were chosen, so
+they are passed in a file.  The sandbox gets its options through the environment variables below.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Records the symptoms of calls in a local trial, to compare them with those on a host.
 
-A *symptom* is a sign that a call may have gone wrong, such as an exception or a failed command; see
-``slave/calls/observers/symptoms.py``.  The trial writes its symptoms to its slot, so that they
+The trial writes its symptoms (``slave/calls/observers/symptoms.py``) to its slot, so that they
 survive a kill.
 
 A symptom's *identity* includes the innermost line of the user's code, which is its *place*.  A host

@@ -1,11 +1,10 @@
 """Undoes a local trial's writes to those of the user's files that no overlay protects.
 
-A *trial* is a test run, and must leave the user's files as they were.  An *overlay* file system
-ensures that by diverting writes, but only in the directories that the program names, and some
-systems have none.  Elsewhere, this module notes what Python code is about to overwrite, remove or
-create, and restores it when the trial ends.  An append to an existing file goes to a copy instead,
-because the program may append to it meanwhile.  Writes by C code or a subprocess cannot be seen in
-time, and are not undone.
+A trial must leave the user's files as they were.  An overlay ensures that by diverting writes, but
+only in the directories that the program names, and some systems have none.  Elsewhere, this module
+notes what Python code is about to overwrite, remove or create, and restores it when the trial ends.
+An append to an existing file goes to a copy instead, because the program may append to it
+meanwhile.  Writes by C code or a subprocess cannot be seen in time, and are not undone.
 
 If the trial has moved or removed a file that has no backup, nothing is restored: one of the new
 files may hold the only remaining copy of that data.

@@ -1,7 +1,7 @@
 """Packs a function's archives and jobs, and reloads the archive of an earlier run.
 
 An archive's ``Requirements``, which the package ``trials`` determines, list the files and
-environment variables that it contains.  Each has a *state*, such as a hash of its content.
+environment variables that it contains.
 """
 
 from __future__ import annotations
@@ -253,7 +253,6 @@ class ArchiveBuilder:
     def prepare_job(
         self, archive: FunctionArchive, calls: Sequence[RemoteCall], seconds_per_call: float | None
     ) -> PreparedJob:
-        """Return the stored archive and the input of a job that runs *calls*."""
         job = self.context.jobs.for_hosts(archive, calls, seconds_per_call)
         if job.packed.digest not in self.context.archives.stored:
             self.context.archives.store(job.packed)

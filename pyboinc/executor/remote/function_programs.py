@@ -1,8 +1,7 @@
 """Tracks which installed programs the calls of a function need on hosts.
 
-A program that a command names in a local test run is at first only *possible*.  It becomes
-*required* when a call fails without it, on a host or in a local imitation of one.  Jobs then check
-for it before they start.
+A program that a command names in a trial is at first only *possible*.  It becomes *required* when a
+call fails without it, on a host or in a sandbox.  Jobs then check for it before they start.
 
 A call may succeed without a program that the user has declared *optional*.  It may also do without
 a *query*: a command that gives its program no input, such as ``nvidia-smi -L``.  A query is

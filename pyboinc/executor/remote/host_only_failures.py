@@ -1,10 +1,9 @@
 """Detects calls that fail only on hosts, so that no such failure goes unnoticed.
 
-A host reports each call's *symptoms*, such as an exception or a failed subprocess (see
-``slave/calls/observers/symptoms.py``).  For each distinct symptom, one or two calls are repeated on
-this computer (``trials/symptom_trials.py``), which gives a *verdict*.  If they succeed here, the
-run reports a *host-only* failure and exits with an error, and the next run computes such calls
-again.
+A host reports each call's symptoms (see ``slave/calls/observers/symptoms.py``).  For each distinct
+symptom, one or two calls are repeated on this computer (``trials/symptom_trials.py``), which gives
+a *verdict*.  If they succeed here, the run reports a *host-only* failure and exits with an error,
+and the next run computes such calls again.
 
 An exception is delivered to the script at once, and its call is repeated only if the script
 overlooks it.  A result is held back until its symptoms have verdicts, so that its files are not in

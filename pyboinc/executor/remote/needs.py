@@ -1,8 +1,8 @@
 """Accumulates what a function's calls need on hosts, and selects the files that may be sent.
 
-*Trials* (local test runs) and hosts' reports only produce *observations*, which are immutable
-records of what a call has used or missed.  :meth:`Needs.add` is the one place where they take
-effect.  Every data file that is sent to a host goes through :meth:`Needs.select`.
+Trials and hosts' reports only produce observations, which are immutable.  :meth:`Needs.add` is the
+one place where they take effect.  Every data file that is sent to a host goes through
+:meth:`Needs.select`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Decides whether a call gets an environment variable that it has missed on its host.
 
-As with files, only a *private* host (the user's or the lab's own) gets one on request, and never
-one that may be secret.  ``sys.argv`` counts as a variable.
+As with files, only a private host gets one on request, and never one that may be secret.
+``sys.argv`` counts as a variable.
 """
 
 from __future__ import annotations

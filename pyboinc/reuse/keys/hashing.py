@@ -14,7 +14,6 @@ DIGEST_BYTES = 16
 
 
 def digest(*data: bytes) -> bytes:
-    """Return one hash of all the byte strings in *data*."""
     return blake2b(b"\0".join(data), digest_size=DIGEST_BYTES).digest()
 
 

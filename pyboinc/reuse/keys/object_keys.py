@@ -80,7 +80,6 @@ _ANNOTATION_LOOKUPS = {
 
 
 def key_of(value: Any) -> bytes:
-    """Return the key of *value* and everything reachable from it."""
     dependencies = Dependencies()
     dependencies.add("value", value)
     return dependencies.key()
@@ -137,7 +136,6 @@ class Dependencies:
         return not self.names_read.isdisjoint(_ANNOTATION_LOOKUPS)
 
     def key(self) -> bytes:
-        """Return one hash of all parts."""
         return digest(*(f"{name} ".encode() + key for name, key in sorted(self.keys.items())))
 
     def add(self, name: str, value: Any) -> None:

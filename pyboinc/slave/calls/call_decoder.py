@@ -1,7 +1,7 @@
 """Decodes the calls in a job's input.
 
 The input is not signed, so decoding it must run no code from it.  A call can only name functions,
-classes and pickles that the job's *archive* (a signed zip file of the user's code) has or lists.
+classes and pickles that the job's signed archive has or lists.
 """
 
 from __future__ import annotations

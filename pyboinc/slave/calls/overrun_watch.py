@@ -2,7 +2,7 @@
 
 For example, 100 calls are grouped because the first took a second, but the others take a minute
 each.  The job then returns the results so far, and the submitting program spreads the remaining
-calls over new jobs.  The time limit is an *attachment*: a named byte string in the job's input.
+calls over new jobs.  The time limit is an attachment of the job.
 
 If two hosts finish the same job and stop at different calls, the later result counts as invalid.
 """

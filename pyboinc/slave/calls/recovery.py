@@ -4,7 +4,7 @@ A call that has saved a checkpoint *resumes*: it finds its files as it left them
 as if it had never been interrupted.  A job's only call finds its files even without one, since a
 solver may continue from them.  Any other call starts again with only the job's inputs.
 
-These files, in a subdirectory of the job's scratch directory (its *slot*), record the progress:
+These files, in a subdirectory of the job's slot, record the progress:
 
     current     which call is running, and what is needed to tell which files it has changed
     0, 3, ...   the outputs of the calls before it, starting at that index; they do not run again

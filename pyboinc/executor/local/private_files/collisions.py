@@ -1,7 +1,6 @@
 """Handles running calls that overwrite the same file when they have no private files.
 
-A call with *private files* has its own view of the directory, in which other calls' writes are
-hidden.  Without that view, two calls can spoil each other's file.
+Without private files, two calls can spoil each other's file.
 
 Such a *collision* is detected with a lock file that all processes share.  Whenever Python code
 truncates a file, its process locks one byte of the lock file, at an offset that is a hash of the

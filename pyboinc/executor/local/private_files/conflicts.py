@@ -1,9 +1,9 @@
 """Decides whether applying a job's private files would lose what a concurrent job wrote.
 
-A job with *private files* writes to its own view of the directories.  Its changes are *applied* to
-the real files when it has ended, unless one of them conflicts.  There is a risk only if another
-job's change to the same file was applied after this job began.  The decision then depends on the
-change's *basis*, which says what the job knew about the file before it wrote:
+A job's changes are *applied* to the real files when it has ended, unless one of them conflicts.
+There is a risk only if another job's change to the same file was applied after this job began.  The
+decision then depends on the change's *basis*, which says what the job knew about the file before it
+wrote:
 
 * ``none``: the job overwrote the file without looking at it.  This is a *scratch file*, and the
   change is applied.
@@ -86,7 +86,6 @@ class FileHistory:
                 self._scratch_files.add(path)
 
     def after_change(self, path: str) -> None:
-        """Record the time at which a change to *path* was applied."""
         now = time.time_ns()
         if self._created_at.get(path, 0) > self._changed_at.get(path, 0):
             # The file is new.  A job that began while it was being written has not seen it either.

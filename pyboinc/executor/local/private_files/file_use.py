@@ -114,7 +114,6 @@ class FileUses:
             self.lookups[path] += 1
 
     def on_lookup(self, path: str) -> None:
-        """Record that the job checks whether *path* exists."""
         self.lookups[path] += 1
         if not os.path.lexists(path):
             self._found_missing.add(path)

@@ -1,11 +1,10 @@
 """Applies the file changes of finished jobs to the user's directories, exactly once per job.
 
-A job with *private files* writes to its own view of the directories, and returns a list of changes.
-Whenever the pool uses a job's result, whether new or cached, it passes the changes to a
-:class:`ChangeApplier`.  They are applied unless the *write journal*, a log that this module keeps,
-shows that the files still contain them.  The files are therefore correct after a kill.  They are
-also correct if the program deletes or truncates them when it is run again, because the cached
-results then write them again.
+A job with private files returns a list of changes.  Whenever the pool uses a job's result, whether
+new or cached, it passes the changes to a :class:`ChangeApplier`.  They are applied unless the
+*write journal*, a log that this module keeps, shows that the files still contain them.  The files
+are therefore correct after a kill.  They are also correct if the program deletes or truncates them
+when it is run again, because the cached results then write them again.
 
 One job's contribution to one file is a *segment*.  The journal has a JSON line for each::
 

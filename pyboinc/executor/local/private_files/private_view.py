@@ -1,9 +1,7 @@
 """Gives each job a private view of the program's directories, so that jobs don't share writes.
 
-The view is an overlay file system.  It shows the real directory, the *lower* layer, and sends
-writes to a separate *upper* layer.  The view belongs to the *job server*, the process that forks a
-pool's jobs one at a time.  All its jobs reuse the view, because emptying an overlay is far faster
-than mounting one::
+The view is an overlay file system.  It belongs to the job server, all of whose jobs reuse it,
+because emptying an overlay is far faster than mounting one::
 
     job server:  view = create_private_view(directories, [".pyboinc"], scratch)
     job server:  view.prepare(instance_name)

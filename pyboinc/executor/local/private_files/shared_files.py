@@ -1,8 +1,7 @@
 """Lets a job with private files use some of the real files, such as databases and locked files.
 
-Such a job has its own *view* of the directories, which hides its writes from other jobs.  To
-*share* a file, a symbolic link to the real one is put into the view.  Mounting the real file there
-would also share it, but the job could then not replace it.
+To *share* a file, a symbolic link to the real one is put into the job's view of the directories.
+Mounting the real file there would also share it, but the job could then not replace it.
 
 A file's ``LayerPaths`` are the path that the job uses (*visible*), that of the real file (*lower*),
 and that of the job's private entry (*upper*).

@@ -1,13 +1,11 @@
 """Preserves the private files of a job that crashed or was killed, such as a solver's restart file.
 
-A pool's job sees the user's directories through *overlay* file systems.  These leave the real
-directory unchanged, and put the job's writes, its *private files*, into another one, the *upper
-layer*.  The upper layers are kept in a scratch directory, together with a file that describes the
-running job.
+A job's private files are in the upper layers of its overlays.  These are kept in a scratch
+directory, together with a file that describes the running job.
 
-If the job dies, the *job server*, which is the process that forked it, moves both into a
-subdirectory.  If the job server is killed too, they stay where they are.  The pool finds them in
-either place, and makes the job's changes to the real files.
+If the job dies, the job server moves both into a subdirectory.  If the job server is killed too,
+they stay where they are.  The pool finds them in either place, and makes the job's changes to the
+real files.
 
 If a killed call has only appended to files, those appends are dropped, since the call is made
 again.  If it has also written a whole file, all its changes are kept.

@@ -5,9 +5,8 @@ the same run may have changed such a file again.  So the file must be compared w
 *run* left it, not with how the call left it.
 
 For this purpose the program and its worker processes append JSON lines to one *file journal*, which
-is unrelated to the master's journal.  In these lines, a *state* is a string that identifies a
-file's content, such as a hash.  WRITE is the state that a call stored with its result after it
-wrote the file::
+is unrelated to the master's journal.  In these lines, WRITE is the state that a call stored with
+its result after it wrote the file::
 
     ["replaced", NAME]            a call overwrites the file, so earlier writes no longer matter
     ["left", NAME, STATE, WRITE]  the file now has STATE, which includes the write WRITE

@@ -130,7 +130,6 @@ def _hash_local_names(function: RemoteFunction, local_files: Iterable[str]) -> b
 
 
 def find_credentials(needs: Needs, requirements: Requirements) -> Iterator[FoundCredential]:
-    """Yield the credentials that an archive with these *requirements* would contain."""
     function = needs.function
     data_files = read_data_files(function, needs.select_data(requirements.paths))
     yield from data_files._replace(small=function.program.sources | data_files.small).credentials()

@@ -210,7 +210,6 @@ class FunctionArchive:
         return {UNSENT_FILES_ATTACHMENT: b"".join(map(hash_of_name, sorted(names)))}
 
     def _with_values(self, values: ArchiveValues) -> PackedArchive:
-        """Return the variant of the archive that has these *values*."""
         if not any(values):
             return self.packed
         if self._last_variant is None or self._last_variant[0] != values:

@@ -1,8 +1,8 @@
 """Builds a job's *outline*: the list of the unsent files in the work directories.
 
-For each listed file, a host creates a dummy (a *placeholder*), and reports if a call reads it.  The
-names are readable there, so an outline lists only files that the host could request anyway.  Small
-files are *prefetched*: their content is sent with the outline.
+For each listed file, a host creates a placeholder, and reports if a call reads it.  The names are
+readable there, so an outline lists only files that the host could request anyway.  Small files are
+*prefetched*: their content is sent with the outline.
 """
 
 from __future__ import annotations
@@ -75,7 +75,6 @@ class Outlines:
             self._notes.append(make_note(self.requests.function, names))
 
     def take_notes(self) -> list[str]:
-        """Return and clear the pending notes for the user."""
         new = self._notes
         self._notes = []
         return new

@@ -171,7 +171,6 @@ class Requirements:
 
 
 def variables_matching(patterns: Sequence[str]) -> list[str]:
-    """Return the names of the environment variables that match one of the *patterns*."""
     return sorted(
         name for name in environment() if any(fnmatchcase(name, pattern) for pattern in patterns)
     )

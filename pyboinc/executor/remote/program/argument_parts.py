@@ -1,7 +1,7 @@
 """Finds the *parts* of a call's arguments: the objects that may be encoded on their own.
 
 A large part, such as a model that all calls get, is then sent only once.  This module also tells
-whether the *codec* (PyBOINC's safe serializer) can encode a part, or pickle is needed.
+whether the codec can encode a part, or pickle is needed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Encodes the arguments of a pool's calls so that they can be sent to hosts.
 
-Each function has one :class:`CallEncoder`.  It encodes a call with the *codec*, PyBOINC's safe
-serializer, whose data runs no code and therefore needs no signature.  Three kinds of items are
-replaced by a name:
+Each function has one :class:`CallEncoder`.  It encodes a call with the codec, whose data runs no
+code and therefore needs no signature.  Three kinds of items are replaced by a name:
 
 * paths of the user's files, which differ on each computer;
 * *definitions* (functions and classes), because code is sent only in the function's signed archive;

@@ -1,8 +1,7 @@
 """Collects the functions, classes and packages that the arguments of a function's calls refer to.
 
-The *codec* (PyBOINC's safe serializer) encodes only the classes and functions that its *registry*
-allows.  The registry here allows everything that it meets, and records it for the function's signed
-archive.
+The codec encodes only the classes and functions that its registry allows.  The registry here allows
+everything that it meets, and records it for the function's signed archive.
 
 A *definition* is an object that is sent in that archive, so that a call has only its name.  Most
 are functions and classes.  A *local* function is one that cannot be imported by name, such as a

@@ -6,8 +6,8 @@ For example, nothing has imported ``stiff`` when this function is sent to a lab:
         if problem.is_stiff:
             from solvers import stiff
 
-The local test run covers only a few calls, and may miss that branch.  So the import statements in
-the source are followed instead.  A package from ``pip install -e`` or ``PYTHONPATH`` is sent whole.
+The trial covers only a few calls, and may miss that branch.  So the import statements in the source
+are followed instead.  A package from ``pip install -e`` or ``PYTHONPATH`` is sent whole.
 
 The calls may not need these files, so one that cannot be sent causes only a warning.  Likewise, a
 compiled conda package that only a late module imports is skipped, without a search for its wheel.

@@ -1,12 +1,10 @@
 """Prepares a function of the user's program, and its calls, for hosts.
 
 A pool uses a :class:`RemoteFunction` whenever jobs cannot run in forks of the program.  A host
-imports the user's script, and then loads two pickles from the function's *archive* (a signed zip
-file): the *variables* that the function uses, and the *definitions* (functions and classes) that
-its calls refer to.
+imports the user's script, and then loads two pickles from the function's archive: the *variables*
+that the function uses, and the *definitions* (functions and classes) that its calls refer to.
 
-Each call is encoded twice, for hosts and for a local fork, so that a *trial* (a local test run) can
-compare the results.
+Each call is encoded twice, for hosts and for a local fork, so that a trial can compare the results.
 """
 
 from __future__ import annotations

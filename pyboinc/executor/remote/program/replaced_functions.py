@@ -7,10 +7,9 @@ a name to another function, the host would silently run the original::
         model = with_noise(model)
         physics.energy = fast_energy
 
-To detect that, a local test run (the *trial*) imports the modules as a host would, and writes a
-*listing* with a short description of each function, such as ``energy:12`` for its name and line.  A
-difference from the running program is only a warning, because a wrapper such as a timer gives the
-same results.
+To detect that, the trial imports the modules as a host would, and writes a *listing* with a short
+description of each function, such as ``energy:12`` for its name and line.  A difference from the
+running program is only a warning, because a wrapper such as a timer gives the same results.
 
 Global numbers that only an argument's methods read are not sent, so they are compared in the same
 way.
@@ -101,7 +100,6 @@ def describe_functions(functions: Mapping[DottedName, FunctionType]) -> dict[Dot
 
 
 def describe_numbers(variables: Iterable[DottedName]) -> dict[DottedName, str]:
-    """Describe those of the program's *variables* that hold a number."""
     values = {name: imported_attribute(*name) for name in variables}
     return {name: _describe(value) for name, value in values.items() if _is_number(value)}
 

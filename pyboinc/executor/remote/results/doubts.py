@@ -69,7 +69,6 @@ class ArchiveDoubts:
         self.update({doubt: text for doubt, text in warnings.items() if doubt not in self})
 
     def update(self, warnings: Mapping[Doubt, str]) -> None:
-        """Record these doubts, replacing any earlier warnings."""
         for doubt, text in warnings.items():
             disk.make_directory(self._directory)
             disk.publish(self._path_of(doubt), text.encode("utf-8", "replace"))

@@ -1,7 +1,7 @@
 """Decides whether a file that a host has returned may be written on this computer.
 
 This is the counterpart of ``shipping/analysis/send_policy.py``, and does no I/O.  A *pattern* comes
-from the setting ``outputs``, or from a local test run.
+from the setting ``outputs``, or from a trial.
 
 A file needs a "yes" from both tables.  The first is about its name:
 

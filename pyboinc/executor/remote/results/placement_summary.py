@@ -1,7 +1,6 @@
 """Tells the user which of their directories have received files that no output pattern covers.
 
-Such files are accepted from the user's own hosts, but neither the user nor a local test run has
-predicted them.
+Such files are accepted from private hosts, but neither the user nor a trial has predicted them.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Proposes what a function's archive must contain, from a local run of its first call.
 
 Each proposal is a set of *requirements*: the files, variables and arguments to pack.  The caller
-tests one after another in a sandbox that imitates a host, until the call gives the same result
-there.
+tests one after another in a sandbox, until the call gives the same result there.
 """
 
 from __future__ import annotations

@@ -135,6 +135,5 @@ def _inputs_of(archive: FunctionArchive, calls: Sequence[RemoteCall]) -> tuple[o
 
 
 def _files_of(archive: FunctionArchive, calls: Sequence[RemoteCall]) -> set[str]:
-    """Return the paths of the files that a job of *calls* has."""
     paths = map(archive.function.program.path_for, archive.names_sent(calls))
     return set(filter(os.path.isfile, paths))

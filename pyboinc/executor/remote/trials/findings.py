@@ -1,8 +1,8 @@
 """Remembers what a function's *trial* (its local test run) has shown, so that one is enough.
 
 An optimizer, for example, opens a new pool for each generation.  The variables and arguments
-differ, so each pool needs its own *archive* (the zip file for hosts).  But that archive can start
-from the files and programs that the first one has needed.
+differ, so each pool needs its own archive.  But that archive can start from the files and programs
+that the first one has needed.
 """
 
 from __future__ import annotations

@@ -1,10 +1,9 @@
 """Finds out by experiment what a function needs on hosts, and tests its archive.
 
-The source of a function does not show which files or environment variables it needs.  So in a
-*trial*, its first call runs twice on this computer.  The *local* run is a fork of the program, and
-shows what the call reads and writes.  The *sandboxed* run has only the *archive*, the zip file that
-hosts get.  As long as the results differ, more is added to the archive's *requirements*: the list
-of what it is packed with.  Then a sample of the other calls is compared in the same way.
+The source of a function does not show which files or environment variables it needs.  So its first
+call runs twice.  The local run shows what the call reads and writes, and the sandbox has only the
+archive.  As long as the results differ, more is added to the archive's requirements.  Then a sample
+of the other calls is compared in the same way.
 
 That can take minutes, so the first local run is a *probe*, which is interrupted after seconds.
 :meth:`FunctionTrial.draft` makes an untested archive from it, with which hosts can start.

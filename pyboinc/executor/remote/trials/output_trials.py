@@ -327,7 +327,6 @@ def _writers_by_file(tried: Sequence[SandboxedCall]) -> dict[str, list[Sandboxed
 
 
 def _last_content(name: str, writers: Sequence[SandboxedCall]) -> bytes:
-    """Return the content of the file *name* from the last call that returned it."""
     return [run.files[name].content for run in writers if name in run.files][-1]
 
 

@@ -1,8 +1,8 @@
 """Caches the test runs of a function's calls, so that one simulation need not repeat them.
 
 A simulation starts the same program many times, and the trial takes most of each start.  So each
-run's scratch directory (its *slot*) is kept: it is moved to a *place*, a directory that is named by
-a hash of the run's inputs.
+run's slot is kept: it is moved to a *place*, a directory that is named by a hash of the run's
+inputs.
 
 A program that is restarted after a kill still repeats the local run, which must see whatever files
 the killed program has left.

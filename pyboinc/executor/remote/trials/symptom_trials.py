@@ -1,7 +1,6 @@
 """Runs a call on this computer, to see whether it goes wrong here as it has on a host.
 
-A *symptom* is a sign of trouble that the host has reported, such as an exception, a logged error or
-a failed subprocess.  The first row that applies gives its :class:`Recurrence`:
+The first row that applies gives a symptom's :class:`Recurrence`:
 
 =====================================================================  ============
 On this computer, the call                                             The symptom

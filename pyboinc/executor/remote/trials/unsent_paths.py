@@ -1,9 +1,9 @@
 """Finds the absolute paths that a call uses, and that hosts do not get.
 
-A *sandbox*, which tests calls on this computer, first runs with a *host's view*: the kernel hides
-the user's unsent files.  Hosts may share the user's disk, though, so calls that fail in that view
-are retried without it.  Python code may then read the user's paths, but never write there: on a
-host with another directory of the same name, that result would be lost.
+A sandbox first runs with a *host's view*: the kernel hides the user's unsent files.  Hosts may
+share the user's disk, though, so calls that fail in that view are retried without it.  Python code
+may then read the user's paths, but never write there: on a host with another directory of the same
+name, that result would be lost.
 """
 
 from __future__ import annotations

@@ -125,7 +125,6 @@ class CallFiles:
         self.add(index, (APPENDED if is_append else kind, name, content))
 
     def add(self, index: int, file: ReturnedFile) -> None:
-        """Add a *file* to those that the call *index* returns."""
         _, _, content = file
         self.by_call.setdefault(index, []).append(file)
         self._file_count += 1
@@ -169,7 +168,6 @@ class DeclaredFiles(CallFiles):
         self._writes.found = {path: Stamp.of(path) for path in self._find_declared()}
 
     def _find_declared(self) -> list[str]:
-        """Return the paths of the declared files."""
         given = self._program.given_files
         found = (
             find_written(directory, patterns, given).values()

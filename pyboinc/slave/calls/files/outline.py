@@ -1,9 +1,8 @@
 """Defines the *outline*: the names of the user's unsent files that a job may ask for.
 
-Only *private* hosts, which belong to the user or the lab, get one.  It is part of a job's input, so
-it is current for each round of calls.  For each name, the host creates a *placeholder*: a dummy
-file whose use it can observe (``placeholders.py``).  Small files are *prefetched* instead, which
-means that their content comes with the outline (``prefetched_files.py``).
+Only private hosts get one.  It is part of a job's input, so it is current for each round of calls.
+For each name, the host creates a placeholder (``placeholders.py``).  Small files are *prefetched*
+instead, which means that their content comes with the outline (``prefetched_files.py``).
 """
 
 from __future__ import annotations

@@ -5,8 +5,8 @@ directory, the script's directory and the job directory.  A relative pattern app
 directory and in the script's directory.  An absolute pattern is rewritten as "/" followed by its
 path from the job directory.
 
-*Derived* patterns are those that the pool has inferred from a local test run.  They are relative to
-the job directory.  Any pattern may begin with ``../``.
+*Derived* patterns are those that the pool has inferred from a trial.  They are relative to the job
+directory.  Any pattern may begin with ``../``.
 """
 
 from __future__ import annotations

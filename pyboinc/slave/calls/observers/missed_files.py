@@ -9,8 +9,7 @@ missed a file if:
 * a command line names it, which also works on a host without placeholders; or
 * the call fails with an ``OSError`` that names it.
 
-The last two are guesses.  They are used only if no *trial* (a test run on the user's computer) has
-seen the function's calls to their end.
+The last two are guesses.  They are used only if no trial has seen the calls to their end.
 """
 
 from __future__ import annotations

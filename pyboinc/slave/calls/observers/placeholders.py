@@ -128,7 +128,6 @@ class Placeholders:
                 open_briefly(path)
 
     def paths_read(self) -> list[str]:
-        """Return the paths of the placeholders that have been read."""
         if self._watcher is None or self._is_in_fork:
             return []
         return self._watcher.read()

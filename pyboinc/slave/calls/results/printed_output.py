@@ -1,9 +1,9 @@
 """Captures what a job's calls and their subprocesses print, so that the program can show it.
 
-Each stream is collected in a file in the job's scratch directory (its *slot*).  It is also copied
-to the job's stderr, where ``pyboinc output`` finds it even if the job crashes.  Python's output is
-copied at once, and that of a subprocess with Python's next line or at the end of the call.  If the
-server has asked for status reports (the job is *watched*), both are also copied every second.
+Each stream is collected in a file in the job's slot.  It is also copied to the job's stderr, where
+``pyboinc output`` finds it even if the job crashes.  Python's output is copied at once, and that of
+a subprocess with Python's next line or at the end of the call.  If the server has asked for status
+reports (the job is *watched*), both are also copied every second.
 """
 
 from __future__ import annotations
@@ -171,7 +171,6 @@ class PrintedOutput:
             self._stderr.redirect_descriptor()
 
     def end_call(self) -> tuple[str, str]:
-        """Return what the call has printed to stdout and to stderr."""
         self._is_in_call = False
         printed = self._take()
         self._stdout.restore_descriptor()
