@@ -129,6 +129,7 @@ MOVED_MODULES = {
     "executor.remote.shared_appends": "executor.remote.call_review",
     "executor.remote.trials.early_exit": "executor.remote.trials.sandbox_records",
     "executor.remote.trials.imported_variables": "executor.remote.trials.sandbox_records",
+    "executor.remote.trials.leftovers": "executor.remote.trials.comparison",
     "executor.remote.trials.path_records": "executor.remote.trials.sandbox_records",
     "lab.fetched_outputs": "lab.lab_batch",
     "lab.hosts.computer_trouble": "lab.monitoring.status",

@@ -95,7 +95,6 @@ class RemoteCallQueue(CallQueue):
         self._context = context = builder.context
         self._needs = context.needs
         self._reports = context.reports
-        self._updates = builder.updates
         max_output = batch.directory.run_record.max_output
         launcher = TrialLauncher(
             function, context.needs.rules, settings, max_output, unpack, batch.stop_if_requested
@@ -314,7 +313,7 @@ class RemoteCallQueue(CallQueue):
     def has_new_included_files(
         self, job: SpooledCall, requirements: Requirements, call: RemoteCall
     ) -> bool:
-        return self._updates.has_new_included_files(job, requirements, call, self._earlier)
+        return self._builder.updates.has_new_included_files(job, requirements, call, self._earlier)
 
     def earlier_warnings(self, archive: str) -> list[str]:
         return self._reports.stored(archive)

@@ -7,11 +7,14 @@ failed to find in the sandbox.  Adding files only at that point avoids sending u
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from itertools import chain
+from pathlib import Path
+from tempfile import mkdtemp
 from typing import NamedTuple
 
 from pyboinc.config import Settings
@@ -27,7 +30,7 @@ from pyboinc.executor.remote.packing.function_archive import (
     archive_bytes,
 )
 from pyboinc.executor.remote.packing.requirements import Requirements
-from pyboinc.executor.remote.program.remote_function import RemoteCall
+from pyboinc.executor.remote.program.remote_function import RemoteCall, RemoteFunction
 from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.early_sandbox import EarlySandbox
 from pyboinc.executor.remote.trials.launcher import (
@@ -37,13 +40,17 @@ from pyboinc.executor.remote.trials.launcher import (
     TrialLauncher,
     TrialPair,
 )
-from pyboinc.executor.remote.trials.leftovers import conflicting_path, find_leftovers, move_aside
 from pyboinc.executor.remote.trials.trial_files import FileDifferences, MissingFiles
+from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.backend_api import Hosts
+from pyboinc.jobs.jobdir.paths import JobPaths
+from pyboinc.jobs.jobdir.text_log import TextLog
 from pyboinc.shipping.analysis.job_files import MAX_MEMBERS
 from pyboinc.shipping.archive.packing import PackedArchive
 from pyboinc.slave.files_left import may_be_result
+from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import shorten_list
+from pyboinc.utils.messages.log import say
 
 _MAX_REPEATS = 8
 
@@ -456,3 +463,37 @@ def _may_overlap(settings: Settings, hosts: Hosts) -> bool:
     """Whether a sandbox may run beside a local trial.  A simulation must not depend on timing."""
     fits = 2 * settings.cores <= count_cores() and 2 * settings.memory <= physical_memory()
     return fits and not settings.gpus and not hosts.are_simulated
+
+
+def find_leftovers(function: RemoteFunction, writers: TextLog) -> set[str]:
+    """Return the files that earlier runs of *function* returned; *writers* logs who wrote each."""
+    paths = (path for path, writer in writers.items() if writer == function.name)
+    return {path for path in paths if path not in RETURNED_PATHS}
+
+
+def conflicting_path(function: RemoteFunction, trial: Trial) -> Path | None:
+    """Return the path for which a call of a local *trial* raised ``FileExistsError``."""
+    for error in trial.output.exceptions.values():
+        if isinstance(error, FileExistsError) and isinstance(error.filename, str | Path):
+            return Path(os.path.abspath(Path(function.program.working_directory, error.filename)))
+    return None
+
+
+def move_aside(function: RemoteFunction, path: Path, leftovers: set[str]) -> bool:
+    """Move *path* to ``.pyboinc/replaced`` if it holds only *leftovers*; return True if moved.
+
+    For example, a call that copies a template to ``case_5`` always succeeds on a host, which starts
+    clean.  But ``case_5`` is returned to this computer, so the next run's local trial would raise
+    ``FileExistsError``.
+    """
+    contents = [path, *path.rglob("*")] if path.exists() else []
+    files = {str(entry) for entry in contents if entry.is_symlink() or not entry.is_dir()}
+    if not (files and files <= leftovers):
+        return False
+    replaced = JobPaths(Path(function.program.job_directory)).replaced_files
+    with disk.wrap_os_errors("move", path):
+        disk.make_private_directory(replaced)
+        kept = shutil.move(path, mkdtemp(dir=replaced))
+    name = function.program.display_name(str(path))
+    say(f"pyboinc: {function.name}() creates {name} again; an earlier run's is kept as {kept}")
+    return True

@@ -79,7 +79,6 @@ class OutputTrials:
         self.comparer = comparer
         self.needs = comparer.needs
         self.function = comparer.function
-        self._writers = comparer.context.writers
         self._has_quorum = comparer.context.jobs.has_quorum
         self._names_by_call: list[set[str]] = []
         # Stored as "directory/-".  With a dummy file name, numbers in the directory's name become
@@ -145,7 +144,7 @@ class OutputTrials:
         if last < 0 or local.output.result_or_error(last) is not None:
             return None
         for name in filter(may_be_result, sorted(trial_files.updated_locally(function, local))):
-            if not self._writers.get(function.program.path_for(name)):
+            if not self.comparer.context.writers.get(function.program.path_for(name)):
                 return describe_loss(function.name, function.program.display_name(name), _INPUT)
         return None
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from contextlib import ExitStack, contextmanager
-from typing import TYPE_CHECKING, Iterable, Iterator, Mapping
+from typing import Iterable, Iterator, Mapping
 
 from pyboinc import file_events
 from pyboinc.file_events import FileEvent
@@ -29,11 +29,9 @@ from pyboinc.slave.calls.observers.unsent_variables import (
     UnsentVariables,
 )
 from pyboinc.slave.calls.results.call_report import CallReport
+from pyboinc.slave.calls.script import ImportedProgram
 from pyboinc.slave.needed_programs import NeededPrograms
 from pyboinc.slave.stamps import Stamp, path_exists
-
-if TYPE_CHECKING:
-    from pyboinc.slave.calls.script import ImportedProgram
 
 IS_HOOK_MODULE = True  # see `process_hooks.walk_stack`
 

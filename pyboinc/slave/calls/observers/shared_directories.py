@@ -35,14 +35,10 @@ class SharedDirectories:
         finally:
             # The command itself may have created a directory, so look only now.
             if missing := sorted(path for path in self._used if not os.path.isdir(path)):
-                raise _missing_directories_error(missing)
-
-
-def _missing_directories_error(directories: Sequence[str]) -> SlaveError:
-    return SlaveError(
-        f"the call has given a program paths in {', '.join(directories)}, which its host "
-        f"does not have; {PATH_ADVICE}"
-    )
+                raise SlaveError(
+                    f"the call has given a program paths in {', '.join(missing)}, which its host "
+                    f"does not have; {PATH_ADVICE}"
+                )
 
 
 def require_paths(paths: Sequence[str]) -> None:
