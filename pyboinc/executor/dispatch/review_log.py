@@ -1,6 +1,6 @@
 """Stores the verdicts on hosts' jobs and calls, so that a later run decides in the same way.
 
-A later run could not review a call anew, because the user's files may have changed by then.
+A later run cannot repeat a review, because the user's files may have changed by then.
 
 No result of a provisional job is used until the trial confirms it.  If the program is killed before
 that, its next run keeps the job and repeats the trial.

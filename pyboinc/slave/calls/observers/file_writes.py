@@ -25,7 +25,7 @@ from typing import Any, Callable, Mapping
 from pyboinc import file_events, process_hooks
 from pyboinc.file_events import FileEvent
 from pyboinc.slave.calls import UnsuitableHost
-from pyboinc.slave.calls.observers.path_uses import ObservedUse, PathHistory, PathRecords
+from pyboinc.slave.calls.observers.path_uses import ObservedUse, PathHistory, RecordsByPath
 from pyboinc.slave.files import problem_on_windows, read_bytes
 from pyboinc.slave.portable_paths import relative_name
 from pyboinc.slave.stamps import Stamp, path_exists
@@ -42,8 +42,8 @@ class FileWrites:
     def __init__(self, root: str, observes_size: bool = False) -> None:
         self._root = os.path.join(root, "")
         self._observes_size = observes_size
-        self.uses = PathRecords(ObservedUse)
-        self.history = PathRecords(PathHistory)
+        self.uses = RecordsByPath(ObservedUse)
+        self.history = RecordsByPath(PathHistory)
         self.offsets: dict[str, int] = {}
         """For each file that is appended to, the position at which its unreturned part begins."""
         self.streams: set[str] = set()

@@ -69,7 +69,7 @@ def is_needed(use: ObservedUse, *, is_created: bool, is_continued: bool, is_begu
     return is_continued or not is_created
 
 
-class PathRecords(Dict[str, _Record]):
+class RecordsByPath(Dict[str, _Record]):
     """A record for each absolute path, which *new_record* makes at the path's first use."""
 
     def __init__(self, new_record: Callable[[], _Record]) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyboinc.slave.calls.observers.path_uses import ObservedUse, PathRecords, is_needed
+from pyboinc.slave.calls.observers.path_uses import ObservedUse, RecordsByPath, is_needed
 
 
 @pytest.mark.parametrize(
@@ -28,7 +28,7 @@ def test_missed_file_is_needed_unless_the_call_replaces_it(facts, circumstances,
 
 
 def test_paths_are_listed_in_the_order_of_their_first_use():
-    uses = PathRecords(ObservedUse)
+    uses = RecordsByPath(ObservedUse)
     uses["/b"].was_missed = True
     uses["/c"].was_written = True
     uses["/a"].was_absent = True
