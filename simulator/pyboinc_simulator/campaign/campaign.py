@@ -10,6 +10,7 @@ the inputs of jobs are therefore equal in all runs, and the jobs' outputs can be
 
 from __future__ import annotations
 
+import calendar
 import math
 import os
 import signal
@@ -59,8 +60,7 @@ MAX_KILLS = 1_000
 MAX_FETCHES = 20
 """How often the baseline is repeated for further uncopied files that its error names."""
 
-_CLOCK_TICK_SECONDS = 0.02
-"""``time.strftime`` reads a coarse clock, which may be this far behind."""
+_CLOCK_POLL_SECONDS = 0.01
 
 
 class Campaign:
@@ -444,10 +444,16 @@ def _progress_of(run: SimulatedRun) -> tuple[bool, int, bool]:
 
 def _outwait_timestamps(leftovers: Iterable[str]) -> None:
     """Wait for the next second if a name may hold this one, as no real restart is so quick."""
-    now = time.time() - _CLOCK_TICK_SECONDS
-    stamps = time.strftime("%S", time.localtime(now)), str(int(now))
+    seconds = _coarse_second(), int(time.time())
+    stamps = {f"{second % 60:02}" for second in seconds} | {str(second) for second in seconds}
     if any(stamp in name for name in leftovers for stamp in stamps):
-        time.sleep(1 - now % 1)
+        while _coarse_second() in seconds:
+            time.sleep(_CLOCK_POLL_SECONDS)
+
+
+def _coarse_second() -> int:
+    """Return the Unix time as ``time.strftime`` reads it: a little behind ``time.time``."""
+    return calendar.timegm(time.gmtime())
 
 
 def _run_master(master: MasterProcess, project: SimulatedProject) -> MasterExit:

@@ -60,13 +60,22 @@ def test_files_with_a_time_in_their_names_are_compared_with_those_of_the_local_r
     assert (report["findings"], report["complete"]) == ([], True)
 
 
+DIRECTORY_NAMED_AS_A_SECOND_BEGINS = """\
+import os, time
+if not os.path.exists("started"):
+    os.mkdir("started")
+    second = time.strftime("%S")
+    while time.strftime("%S") == second:
+        pass
+folder = time.strftime("%H-%M-%S")
+os.mkdir(folder)
+open(f"{folder}/note", "w").close()
+"""
+
+
 def test_restarted_master_gets_another_second_for_the_name_of_its_directory(tmp_path):
-    before = (
-        "import os, time; folder = time.strftime('%H-%M-%S'); os.mkdir(folder)\n"
-        "open(f'{folder}/note', 'w').close(); open(f'{folder}/settings', 'w').close()"
-    )
-    program = write_program(tmp_path, make_program(before=before))
-    assert simulate(program, "--scenario=the master is killed before write 2")["findings"] == []
+    program = write_program(tmp_path, make_program(before=DIRECTORY_NAMED_AS_A_SECOND_BEGINS))
+    assert simulate(program, "--scenario=the master is killed before write 3")["findings"] == []
 
 
 def test_unseeded_master_is_named_as_the_cause_of_a_varying_answer(tmp_path):
