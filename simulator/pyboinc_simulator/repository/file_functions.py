@@ -25,6 +25,7 @@ from pyboinc.file_events import is_within
 from pyboinc.process_hooks import UNOBSERVED
 from pyboinc.system.descriptors import path_of_descriptor
 from pyboinc_simulator.repository.redirection import FileAccess, Redirector
+from pyboinc_simulator.repository.view import RecordKind
 
 IS_HOOK_MODULE = True
 """Tells ``process_hooks.walk_stack`` that this module's frames only pass calls on."""
@@ -153,8 +154,7 @@ class FileFunctions:
         try:
             return real(*values, **keywords)
         except OSError as error:
-            discards = parameters[-1].access in (FileAccess.REPLACE, FileAccess.REMOVE)
-            if discards and error.errno != errno.EXDEV:  # `_rename` has another way
+            if parameters[-1].access in (FileAccess.REPLACE, FileAccess.REMOVE):
                 self._after_failure(error.filename2 or error.filename)
             raise
 
@@ -181,19 +181,29 @@ class FileFunctions:
 
     def _rename(self, real: Any, /, *arguments: Any, **keywords: Any) -> None:
         """Rename a file, even if only the simulation has put its two names on two file systems."""
+        if UNOBSERVED.depth or not (redirector := self._current()):
+            real(*arguments, **keywords)
+            return
+        values = self._placed(_RENAME_PARAMETERS, arguments, keywords)
+        named = dict(zip(("src", "dst"), values, strict=False)) | keywords
+        with UNOBSERVED:
+            source = _path_of(named.get("src"), keywords.get("src_dir_fd")) or ""
+            target = _path_of(named.get("dst"), keywords.get("dst_dir_fd")) or ""
+            created = list(redirector.created_by_move(source, target))
         try:
-            self._call(_RENAME_PARAMETERS, real, *arguments, **keywords)
+            real(*values, **keywords)
         except OSError as error:
-            redirector = self._current()
-            if error.errno != errno.EXDEV or redirector is None or UNOBSERVED.depth:
+            if error.errno != errno.EXDEV:
+                self._after_failure(error.filename2 or error.filename)
                 raise
             with UNOBSERVED:
-                source = _path_of(error.filename, keywords.get("src_dir_fd")) or ""
-                target = _path_of(error.filename2, keywords.get("dst_dir_fd")) or ""
                 paths = map(os.path.realpath, map(os.path.dirname, (source, target)))
                 if not any(is_within(path, redirector.view.mirror) for path in paths):
                     raise
                 _move(source, target)
+        with UNOBSERVED:  # only now: a target that was refused may hold the user's files
+            for path in created:
+                redirector.view.record(RecordKind.CREATED, path)
 
     def _merged_names(self, path: Any) -> tuple[str, dict[Any, int]] | None:
         """Return the absolute *path* and its entries, unless the real function can list it.

@@ -290,6 +290,28 @@ class Redirector:
                 os.unlink(path)
                 self.view.forget(RecordKind.REMOVED, self.view.real(resolved))
 
+    def created_by_move(self, source: str, target: str) -> Iterator[str]:
+        """Yield the real paths outside that a master creates by moving the directory *source*.
+
+        Both paths come from :meth:`place`.  Entries that may be somebody else's are left out.
+        """
+        view = self.view
+        if self._is_job or not (view.protects_outside and target and os.path.isdir(source)):
+            return
+        old, new = (
+            self._resolve(str(Path(path).absolute()), follows_link=False)
+            for path in (source, target)
+        )
+        own = view.mirror, view.scratch
+        if _is_link(old) or is_exempt(new) or any(is_within(new, top) for top in own):
+            return
+        is_own = any(is_within(old, top) for top in own)
+        for parent, directories, files in os.walk(old):
+            for name in directories + files:
+                path = os.path.join(parent, name)
+                if is_own or view.detail_of(RecordKind.CREATED, path) is not None:
+                    yield new + path.removeprefix(old)
+
     def _hide_original(self, real: str, status: os.stat_result, access: FileAccess) -> None:
         if stat.S_ISDIR(status.st_mode):
             if access is FileAccess.MOVE:

@@ -154,6 +154,32 @@ def test_answer_has_what_is_written_anywhere_but_not_what_is_only_read(study):
     assert sorted(os.listdir(disk)) == [".cache", "data"]
 
 
+@pytest.mark.parametrize("source", ["disk/data/d", "study/data/d", "disk/new"])
+@pytest.mark.parametrize("target", ["disk/moved", "disk/empty"])
+def test_directory_that_is_moved_outside_is_undone_with_its_entries(study, source, target):
+    top = study.parent
+    (top / "disk/empty").mkdir()
+    original = read_tree(top / "disk")
+    with mirror_of(study) as files:
+        with running(files):
+            write_tree(top / "disk/new", {"a": "third", "e/": ""})
+            os.rename(top / source, top / target)
+            assert read_tree(top / target) == {"a": "third", "e/": ""}
+        next_run(files)
+        assert read_tree(top / "disk") == original
+
+
+def test_moved_directory_keeps_a_file_that_may_be_somebody_elses(study):
+    disk = study.parent / "disk"
+    with mirror_of(study) as files:
+        with running(files):
+            write_tree(disk / "new", {"own": ""})
+        (disk / "new/other").touch()
+        with running(files):
+            os.rename(disk / "new", disk / "moved")
+    assert os.listdir(disk / "moved") == ["other"]
+
+
 def test_write_that_keeps_the_size_and_the_time_is_found_and_undone(study):
     with mirror_of(study) as files:
         copy = files.workspace.mirrored(study / "data/a")
