@@ -51,6 +51,10 @@ UNBUFFERED_CLIENTS = {
 
 ALWAYS_UP = AlwaysUp()
 
+QUEUE_SEED = 1
+"""The tests of queues estimate their standard error from only 20 skewed means.  With a random seed,
+each would fail about once in 700 runs."""
+
 
 def make_hosts(
     count: int,
@@ -167,7 +171,7 @@ def test_turnaround_on_intermittent_hosts_matches_formula(seed: int) -> None:
     assert standard_error < mean / 100
 
 
-def test_requests_wait_for_a_busy_scheduler(seed: int) -> None:
+def test_requests_wait_for_a_busy_scheduler() -> None:
     """Requests arrive at random, and each takes s seconds: that is an "M/D/1 queue".
 
     If the scheduler is busy for a fraction r of the time, the mean wait is r s / (2 (1 - r)).
@@ -175,8 +179,8 @@ def test_requests_wait_for_a_busy_scheduler(seed: int) -> None:
     service = 2.0
     busy = 0.7
     number = 40_000
-    world = make_world(seed, make_hosts(1), request_cost=service)
-    stream = draws.stream(seed, 0, 99)
+    world = make_world(QUEUE_SEED, make_hosts(1), request_cost=service)
+    stream = draws.stream(QUEUE_SEED, 0, 99)
     now = 0.0
     waits = []
     for n in range(number):
@@ -202,7 +206,7 @@ def test_transfer_time_follows_latency_and_bandwidth(seed: int) -> None:
     assert outcome.time == pytest.approx(7 + 50 + 1000 + 7 + 30, abs=0.01)
 
 
-def test_files_wait_for_a_busy_data_server(seed: int) -> None:
+def test_files_wait_for_a_busy_data_server() -> None:
     """Files have two sizes, so the mean wait follows the Pollaczek-Khinchine formula.
 
     That is rate * E[s^2] / (2 * (1 - load)), where s is the time that one transfer takes.
@@ -212,7 +216,7 @@ def test_files_wait_for_a_busy_data_server(seed: int) -> None:
     small = 1e6
     large = 4e6
     rate = 0.28
-    stream = draws.stream(seed, 1, 99)
+    stream = draws.stream(QUEUE_SEED, 1, 99)
     now = 0.0
     waits = []
     for n in range(number):
