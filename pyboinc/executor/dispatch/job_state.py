@@ -46,6 +46,8 @@ class PendingJob:
     """Whether some of the job's calls were cancelled, or were given to other jobs."""
     is_kept: bool = False
     """Whether Ctrl-C has cancelled the calls.  The job keeps running for the next run to resume."""
+    is_abandoned: bool = False
+    """Whether the program has terminated the workers of the job's pool."""
     is_stopping: bool = False
     """Whether the job has been asked to end after its current call."""
     _logs: dict[Path, CallLogReader] = field(default_factory=dict)  # one for each instance

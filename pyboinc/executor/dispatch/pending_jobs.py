@@ -127,7 +127,10 @@ class PendingJobs:
         """Cancel the jobs of *queue*; their outcomes are not delivered."""
         queue.cancel_trials()
         self._held = [job for job in self._held if job.queue is not queue]
-        self.withdraw([job for job in self._jobs.values() if job.queue is queue])
+        jobs = [job for job in self._jobs.values() if job.queue is queue]
+        for job in jobs:
+            job.is_abandoned = True
+        self.withdraw(jobs)
 
     def unfinished(self) -> list[PendingJob]:
         """Return the jobs that may be running, and have not been withdrawn."""
@@ -446,6 +449,9 @@ class PendingJobs:
         if job.timeout_failure:  # the backend reports such a job as merely cancelled
             failure = job.timeout_failure
             self._directory.deliver(sequence, failure_to_bytes(failure))
+        elif job.is_abandoned and not failure.cancelled:
+            # The job has lost its workers, and used up its attempts, before it could be cancelled.
+            self._directory.deliver(sequence, failure_to_bytes(_as_cancelled(failure)))
         has_disagreed = any(attempt.outcome == INCONCLUSIVE for attempt in failure.attempts)
         # Replicas may disagree only in a returned file, such as one that has the host's name in it.
         may_be_due_to_files = has_disagreed and (
@@ -505,3 +511,10 @@ class PendingJobs:
                 reason = f"its time limit was reached {timeouts} times"
                 job.timeout_failure = Failure(index, name, reason, attempts=attempts)
                 backend.withdraw([sequence])
+
+
+def _as_cancelled(failure: Failure) -> Failure:
+    from pyboinc.jobs.project.states import REASONS_OF_ERRORS, ErrorMask  # slow to import
+
+    reason = REASONS_OF_ERRORS[ErrorMask.CANCELLED]
+    return replace(failure, reason=reason, error_mask=ErrorMask.CANCELLED)

@@ -24,6 +24,7 @@ from pyboinc.executor.dispatch.inbox import CallInbox
 from pyboinc.executor.dispatch.job_control import JobControl
 from pyboinc.executor.dispatch.pool_batch import PoolBatch
 from pyboinc.executor.dispatch.program_wait import ProgramWait
+from pyboinc.jobs.jobdir import OutcomeFile
 from pyboinc.master.batch import WAIT_SECONDS
 from pyboinc.master.caller import Caller
 from pyboinc.utils.messages.formatting import RoutineRemark, span_text
@@ -162,7 +163,7 @@ class PoolMaster:
 
             self._program_wait = ProgramWait()
             while self._dispatch_calls():
-                if not batch.handle_due_outcomes(batch.jobs.handle_outcome):
+                if not batch.handle_due_outcomes(self._handle_outcome):
                     self._wait_for_jobs()
                 self._follow_running_jobs()
                 self._follow_jobs_on_hosts()
@@ -249,6 +250,11 @@ class PoolMaster:
             for future in futures:
                 with suppress(InvalidStateError):  # it has finished meanwhile
                     future.set_exception(BrokenProcessPool("the pool's workers were terminated"))
+
+    def _handle_outcome(self, arrival: OutcomeFile, outcome: Any) -> None:
+        # The job may have failed only because the program has just terminated its worker.
+        self._drop_abandoned_calls()
+        self.batch.jobs.handle_outcome(arrival, outcome)
 
     def _report_first_reuse(self) -> None:
         """Report the first cached results that are reused; the rest follow when the phase ends.

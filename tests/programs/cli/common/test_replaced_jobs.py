@@ -46,3 +46,38 @@ def test_status_and_errors_count_only_jobs_whose_calls_have_failed(tmp_path, mai
     assert (status.code, errors.code) == (failed, failed), status
     report = json.loads(status.stdout)
     assert (report["jobs"]["failed"], report["replaced"]) == (failed, 1)
+
+
+# The master is held up until the server has used up the job's attempts.
+TERMINATES_WHILE_MASTER_IS_BUSY = """
+import os, time
+from pathlib import Path
+from pyboinc import ProcessPoolExecutor
+
+def call():
+    Path("began").touch()
+    time.sleep(600)
+
+def terminate_and_triage():
+    del batch.triage_arrivals
+    pool.terminate_workers()
+    os.system("until test -e new/1_0.error; do sleep 0.1; done")
+    return batch.triage_arrivals()
+
+if __name__ == "__main__":
+    pool = ProcessPoolExecutor(1, max_errors=1)
+    future = pool.submit(call)
+    os.system("until test -e began; do sleep 0.1; done")
+    batch = pool._session.master.batch
+    batch.triage_arrivals = terminate_and_triage
+    print(repr(future.exception()))
+"""
+
+
+def test_job_that_fails_because_its_worker_was_terminated_counts_as_cancelled(tmp_path):
+    workdir = Workdir(tmp_path, {"fit.py": TERMINATES_WHILE_MASTER_IS_BUSY})
+    run = workdir.run(command=[sys.executable, "fit.py"])
+    status = workdir.run(command=[sys.executable, "-m", "pyboinc", "status", "--json"])
+    report = json.loads(status.stdout)
+    assert (status.code, report["jobs"]["failed"], report["replaced"]) == (0, 0, 1)
+    assert run.stdout == 'BrokenProcessPool("the pool\'s workers were terminated")\n'
