@@ -12,13 +12,13 @@ its result after it wrote the file::
     ["left", NAME, STATE, WRITE]  the file now has STATE, which includes the write WRITE
     ["used", NAME]                the file is read, so its current state matters
     ["opened", NAME]              Python code opens the file, as opposed to C code or a subprocess
+    ["changed", NAME]             Python code opens the file for writing
     ["output", NAME]              the program itself writes the file, in this or an earlier run
     ["scratch", NAME]             a call has made this directory and removed it again, in any run
     ["present", NAME, STATE]      the file existed when calls were submitted; STATE may be empty
     ["unlisted", "."]             there were too many files to log
-    ["changed", NAME]             Python code writes the file
 
-The last three kinds exist only on systems that cannot watch files.
+The last two kinds exist only on systems that cannot watch files.
 
 The next run condenses these into lines ``["expect", NAME, WRITE, STATE]``: a result that stored
 WRITE is valid while the file has STATE.  Without such a line, the file must still have the state
@@ -41,7 +41,7 @@ from pathlib import Path
 from typing import NamedTuple
 from zlib import crc32
 
-from pyboinc import file_events, system
+from pyboinc import file_events
 from pyboinc.executor.call_reads import ANY_STATE, APPENDED_MARK, MISSING, Dependency
 from pyboinc.jobs.jobdir.paths import is_in_state_directory
 from pyboinc.jobs.state_names import STATE_DIRECTORY
@@ -137,7 +137,7 @@ class FileJournal:
                     is_by_user_code = is_program and not LISTENER.is_paused_in_this_thread()
                     with LISTENER.paused_in_this_thread():
                         self.append("opened", [path])
-                        if event.writes and not system.CAN_WATCH_FILES:
+                        if event.writes:
                             self.append("changed", [path])
                         if is_by_user_code:
                             self.append("used", [path])
@@ -157,10 +157,6 @@ class FileJournal:
         file_events.add_hook(on_file_event, file_events.OPEN)
         if is_program:
             file_events.add_hook(on_removal, file_events.REMOVE, file_events.RENAME)
-
-    def new_lines(self, kind: str) -> list[str]:
-        """Return the paths in the lines of this *kind* that were added since the last call."""
-        return [path for line_kind, path, *_ in self.new_entries() if line_kind == kind]
 
     def new_entries(self) -> list[list[str]]:
         """Return the lines that were added since the last call, with absolute paths."""

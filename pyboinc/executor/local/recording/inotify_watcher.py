@@ -34,9 +34,10 @@ class InotifyWatcher:
         self._watcher.start()
         self._watcher.watch_roots(directories, _EVENTS)
         # Skip the opens that were announced before watching began, because they have no events.
-        journal.new_lines("opened")
+        journal.new_entries()
         self._is_watch_incomplete = self._watcher.has_missed_events
         self._announced: Counter[str] = Counter()  # in the journal, but not opened yet
+        self._announced_writes: set[str] = set()  # in the lines that were read last
 
     def watch(self, directory: str) -> None:
         self._watcher.watch(directory, events=_EVENTS)
@@ -70,6 +71,7 @@ class InotifyWatcher:
 
         opens: Counter[str] = Counter()
         written = set()
+        found = set()
         for path, event in events:
             if not event & InotifyEvent.ISDIR:
                 opens[path] += event == InotifyEvent.OPEN
@@ -80,14 +82,20 @@ class InotifyWatcher:
                 for file in self._watcher.watch_tree(path, _EVENTS):
                     opens[file] += 1
                     written.add(file)
+                    found.add(file)
 
         is_complete = self._is_complete()
         # An open is announced before it happens.  So its announcement may be read before its event,
         # but never after it.  Announcements without an event are therefore kept for the next time.
-        announced = Counter(self._journal.new_lines("opened"))
+        entries = self._journal.new_entries()
+        announced = Counter(path for kind, path, *_ in entries if kind == "opened")
+        announced_writes = {path for kind, path, *_ in entries if kind == "changed"}
+        # The opens of a file that was only found had no events, so a read does not explain it.
+        unexplained = found - announced_writes - self._announced_writes
+        self._announced_writes = announced_writes
         opens -= self._announced
         self._announced = announced - opens
         self._watcher.has_missed_events = False
         if not is_complete:
             return None
-        return {path: path in written for path in opens - announced}
+        return {path: path in written for path in (*(opens - announced), *unexplained)}

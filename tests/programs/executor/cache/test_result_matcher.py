@@ -425,7 +425,7 @@ def test_directory_created_while_a_worker_starts_watching_is_watched(tmp_path, m
         watch(self, *arguments, **keywords)
 
     monkeypatch.setattr(DirectoryWatcher, "watch", watch_after_another_worker)
-    files = InotifyWatcher([str(tmp_path)], SimpleNamespace(new_lines=lambda _: []))
+    files = InotifyWatcher([str(tmp_path)], SimpleNamespace(new_entries=list))
     (tmp_path / "runs/field.csv").touch()
     assert files.take() == {str(tmp_path / "runs/field.csv"): True}
 
