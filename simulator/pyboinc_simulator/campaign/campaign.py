@@ -10,7 +10,6 @@ the inputs of jobs are therefore equal in all runs, and the jobs' outputs can be
 
 from __future__ import annotations
 
-import calendar
 import math
 import os
 import signal
@@ -25,6 +24,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.shipping.validation.user_classes import UserClasses
 from pyboinc.slave.job_environment import MAX_TEMPORARY_PATH_BYTES
 from pyboinc.system.short_paths import ShortPath
+from pyboinc.system.storage import file_clock_ns
 from pyboinc.worker.isolated_validator import IsolatedValidator
 from pyboinc.worker.worker import Isolation
 from pyboinc_simulator.answers.compare import Answer
@@ -444,16 +444,12 @@ def _progress_of(run: SimulatedRun) -> tuple[bool, int, bool]:
 
 def _outwait_timestamps(leftovers: Iterable[str]) -> None:
     """Wait for the next second if a name may hold this one, as no real restart is so quick."""
-    seconds = _coarse_second(), int(time.time())
+    # `time.strftime` reads the clock of files, which is a little behind that of `time.time`.
+    seconds = file_clock_ns() // 10**9, int(time.time())
     stamps = {f"{second % 60:02}" for second in seconds} | {str(second) for second in seconds}
     if any(stamp in name for name in leftovers for stamp in stamps):
-        while _coarse_second() in seconds:
+        while file_clock_ns() // 10**9 in seconds:
             time.sleep(_CLOCK_POLL_SECONDS)
-
-
-def _coarse_second() -> int:
-    """Return the Unix time as ``time.strftime`` reads it: a little behind ``time.time``."""
-    return calendar.timegm(time.gmtime())
 
 
 def _run_master(master: MasterProcess, project: SimulatedProject) -> MasterExit:
