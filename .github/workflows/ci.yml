@@ -30,8 +30,6 @@ jobs:
           apt-get update
           apt-get install --yes bzip2 ca-certificates curl git make procps python3-venv
       - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0 # the compatibility tests install earlier releases
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

@@ -286,7 +286,7 @@ def test_edited_program_is_distinguished_from_random_inputs(commit: str, tmp_pat
     run = released.run()
     assert code_and_stdout(run) == (4, "")
     assert "app_master.py changed. Choose:" in run.stderr
-    assert code_and_stdout(released.run("--accept-changes")) == (0, SQUARES)
+    assert code_and_stdout(released.run("--trust-old-results")) == (0, SQUARES)
 
 
 def test_batch_with_quorum_and_faults_resumes(commit: str, tmp_path: Path) -> None:
@@ -332,6 +332,8 @@ def test_failed_job_can_be_replayed_and_rerun(commit: str, tmp_path: Path) -> No
     errors = released.cli("errors")
     assert errors.returncode == 1
     assert "ValueError: seven again" in errors.stdout
+    assert "seven again" in released.cli("output", "7").stdout
+    assert released.cli("jobs").stdout.count(" success ") == 11
     replay = released.replay("7")
     assert replay.returncode == 1
     assert "seven again" in replay.stderr

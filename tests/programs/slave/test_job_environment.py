@@ -17,7 +17,7 @@ from job_hosts.computers import HEAD, NOTHING, Computer, pack
 from pools.served_pools import run
 from pyboinc_simulator.probes.launcher import ProbedJob
 from pyboinc_simulator.probes.probe import Probe
-from released import released_data
+from released.released_data import unpack
 from released.slots import fill_slot
 from runs.masters import Workdir
 
@@ -140,11 +140,10 @@ def test_call_has_them_despite_sent_variables_and_an_old_app_version(tmp_path: P
     assert run(workdir, "fit.py", TMPDIR=str(tmp_path / "temporary"), **BARE).stdout == "checked\n"
     assert list(workdir.path.glob("[!.]*/**/scratch.csv")) == []
 
-    keys = workdir / ".pyboinc/local/keys"
+    volunteers = unpack("30e4dc61", "volunteers", tmp_path)
     slot = tmp_path / "slot"
-    fill_slot(workdir.path, keys / "archive.pem", slot)
-    python = released_data.install(released_data.WITH_FILES[0], tmp_path / "released")
-    command = [python, "-m", "pyboinc.slave.volunteer", "--public-key", keys / "archive.public"]
+    fill_slot(workdir.path, volunteers / "pyboinc_private_key.pem", slot)
+    command = [sys.executable, *volunteers.rglob("pyboinc_*_python3")]
     ended = subprocess.run(command, cwd=slot, env=BARE, capture_output=True)
     assert (ended.returncode, ended.stderr) == (0, b"")
     assert b"checked" in (slot / "out").read_bytes()

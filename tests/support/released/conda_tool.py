@@ -1,4 +1,4 @@
-"""Publishes the conda package of the program "lab_programs", for the recorder and the tests."""
+"""Publishes the conda package of the program "lab_programs"."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from make import HERE, PYTHON, SOURCE, WORK, has_files, has_gpus, has_values, pack, run, support
+from make import HERE, PYTHON, SUPPORT, WORK, pack, run
 
 PROGRAMS = HERE / "programs"
 MASTER = (PYTHON, "app_master.py", "--workers=1", "--quiet")
@@ -47,24 +47,16 @@ def make(data: Path) -> None:
     failed(data)
     fresh(data)
     cancelled(data)
-    if not run(PYTHON, "-c", "import pyboinc; print(getattr(pyboinc, 'Executor', ''))").strip():
-        return  # 320ff60, which has no pools, and makes fewer calls for files that it finds
     done_twice(data, begin("drawn", "drawn"))
     done_twice(data, begin("skipping", "skipping"))
     done_twice(data, begin_pool("pool", "pool"), "measure.py")
-    if not (SOURCE / "pyboinc/lab").exists():
-        return  # b2cf6ef9, whose pools stored results that later versions recompute
     done_twice(data, begin_pool("pool_with_files", "pool_files"), "measure.py")
     killed_pool(data, begin_pool("pool_killed", "pool_slow"))
-    if not (SOURCE / "pyboinc/executor/pool.py").exists():
-        return  # 0b6a8a18, whose only pool was Executor
     for name, kind in OTHER_POOLS.items():
         done_twice(data, begin_pool(name, "pool", kind), "measure.py")
         done_twice(data, begin_pool(f"{name}_with_files", "pool_files", kind), "measure.py")
         killed_pool(data, begin_pool(f"{name}_killed", "pool_slow", kind))
     done_twice(data, begin_pool("joblib", "joblib"), "measure.py")
-    if not has_files():
-        return  # 62d74467
     done_twice(data, begin_files("files"))
     place = begin_files("files_killed")
     kill(place, "handled", 3, LATE)
@@ -72,12 +64,8 @@ def make(data: Path) -> None:
     done_twice(data, begin_pool("pool_on_hosts", "pool_on_hosts"), "measure.py")
     killed_pool(data, begin_pool("pool_on_hosts_killed", "pool_on_hosts"))
     killed_pool(data, begin_large_pool("pool_large_files_killed"), lines=3)
-    if not has_gpus():
-        return  # 30e4dc61
     killed(data, "gpus_killed", "handled", 3, program="gpus")
     killed_pool(data, begin_pool("pool_derived_files_killed", "pool_derived_files"))
-    if not has_values():
-        return  # f9a1ada7
     done_twice(data, begin_pool("pool_values", "pool_values"), "measure.py")
     killed_pool(data, begin_pool("pool_values_killed", "pool_values"))
     checkpointing_pools(data)
@@ -147,8 +135,8 @@ def cancelled(data: Path) -> None:
 def done_twice(data: Path, place: Path, script: str = "app_master.py") -> None:
     """A program that was run twice, and what the second run printed: it recomputed nothing."""
     command = (PYTHON, script, "--workers=1", "--quiet")
-    # Since 30e4dc61 a pool verifies its cache by default, and random results fail that check.
-    trusting = {"PYBOINC_REUSE": "trust"} if has_files() else {}
+    # A pool verifies its cache by default, and random results fail that check.
+    trusting = {"PYBOINC_REUSE": "trust"}
     first, second = (run(*command, directory=place, environment=trusting) for _ in range(2))
     if first != second:
         raise SystemExit(f"the second run of {place.name} printed something else")
@@ -212,7 +200,7 @@ def kill(place: Path, step: str, number: int, *flags: str) -> None:
     chosen = {"who": "master", "step": step, "about": "*", "number": number}
     chosen |= {"what": "kill", "together": False}
     environment = {
-        "PYTHONPATH": str(support() / "crash_hook"),
+        "PYTHONPATH": str(SUPPORT / "crash_hook"),
         "PYBOINC_TEST_CRASH": json.dumps(chosen),
         "PYBOINC_TEST_DIRECTORY": str(place),
     }

@@ -1,16 +1,14 @@
-"""Records a batch with conda packages and a staged upload, for releases since 8ec9948e.
+"""Records a batch with conda packages and a staged upload.
 
     python lab_programs.py TESTS WORK
 
 ``make.py`` runs it after ``lab_files.py``, in the same way.  It writes into WORK:
 
     lab_programs/lab/   the stopped lab, whose one job is queued
-    door.json           gains "programs": the requests of that batch, ``jobs`` and ``doctor --lab``
 """
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 
@@ -20,7 +18,7 @@ from labs import HERE, PYBOINC, WORK, python, running_lab
 
 # isort: split
 # `labs` has put the release's own test helpers on the path.
-from released.conda_tool import publish_tool
+from conda_tool import publish_tool
 
 LAB = WORK / "lab_programs/lab"
 
@@ -33,14 +31,7 @@ def main() -> None:
     LAB.parent.mkdir()
     with running_lab(LAB, f"--conda-channel={publish_tool(WORK / 'channel')}") as computer:
         python(*PYBOINC, "join", computer.lab.url, labs.invite(LAB, "ada"))
-        with lab_batches.logged("programs"):
-            for _ in range(2):  # the second run finds that the lab has everything
-                lab_batches.submit(job, labs.NO_DEADLINE, "--max-output=1MB")
-            python(*PYBOINC, "jobs", job)
-            python(*PYBOINC, "doctor", "--lab", directory=job)
-    door = json.loads((WORK / "door.json").read_text())
-    door["programs"] = labs.read_log(lab_batches.LOGS / "programs")
-    labs.write(WORK / "door.json", door)
+        lab_batches.submit(job, labs.NO_DEADLINE, "--max-output=1MB")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Loads the directories and interfaces that were recorded from earlier releases.
+"""Unpacks the data that releases have stored.
 
 The compatibility tests use them.  ``released/make.py`` makes the recordings, and a release is
 identified by its commit.
@@ -6,16 +6,10 @@ identified by its commit.
 
 from __future__ import annotations
 
-import json
-import lzma
-import subprocess
-import sysconfig
 import tarfile
-import venv
 from pathlib import Path
-from typing import Any
 
-from source import ROOT, TESTS
+from source import TESTS
 
 DATA = TESTS / "data/released"
 COMMITS = sorted(path.name for path in DATA.iterdir())
@@ -30,7 +24,7 @@ LATER = [commit for commit in COMMITS if commit != FIRST]
 """The releases that recorded how calls were made, and had pools and quorums of distinct hosts."""
 
 WITH_LABS = _releases_with("lab")
-"""The releases that had labs.  Their routes, classes and pools' files are recorded too."""
+"""The releases that had labs.  Their pools' files are recorded too."""
 
 WITH_THREE_POOLS = _releases_with("joblib")
 """The releases that had ``ProcessPoolExecutor``, ``Pool``, and labs that accept packages."""
@@ -79,50 +73,3 @@ def _extract(commit: str, name: str, directory: Path) -> None:
         # argument.
         archive.extraction_filter = lambda member, _: member
         archive.extractall(directory)
-
-
-def install(commit: str, directory: Path) -> str:
-    """Make *directory* a virtual environment with a release's PyBOINC; return its Python.
-
-    Its other packages are those of the tests, so this needs no package index.  The releases after
-    f9a1ada7 have no recorded copy, and come from git's history.
-    """
-    venv.create(directory, symlinks=True)
-    packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(directory)}))
-    if (DATA / commit / "pyboinc.tar.xz").exists():
-        _extract(commit, "pyboinc", packages)
-    else:
-        archive = subprocess.check_output(["git", "archive", commit, "pyboinc"], cwd=ROOT)
-        subprocess.run(["tar", "-xf", "-"], input=archive, cwd=packages, check=True)
-    (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
-    return str(directory / "bin/python")
-
-
-def recorded(commit: str, name: str) -> Any:
-    """Return the contents of the JSON file *name* of a release, which may be compressed."""
-    (path,) = (DATA / commit).glob(f"{name}*")
-    return json.loads((lzma.decompress if path.suffix == ".xz" else bytes)(path.read_bytes()))
-
-
-def incompatibilities(earlier: Any, now: Any, path: str = "") -> list[str]:
-    """Describe each part of the JSON value *earlier* that is absent or different in *now*.
-
-    Only the first item of a list is compared.
-    """
-    if isinstance(earlier, dict) and isinstance(now, dict):
-        return [
-            lost
-            for name in earlier
-            for lost in incompatibilities(earlier[name], now.get(name, "nothing"), f"{path}.{name}")
-        ]
-    if isinstance(earlier, list) and isinstance(now, list):
-        return (
-            incompatibilities(earlier[0], now[0] if now else "nothing", f"{path}[]")
-            if earlier
-            else []
-        )
-    return [] if earlier == now else [f"{path}: {now}, was {earlier}"]
-
-
-WITH_SSH = [commit for commit in COMMITS if "ssh" in recorded(commit, "interface.json")["settings"]]
-"""The releases that had ``--ssh`` and ``--slurm``."""

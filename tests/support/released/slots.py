@@ -12,8 +12,8 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
-from pyboinc.archive import signing
-from pyboinc.jobdir import JobDirectory
+from pyboinc.jobs.jobdir import JobDirectory
+from pyboinc.shipping.archive import signing
 
 
 def fill_slot(job_directory: Path, private_key: Path, slot: Path) -> None:

@@ -1,1 +1,0 @@
-"""What their backend does of its own accord."""
