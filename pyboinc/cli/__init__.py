@@ -22,7 +22,7 @@ from typing import Any
 import click
 
 from pyboinc import __version__
-from pyboinc.cli.common.options import INTERRUPTED_EXIT_CODE, echo, repair_dashes
+from pyboinc.cli.common.options import INTERRUPTED_EXIT_CODE, echo
 from pyboinc.errors import PyboincError
 from pyboinc.master import refuse_windows
 from pyboinc.utils.filesystem import disk
@@ -54,10 +54,7 @@ Exit codes:
 
 
 class LazyGroup(click.Group):
-    """A click group that imports each command's module on first use.
-
-    It also accepts flags with a single hyphen or a typographic dash (``repair_dashes``).
-    """
+    """A click group that imports each command's module on first use."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(COMMANDS)
@@ -91,13 +88,7 @@ class LazyGroup(click.Group):
             if name.endswith(".py"):
                 hint = f"to run a program: {shell_quote('pyboinc', 'run', args[0])}"
             ctx.fail(f"there is no command {name!r}; {hint}")
-        command_name, command, words = super().resolve_command(ctx, args)
-        if command is not None:
-            words = repair_dashes(command, words)
-        return command_name, command, words
-
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        return super().parse_args(ctx, repair_dashes(self, args))
+        return super().resolve_command(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command, turning expected errors into a message and an exit code."""

@@ -15,7 +15,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.shipping.archive import signing
 from pyboinc.slave.archive import key_id
 from pyboinc.utils.filesystem import disk
-from pyboinc.utils.parsing.text_files import decode_text
+from pyboinc.utils.parsing.text_files import read_text
 
 PRIVATE_KEY_FILE = "pyboinc_private_key.pem"
 PUBLIC_KEY_FILE = "pyboinc_public_key"
@@ -34,7 +34,7 @@ def read_passphrase(file: Path | None, key_name: str, new: bool = False) -> str:
     A *new* passphrase must be typed twice.
     """
     if file is not None:
-        passphrase = decode_text(file.read_bytes(), file, secret=True).partition("\n")[0]
+        passphrase = read_text(file).partition("\n")[0]
     elif sys.stdin.isatty():
         prompt = f"Passphrase for {key_name}"
         passphrase = click.prompt(prompt, hide_input=True, confirmation_prompt=new, err=True)

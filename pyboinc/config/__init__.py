@@ -47,7 +47,6 @@ from pyboinc.config.settings_file import FILE_NAME, find_settings_file, settings
 from pyboinc.config.soft_limits import with_given
 from pyboinc.config.table import BY_NAME, SETTINGS, SETTINGS_BY_VARIABLE, GivenValue
 from pyboinc.errors import ConfigurationError
-from pyboinc.utils.parsing.characters import unquoted
 from pyboinc.utils.parsing.spelling import find_misspelt, suggest_name
 
 __all__ = [
@@ -380,7 +379,7 @@ def _settings_from_environment(environ: Mapping[str, str]) -> dict[str, GivenVal
                 )
     settings: dict[str, GivenValue] = {}
     for variable, setting in SETTINGS_BY_VARIABLE.items():
-        text = unquoted(environ.get(variable, ""))
+        text = environ.get(variable, "").strip()
         if text and setting.name not in settings:
             settings[setting.name] = GivenValue(text, variable, variable)
     return settings

@@ -48,10 +48,10 @@ from pyboinc.config.table import BY_FLAG, BY_NAME, EVERYDAY_SETTINGS, SETTINGS, 
 from pyboinc.errors import ConfigurationError
 from pyboinc.utils.introspection.user_code import is_users_file, main_file
 from pyboinc.utils.messages.log import say
-from pyboinc.utils.parsing.characters import plain_characters, unquoted
 from pyboinc.utils.parsing.spelling import find_misspelt, find_respelt
 
-_FLAG_PATTERN = re.compile(r"--?[^\W\d_]")  # a letter must follow, because -5 is a number
+# A letter must follow, because -5 is a number.  A pasted flag may start with a typographic dash.
+_FLAG_PATTERN = re.compile(r"[-\u2010-\u2015\u2212]{1,2}[^\W\d_]")
 _GPU_FLAGS = frozenset(BY_NAME[name].flag for name in GPU_LIMITS)
 
 #: The FLAGS in ``pyboinc run FLAGS PROGRAM``, set by that command.  The program does not see them.
@@ -94,7 +94,7 @@ def split_argv(
     while remaining and remaining[-1] != "--":
         word = remaining.pop()
         name, equals, value = word.partition("=")
-        setting = BY_FLAG.get(_repair_dashes(name))
+        setting = BY_FLAG.get(name)
         if setting is None or setting.flag in not_ours:
             others.append(word)
         elif equals or setting.is_flag:  # is_flag means a switch
@@ -116,17 +116,6 @@ def _is_value(word: str, setting: Setting) -> bool:
         return True
     is_ours = word.partition("=")[0] in BY_FLAG
     return setting.takes_options and (" " in word or ("=" in word and not is_ours))
-
-
-def _repair_dashes(name: str) -> str:
-    """Return the flag *name* with ``--`` in place of typographic dashes, such as an em dash.
-
-    Those appear when a command is pasted from a document.  A plain ``-seed`` is left unchanged.
-    """
-    plain_name = plain_characters(name)
-    if plain_name == name or not plain_name.startswith("-"):
-        return name
-    return "--" + plain_name.lstrip("-")
 
 
 def _before_double_dash(argv: Sequence[str]) -> Sequence[str]:
@@ -162,7 +151,7 @@ def _settings_from_flags(flags: Iterable[GivenFlag]) -> dict[str, GivenValue]:
     """
     settings: dict[str, GivenValue] = {}
     for setting, text in flags:
-        text = unquoted(text)
+        text = text.strip()
         if setting.multiple and setting.name in settings:
             earlier = str(settings[setting.name].value)
             # The values are joined with commas, and split again later.  A backslash at the end of
@@ -185,7 +174,7 @@ def _handed_on_flags(argv: Sequence[str], program: ProgramFlags) -> frozenset[st
     try:
         for setting, text in flags:
             if setting.flag in _GPU_FLAGS:
-                setting.read(unquoted(text))
+                setting.read(text)
     except ValueError:
         return _GPU_FLAGS
     return _GPU_FLAGS if has_foreign_flag else frozenset()
@@ -402,7 +391,7 @@ def _check_shared_flag(
         variable = given_flag.setting.variables[0]
         return False, f"{conflict}: only the program has read it; for PyBOINC, set {variable}"
     try:
-        value = given_flag.setting.read(unquoted(given_flag.text))
+        value = given_flag.setting.read(given_flag.text)
         if given_flag.setting.name == "backend":
             sharing.check_backend(str(value))
     except ConfigurationError:
@@ -425,20 +414,15 @@ def _notes_on_typos(argv: Sequence[str], program: ProgramFlags) -> Iterator[str]
     program's source has no name from which a parser could derive it.
     """
     for word in _before_double_dash(argv):
-        written = word.partition("=")[0]
-        name = plain_characters(written)
-        repaired = _repair_dashes(written)
-        if repaired != written and repaired in BY_FLAG:
-            yield f"{written} is not a flag, but was taken for {repaired}: its dashes differ"
-            continue
+        name = word.partition("=")[0]
         is_unknown = _FLAG_PATTERN.match(name) and not (name in BY_FLAG or program.may_accept(name))
         if is_unknown and (intended := find_misspelt(name, BY_FLAG)):
             if program.name and find_respelt(name, BY_FLAG) and not program.may_derive(name):
                 raise ConfigurationError(
-                    f"{written} is not a flag of PyBOINC or of {program.name}; did you mean "
+                    f"{name} is not a flag of PyBOINC or of {program.name}; did you mean "
                     f"{intended}? To pass it to the program, put it after --"
                 )
-            yield f"PyBOINC leaves {written} to the program; did you mean {intended}?"
+            yield f"PyBOINC leaves {name} to the program; did you mean {intended}?"
 
 
 def asks_for_help(argv: Sequence[str]) -> bool:
@@ -447,9 +431,8 @@ def asks_for_help(argv: Sequence[str]) -> bool:
     A program with its own help text will already have shown it and exited.  ``-h`` counts only if
     it is the sole argument and the program does not define it.
     """
-    words = [plain_characters(word) for word in _before_double_dash(argv)]
-    # Two or more dashes will do, because pasting often changes them.
-    if any(word.lstrip("-") == "help" and word.startswith("--") for word in words):
+    words = _before_double_dash(argv)
+    if "--help" in words:
         return True
     if len(words) != 1 or words[0] not in _HELP_WORDS:
         return False

@@ -113,7 +113,7 @@ def _modules_in(directories: Iterable[str]) -> set[str]:
 def _mentions_module(sources: Iterable[str], file: str) -> bool:
     """Return whether *sources* contain the module name of *file*: ``table``, not ``table.py``."""
     path = file.removesuffix(".py").removesuffix("/__init__")
-    name = os.fsencode(os.path.basename(path)).decode("latin-1")  # as _read_source() does
+    name = os.path.basename(path)
     # Compiling is slow, so it is left until a source contains the name.
     pattern = rf"(?<!\w){re.escape(name)}(?!\w|\.py\b)"
     return any(name in source and re.search(pattern, source) for source in sources)
@@ -121,7 +121,8 @@ def _mentions_module(sources: Iterable[str], file: str) -> bool:
 
 def _read_source(file: str) -> str:
     try:
-        with open(file, encoding="latin-1") as program:  # never fails, and flags are ASCII
+        # Unlike tokenize.open, Python imports a module with undecodable bytes in a comment.
+        with open(file, encoding="utf-8", errors="replace") as program:
             return program.read()
     except OSError:
         return ""

@@ -220,9 +220,12 @@ def computers(value: object) -> tuple[str, ...]:
     if isinstance(value, str):
         value = re.sub(r"(?<!\S)#.*", "", value.replace("\ufeff", ""))
     try:
-        return tuple(dict.fromkeys(" ".join(file_names(value)).replace("\ufeff", "").split()))
+        names = " ".join(file_names(value)).replace("\ufeff", "").split()
     except ValueError:
         raise ValueError("is not a list of computers; give for example ws1,ann@ws2") from None
+    if not all(map(str.isprintable, names)):
+        raise ValueError("has an unprintable character; if it is from a file, save that as UTF-8")
+    return tuple(dict.fromkeys(names))
 
 
 def name_and_port(value: object) -> str:

@@ -18,7 +18,7 @@ from pyboinc.config.faults import FaultKind
 from pyboinc.config.table import BY_NAME, SETTINGS, GivenValue
 from pyboinc.errors import ConfigurationError
 from pyboinc.utils.parsing.spelling import find_misspelt, suggest_name
-from pyboinc.utils.parsing.text_files import parse_toml
+from pyboinc.utils.parsing.text_files import read_toml
 
 FILE_NAME = "pyboinc.toml"
 
@@ -124,7 +124,7 @@ def simulate_table(directory: Path) -> tuple[dict[str, object], Path]:
 
 def _read_document(path: Path) -> Mapping[str, object]:
     try:
-        return parse_toml(path.read_bytes(), path)
+        return read_toml(path)
     except FileNotFoundError:
         return {}
     except OSError as error:

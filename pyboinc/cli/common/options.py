@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +14,6 @@ from pyboinc.config.readers import file_names
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
 from pyboinc.utils.messages.formatting import printable
-from pyboinc.utils.parsing.characters import plain_characters, unquoted
 
 INTERRUPTED_EXIT_CODE = 130
 """The exit code after the user presses Ctrl-C or declines a confirmation."""
@@ -59,40 +57,6 @@ module_flag = click.option(
 )
 
 
-def repair_dashes(command: click.Command, words: Sequence[str]) -> list[str]:
-    """Return *words* with each of *command*'s flags normalised to start with ``--``.
-
-    A flag copied from a web page may start with a typographic dash, and users may type a single
-    hyphen.  If *command* runs a program, that program's arguments are left unchanged.
-    """
-    takes_value = {"--help": False}
-    for option in command.params:
-        if isinstance(option, click.Option):
-            for flag in option.opts:
-                takes_value[flag] = not option.is_flag and not option.count
-    # A command that runs a program, such as `pyboinc run`, is recognized by its click setting: it
-    # takes its own flags only before the first argument.
-    runs_program = not command.context_settings.get(
-        "allow_interspersed_args", command.allow_interspersed_args
-    )
-    repaired: list[str] = []
-    remaining = iter(words)
-    for word in remaining:
-        typed_name, equals, value = word.partition("=")
-        name = plain_characters(typed_name)
-        has_dash = name.startswith("-")
-        if word == "--" or (runs_program and not has_dash):
-            return [*repaired, word, *remaining]
-        flag = f"--{name.lstrip('-')}"
-        if not has_dash or flag not in takes_value:
-            repaired.append(word)
-            continue
-        repaired.append(f"{flag}{equals}{value}")
-        if takes_value[flag] and not equals:
-            repaired += islice(remaining, 1)  # the next word is the value, whatever it looks like
-    return repaired
-
-
 def settings_options(*names: str) -> Iterator[click.Option]:
     """Yield a click option for each setting in *names*, or for all settings if none is named."""
     for name in names or BY_NAME:
@@ -111,7 +75,7 @@ def settings_options(*names: str) -> Iterator[click.Option]:
 
 def _split_names(_context: click.Context, _option: object, texts: Sequence[str]) -> tuple[str, ...]:
     """Return the file names in *texts*, each of which may be a comma-separated list."""
-    return tuple(name for text in texts for name in file_names(unquoted(text)))
+    return tuple(name for text in texts for name in file_names(text))
 
 
 def confirm(question: str, *, message_after_no: str, advice_for_scripts: str) -> None:

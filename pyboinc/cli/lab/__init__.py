@@ -14,7 +14,7 @@ import click
 
 from pyboinc.backends.served import check_installed
 from pyboinc.cli.common.help_sections import EVERYDAY
-from pyboinc.cli.common.options import NEW_DIRECTORY, repair_dashes
+from pyboinc.cli.common.options import NEW_DIRECTORY
 from pyboinc.cli.common.server_command import ServerCommand
 from pyboinc.cli.lab import action_flags, actions
 from pyboinc.cli.lab.options import directory_argument, older_than_option, server_options
@@ -36,7 +36,7 @@ class _LabGroup(click.Group):
     def make_context(
         self, info_name: str | None, args: list[str], parent: Any = None, **extra: Any
     ) -> click.Context:
-        words = repair_dashes(self.superseded, args)
+        words = args
         wants_help = not {"-h", "--help"}.isdisjoint(words)
         if words and words[0] in self.commands:
             if wants_help or self._is_subcommand(words):
@@ -67,12 +67,6 @@ class _LabGroup(click.Group):
                 f"run: pyboinc lab {words[0]} DIR"
             )
         return bool(surplus)
-
-    def resolve_command(
-        self, ctx: click.Context, args: list[str]
-    ) -> tuple[str | None, click.Command | None, list[str]]:
-        name, subcommand, words = super().resolve_command(ctx, args)
-        return name, subcommand, repair_dashes(subcommand, words) if subcommand else words
 
 
 @click.group(cls=_LabGroup, short_help="Share office computers among the members of a lab.")

@@ -33,7 +33,7 @@ from pyboinc.slave.files import EXECUTOR_DIRECTORY
 from pyboinc.system import storage
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import printable_line
-from pyboinc.utils.parsing.text_files import decode_text
+from pyboinc.utils.parsing.text_files import read_text
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
@@ -111,9 +111,8 @@ def load(path: Path, passphrase: str = "") -> RSAPrivateKey:
 
 
 def _read_key_file(path: Path) -> str:
-    """Return the text of a private key file, in whichever encoding an editor saved it."""
     try:
-        return decode_text(path.read_bytes(), path, or_latin1=True)
+        return read_text(path)
     except OSError as error:
         raise ConfigurationError(f"the private key cannot be read: {error}") from None
 
@@ -151,7 +150,7 @@ def read_public_key(path: Path) -> str:
     An editor or mail client may have changed whitespace and case, or quoted lines with ``>``.
     Raises :class:`~pyboinc.errors.RejectedArchive` if the file does not hold a public key.
     """
-    words = decode_text(path.read_bytes(), path, or_latin1=True).replace(">", " ").split()
+    words = read_text(path).replace(">", " ").split()
     title = words[:2]
     digits = "".join(words[2:-1])
     exponent = "".join(words[-1:])

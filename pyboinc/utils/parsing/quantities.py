@@ -14,8 +14,6 @@ import sys
 from collections.abc import Mapping
 from numbers import Integral, Real
 
-from pyboinc.utils.parsing.characters import plain_characters, unquoted
-
 Units = Mapping[str, tuple[int, int]]
 """Maps each lower-case unit name to its exact factor, as (numerator, denominator)."""
 
@@ -113,7 +111,7 @@ def parse_number(value: object, units: Units = COUNT, *, whole: bool = False) ->
 
 def _parse_text(value: str, units: Units, whole: bool) -> float | None:
     """Parse a string as the sum of its parts; ``1h30m`` has two parts."""
-    text = plain_characters(unquoted(value))
+    text = value.strip()
     if len(text) > _MAX_CHARACTERS:
         return None
     if _INFINITY_PATTERN.fullmatch(text):

@@ -37,7 +37,6 @@ from typing import Any
 
 from pyboinc.config.faults.distributions import Distribution, constant, parse
 from pyboinc.errors import ConfigurationError
-from pyboinc.utils.parsing.characters import plain_characters
 from pyboinc.utils.parsing.quantities import (
     BYTES,
     BYTES_PER_SECOND,
@@ -50,7 +49,7 @@ from pyboinc.utils.parsing.quantities import (
     parse_number,
 )
 from pyboinc.utils.parsing.spelling import suggest_name
-from pyboinc.utils.parsing.text_files import find_spelling_on_disk, parse_toml
+from pyboinc.utils.parsing.text_files import read_toml
 from pyboinc_simulator.volunteers import presets
 from pyboinc_simulator.volunteers.availability import (
     DAY,
@@ -99,8 +98,8 @@ def read_hosts(texts: Iterable[str]) -> tuple[HostGroup, ...]:
     for text in map(str.strip, texts):
         if text.lower().endswith((".toml", ".toml.txt")):
             groups += read_file(Path(text))
-        else:  # text pasted from a word processor may have typographic dashes, quotes and spaces
-            groups += [_parse_group(part.strip()) for part in plain_characters(text).split("+")]
+        else:
+            groups += [_parse_group(part.strip()) for part in text.split("+")]
     if all(group.count == 0 for group in groups):
         raise ConfigurationError(
             "--hosts: there are no hosts; write for example 200, seti-2016-all:1000, "
@@ -143,8 +142,7 @@ def _is_bare_count(text: str) -> bool:
 def read_file(path: Path) -> list[HostGroup]:
     """Read host groups from a TOML file.  Errors name the file, the table and the key."""
     try:
-        path = find_spelling_on_disk(path)
-        data = parse_toml(path.read_bytes(), path)
+        data = read_toml(path)
     except OSError as error:
         raise ConfigurationError(
             f"--hosts {path}: this file cannot be read: {error.strerror}"

@@ -16,11 +16,9 @@ recording then begins at the earliest start.  Each host's lines must be in time 
 be interleaved.  Other columns are ignored.  The simulation repeats the recording from its start
 after its last stop, or after a given period.
 
-Files from spreadsheets may have semicolons, decimal commas, titles above the header and empty rows.
-Two things would be misread, and are refused: a row of totals, and dates such as 01/02/2024 if no
-other date in the file shows whether the day or the month comes first.  Suspicious host names only
-cause a warning: two names that differ only in case, spaces or a stray punctuation mark, or a name
-like "total" in a row whose numbers are not a total.
+A row of totals would be misread, and is refused.  Suspicious host names only cause a warning: two
+names that differ only in case, spaces or a stray punctuation mark, or a name like "total" in a row
+whose numbers are not a total.
 """
 
 from __future__ import annotations
@@ -29,25 +27,22 @@ import csv
 import re
 import string
 import unicodedata
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
-from datetime import UTC, datetime, time
+from datetime import UTC, datetime
 from functools import cache
-from itertools import islice
+from io import StringIO
 from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.utils.messages.formatting import pluralize
 from pyboinc.utils.messages.log import say
-from pyboinc.utils.parsing.characters import plain_characters
 from pyboinc.utils.parsing.quantities import parse_number
-from pyboinc.utils.parsing.text_files import decode_text, find_spelling_on_disk
+from pyboinc.utils.parsing.text_files import read_text
 from pyboinc_simulator.volunteers.availability import DAY, FOREVER, HOUR, HostTrace, HostTraces
 
 _UNITS = {"": 1.0, "_seconds": 1.0, "_minutes": 60.0, "_hours": HOUR, "_days": DAY}
-_DELIMITERS = ",;\t|"
-_MAX_TITLE_LINES = 50
 
 _MAX_START_SECONDS = 3_650 * DAY
 """A first start later than this must be an absolute time, because no simulation runs so long."""
@@ -58,32 +53,8 @@ _MAX_UNIX_SECONDS = 1e11
 _SPREADSHEET_DAYS = 36_526, 73_050
 """The years 2000 to 2099, as spreadsheets store dates: in days since the year 1900."""
 
-_DATE_PATTERN = re.compile(
-    r"(?P<first>\d{1,4})(?P<separator>[-./])(?P<month>\d{1,2})(?P=separator)(?P<last>\d{1,4})"
-    r"(?:[T ,]+(?P<clock>\d.*))?"
-)
-"""Matches a date, such as 2024-01-31 or 31.1.2024, and an optional time of day."""
-
-_MONTHS = (
-    "january",
-    "february",
-    "march",
-    "april",
-    "may",
-    "june",
-    "july",
-    "august",
-    "september",
-    "october",
-    "november",
-    "december",
-)
-
-_NAMED_MONTH_PATTERNS = (
-    re.compile(r"(?P<day>\d\d?)[-./ ]+(?P<name>[a-z]{3,})[-./, ]+(?P<year>\d{4}|\d\d\b)"),
-    re.compile(r"(?P<name>[a-z]{3,})[. ]+(?P<day>\d\d?)[, ]+(?P<year>\d{4})"),
-)
-"""Match 13 Jan 2024 or 13-Jan-24, and January 13, 2024, in lower case."""
+_DATE_FORMATS = "%d %b %Y", "%d %b %Y %H:%M", "%d %b %Y %H:%M:%S"
+"""The formats beside ISO 8601.  In 01/02/2024, either number could be the month."""
 
 _SUMMARY_PATTERN = re.compile(
     r"((.* )?(sub)?totals?( .*)?|sum|average|mean|median|summe|gesamt\w*|totale|totaal):?",
@@ -111,12 +82,9 @@ class _UpTime(NamedTuple):
 class _Header(NamedTuple):
     """The parsed header.  ``columns`` indexes host, start and stop; ``unit`` is in seconds."""
 
-    line: int
-    names: list[str]
+    width: int
     columns: tuple[int, int, int]
     unit: float
-    delimiter: str
-    is_day_first: bool | None = None  # in dates such as 01/02/2024; None if unknown
 
 
 def read_traces(path: Path, period: float | None = None) -> HostTraces:
@@ -243,75 +211,55 @@ def _relative_to_first_start(up_times: list[_UpTime]) -> list[_UpTime]:
 
 
 def _read_up_times(path: Path) -> Iterator[_UpTime]:
-    path = find_spelling_on_disk(path)
     try:
-        text = decode_text(path.read_bytes(), path, or_latin1=True)
+        reader = csv.reader(StringIO(read_text(path)), strict=True)
+        rows = [(f"{path}, line {reader.line_num}", row) for row in reader if "".join(row).strip()]
     except OSError as error:
         raise ConfigurationError(
             f"the trace {path} cannot be read: {error.strerror}; name a CSV file"
         ) from None
-    lines = text.split("\n")
-    header = _find_header(path, lines)
-    reader = csv.reader(
-        (f"{line}\n" for line in islice(lines, header.line, None)),
-        delimiter=header.delimiter,
-        strict=True,
-    )
-    try:
-        rows = [(reader.line_num, row) for row in reader if any(cell.strip() for cell in row)]
     except csv.Error as error:
-        raise ConfigurationError(f"{path}: this is not a CSV file: {error}") from None
-    times = (row[index] for _, row in rows for index in header.columns[1:] if row[index:])
-    header = header._replace(is_day_first=_is_day_first(times))
-    for number, row in rows:
-        yield _parse_row(f"{path}, line {header.line + number}", row, header)
+        raise ConfigurationError(
+            f"{path}, line {reader.line_num}: {error}; save it as a CSV file with commas"
+        ) from None
+    if rows:
+        header = _parse_header(*rows[0])
+        yield from (_parse_row(where, row, header) for where, row in rows[1:])
 
 
-def _is_day_first(cells: Iterable[str]) -> bool | None:
-    """Return whether the day precedes the month in these dates, or None if no date shows it."""
-    for cell in cells:
-        date = _DATE_PATTERN.fullmatch(plain_characters(cell).strip())
-        if date and len(date["last"]) == 4 and max(int(date["first"]), int(date["month"])) > 12:
-            return int(date["first"]) > 12
-    return None
-
-
-def _find_header(path: Path, lines: list[str]) -> _Header:
-    for number, line in enumerate(lines[:_MAX_TITLE_LINES], 1):
-        for delimiter in _DELIMITERS:
-            row = next(csv.reader([line], delimiter=delimiter), [])
-            names = [_column_name(cell) for cell in row]
-            for suffix, unit in _UNITS.items():
-                columns = ("host", f"start{suffix}", f"stop{suffix}")
-                if set(columns) <= set(names):
-                    host, start, stop = map(names.index, columns)
-                    return _Header(number, names, (host, start, stop), unit, delimiter)
-    first = lines[0].strip()[:80]
+def _parse_header(where: str, row: list[str]) -> _Header:
+    names = list(map(_column_name, row))
+    for suffix, unit in _UNITS.items():
+        columns = ("host", f"start{suffix}", f"stop{suffix}")
+        if set(columns) <= set(names):
+            host, start, stop = map(names.index, columns)
+            return _Header(len(names), (host, start, stop), unit)
     raise ConfigurationError(
-        f"{path}, line 1: it should name the columns host,start,stop, not {first!r}"
+        f"{where}: {','.join(row)[:80]!r} is not the header; begin the file with host,start,stop,"
+        " and separate the columns with commas"
     )
 
 
 def _column_name(cell: str) -> str:
     """Normalise a cell of the header: "Start (hours)" becomes "start_hours"."""
-    return re.sub(r"[^a-z]+", "_", plain_characters(cell).lower()).strip("_")
+    return re.sub(r"[^a-z]+", "_", cell.lower()).strip("_")
 
 
 def _parse_row(where: str, row: list[str], header: _Header) -> _UpTime:
-    if any(cell.strip() for cell in row[len(header.names) :]):
+    if any(cell.strip() for cell in row[header.width :]):
         raise ConfigurationError(
-            f"{where}: it has {len(row)} columns, more than the header; where decimals have a"
-            " comma, put semicolons between the columns"
+            f"{where}: it has {len(row)} columns, more than the header; write numbers without"
+            " commas, as in 1000.5"
         )
     if len(row) <= max(header.columns):
         columns = pluralize(len(row), "column")
         raise ConfigurationError(f"{where}: it has {columns}, fewer than the header")
     host, start, stop = (row[column].strip() for column in header.columns)
-    host = unicodedata.normalize("NFC", " ".join(plain_characters(host).split()))
+    host = unicodedata.normalize("NFC", " ".join(host.split()))
     if not host:
         raise ConfigurationError(f"{where}: it names no host")
     try:
-        start_time, stop_time = (_parse_time(cell, header) for cell in (start, stop))
+        start_time, stop_time = (_parse_time(cell, header.unit) for cell in (start, stop))
     except ValueError as error:
         if _SUMMARY_PATTERN.fullmatch(host):
             raise _summary_error(where, host) from None
@@ -319,62 +267,22 @@ def _parse_row(where: str, row: list[str], header: _Header) -> _UpTime:
     return _UpTime(where, host, start_time, stop_time, f"{start} to {stop}")
 
 
-def _parse_time(text: str, header: _Header) -> float:
+def _parse_time(text: str, unit: float) -> float:
     """Parse a cell as seconds; raise ``ValueError`` with a message for the user."""
-    # Files with other delimiters may be from a country where "1.000" is a thousand.
-    has_decimal_points = header.delimiter == ","
-    if has_decimal_points:
-        with suppress(ValueError):
-            return float(text) * header.unit
-    if date := _DATE_PATTERN.fullmatch(_with_numeric_month(plain_characters(text).strip())):
-        return _parse_date(text, date, header.is_day_first)
     try:
-        number = parse_number(text, {}, whole=not has_decimal_points)
+        number = parse_number(text, {})
     except ValueError as error:
         raise ValueError(f"{text!r} {error}") from None
-    if number is None:
-        raise ValueError(f"{text!r} is neither a number nor a date")
-    return float(number) * header.unit
+    if number is not None:
+        return number * unit
+    date = _parse_date(text)
+    return date.replace(tzinfo=date.tzinfo or UTC).timestamp()
 
 
-def _with_numeric_month(text: str) -> str:
-    """Rewrite "13 Jan 2024 08:00" as "2024-1-13 08:00"; return any other text unchanged."""
-    for pattern in _NAMED_MONTH_PATTERNS:
-        if date := pattern.match(text.lower()):
-            for month, name in enumerate(_MONTHS, 1):
-                if name.startswith(date["name"]):
-                    year = date["year"] if len(date["year"]) == 4 else "20" + date["year"]
-                    return f"{year}-{month}-{date['day']}{text[date.end() :]}"
-    return text
-
-
-def _parse_time_of_day(text: str) -> time:
-    """Parse a time of day, such as 9:30, 09:30:15+01:00 or 9:30 PM."""
-    text = re.sub(r"^(\d)\b", r"0\1", text.strip())
-    if twelve_hour := re.fullmatch(r"(0\d|1[012])(\S*?) ?([ap])m", text.lower()):
-        hour, rest, half = twelve_hour.groups()
-        text = f"{int(hour) % 12 + (12 if half == 'p' else 0):02}{rest}"
-    return time.fromisoformat(text)
-
-
-def _parse_date(text: str, date: re.Match[str], is_day_first: bool | None) -> float:
-    """Return the seconds since year 1 for the matched *date*, assuming UTC if it has no zone."""
-    first, month, last = date.group("first", "month", "last")
-    if is_day_first is None and date["separator"] == ".":  # dots usually mean day.month.year
-        is_day_first = True
-    if len(first) == 4:
-        year = first
-        day = last
-    elif len(last) != 4 or is_day_first is None:
-        raise ValueError(f"{text!r} can be two dates; write it as 2024-01-31 15:00")
-    else:
-        year = last
-        day, month = (first, month) if is_day_first else (month, first)
-    try:
-        midnight = datetime(int(year), int(month), int(day))
-        moment = datetime.combine(midnight, _parse_time_of_day(date["clock"] or "00:00"))
-    except ValueError as error:
-        raise ValueError(f"{text!r} is not a valid date and time ({error})") from None
-    if moment.tzinfo is None:
-        moment = moment.replace(tzinfo=UTC)
-    return (moment - datetime(1, 1, 1, tzinfo=UTC)).total_seconds()
+def _parse_date(text: str) -> datetime:
+    with suppress(ValueError):
+        return datetime.fromisoformat(text)
+    for date_format in _DATE_FORMATS:
+        with suppress(ValueError):
+            return datetime.strptime(text, date_format)
+    raise ValueError(f"{text!r} is neither a number nor a date of the form 2024-01-31 15:00")

@@ -45,8 +45,7 @@ def test_a_passphrase_is_taken_from_a_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "saved",
     [
-        "\ufeffOpen sésame\r\n".encode(),
-        "\ufeffOpen sésame\r\nmore".encode("utf-16-le"),
+        "\ufeffOpen sésame\r\nmore".encode(),
         "Open se\u0301same \n".encode(),
     ],
 )

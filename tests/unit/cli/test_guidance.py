@@ -104,7 +104,7 @@ def actions(monkeypatch, tmp_path):
     ("subcommand", "superseded"),
     [
         ("serve d --hours 19-7", "d --hours 19-7"),
-        ("serve -hours 19-7 d", "--hours 19-7 d"),
+        ("serve --hours 19-7 d", "--hours 19-7 d"),
         ("systemd d --while-in-use", "d --systemd --while-in-use"),
         ("invite d ada", "d --invite ada"),
         ("withdraw d ada", "d --withdraw ada"),

@@ -81,14 +81,14 @@ def test_public_key_tolerates_whitespace_changes(
 ) -> None:
     """Mail clients, editors and git on Windows make these changes."""
     text = (key_directory / keygen.PUBLIC_KEY_FILE).read_text()
-    for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+    for encoding in ("utf-8", "utf-8-sig"):
         (tmp_path / "key").write_bytes(change(text).encode(encoding))
         assert signing.read_public_key(tmp_path / "key") == text
 
 
 def test_private_key_tolerates_editor_changes(key_directory: Path, tmp_path: Path) -> None:
     text = (key_directory / keygen.PRIVATE_KEY_FILE).read_text()
-    (tmp_path / "key").write_bytes(("\ufeff" + text.replace("\n", "\r\n")).encode("utf-16-le"))
+    (tmp_path / "key").write_bytes(text.replace("\n", "\r\n").encode("utf-8-sig"))
     assert signing.load(tmp_path / "key")
     assert not signing.is_encrypted(tmp_path / "key")
 

@@ -266,6 +266,8 @@ def test_misspelled_flag_is_reported() -> None:
         ("--failure", "--failure-rate"),
         ("--mem", "--memory"),
         ("\u2013sead", "--seed"),
+        ("\u2014failure-rate", "--failure-rate"),
+        ("\u2212\u2212failure\u2011rate", "--failure-rate"),
     ],
 )
 def test_other_spellings_of_a_flag_are_noted(written: str, intended: str) -> None:
@@ -281,24 +283,6 @@ def test_other_spellings_of_a_flag_are_noted(written: str, intended: str) -> Non
 )
 def test_unrelated_flags_are_not_reported(written: str) -> None:
     assert load_with((written, "7")).notes == ()
-
-
-@pytest.mark.parametrize(
-    "written",
-    [
-        "\u2013failure-rate",
-        "\u2014failure-rate",
-        "\u2212\u2212failure\u2011rate",
-        "--failure\u2010rate",
-    ],
-)
-def test_flag_with_typographic_dashes_is_accepted(written: str) -> None:
-    loaded = load_with((written, "0.5", "mine"))
-
-    assert loaded.failure_rate == 0.5
-    assert loaded.notes == (
-        f"{written} is not a flag, but was taken for --failure-rate: its dashes differ",
-    )
 
 
 @pytest.fixture
@@ -382,7 +366,6 @@ def test_flag_shared_with_program_is_read_if_valid(
     ("argv", "expected"),
     [
         (("--seed", "7", "--help"), True),
-        (("\u2014help",), True),
         (("-h",), True),
         (("-h", "5"), False),
         (("--", "--help"), False),
@@ -510,15 +493,14 @@ def test_unknown_pyboinc_variable_is_reported(variable: str, hint: str) -> None:
     )
 
 
-def test_quotes_and_whitespace_around_value_are_stripped() -> None:
-    """Quotes survive in ``set PYBOINC_SEED="7"`` on Windows, and when pasted from a web page."""
+def test_whitespace_around_value_is_stripped() -> None:
+    """A file of variables with Windows line ends leaves a carriage return after each value."""
     loaded = load_with(
-        ("--latency", "\u201cexponential:0.5\u201d", "--failure-rate=\u00a020 % "),
-        {"PYBOINC_SEED": '"7"', "PYBOINC_DIR": "'/srv/a project'", "PYBOINC_APP": '""'},
+        ("--failure-rate=\u00a020 % ",), {"PYBOINC_DIR": "/srv/a project\r", "PYBOINC_APP": "\r"}
     )
 
-    assert (loaded.seed, loaded.project_dir, loaded.app) == (7, Path("/srv/a project"), "pyboinc")
-    assert (loaded.latency, loaded.failure_rate) == (Latency("exponential", (0.5,)), 0.2)
+    assert (loaded.project_dir, loaded.app) == (Path("/srv/a project"), "pyboinc")
+    assert loaded.failure_rate == 0.2
 
 
 def test_values_may_have_units() -> None:
@@ -618,7 +600,8 @@ def test_settings_file_supports_every_value_type(tmp_path: Path) -> None:
         ("include = 3", "include in .*: 3 is not a list of file names"),
         ("project_dir = 3", "project_dir in .*: 3 is not a path"),
         ("seed = x\n", r"pyboinc\.toml is not TOML: .*line 1"),
-        ("seed = 7\nmemory = 4GB\n", "line 2.*: 'memory = 4GB'; write .* in quotes, as in \"4GB\""),
+        ("seed = 7\nmemory = 4GB\n", "line 2.*: 'memory = 4GB'; write .* quotes, as in \"4GB\""),
+        ("memory = \u201c4GB\u201d", "line 1.* in straight quotes"),
         ("failure_rate = 0,3", "'failure_rate = 0,3'; write numbers as 0.3"),
         ("hosts = 1.000", "hosts in .*pyboinc.toml: 1.0 can be 1 or 1000"),
         ("Seed = 7", "Seed in .*: there is no such setting; did you mean seed"),
@@ -633,15 +616,11 @@ def test_error_in_settings_file_is_reported(tmp_path: Path, text: str, message: 
     "data",
     [
         b"\xef\xbb\xbfseed = 7\r\n",
-        "\ufeffseed = 7".encode("utf-16-le"),
-        "seed = 7\n".encode("utf-16-be"),
         b"seed = 7\rquiet = false",
-        "seed\u00a0= \u201c7\u201d".encode(),
         b'"seed" = " 7 "\n',
     ],
 )
 def test_settings_file_tolerates_editor_changes(tmp_path: Path, data: bytes) -> None:
-    """These files are as Notepad, a Windows shell or a word processor would save them."""
     (tmp_path / config.FILE_NAME).write_bytes(data)
 
     assert load(tmp_path, environ={}).seed == 7
@@ -701,7 +680,7 @@ def test_settings_in_unsupported_locations_are_reported(
 
 def test_non_text_settings_file_is_reported(tmp_path: Path) -> None:
     (tmp_path / config.FILE_NAME).write_bytes(b'seed = 7\napp = "caf\xe9"\n')
-    with pytest.raises(ConfigurationError, match=r"pyboinc\.toml, line 2: .*café.* not in UTF-8"):
+    with pytest.raises(ConfigurationError, match=r"pyboinc\.toml, line 2: it is not in UTF-8"):
         load(tmp_path, environ={})
 
     (tmp_path / config.FILE_NAME).unlink()
@@ -908,6 +887,12 @@ def test_computer_after_a_space_is_pointed_out(words, is_noted):
 )
 def test_computers_may_come_from_a_file(text: str) -> None:
     assert readers.computers(text) == ("ws1", "ws2")
+
+
+def test_computers_from_a_file_in_utf16_are_rejected() -> None:
+    """The shell drops the zero bytes, and leaves the byte order mark in the first name."""
+    with pytest.raises(ValueError, match="save that as UTF-8"):
+        readers.computers("\udcff\udcfews1\nws2")
 
 
 @pytest.mark.parametrize(

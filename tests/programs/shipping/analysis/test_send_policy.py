@@ -145,14 +145,13 @@ def test_private_key_is_never_sent(job_directory: Path) -> None:
 
 
 def test_signing_key_is_detected_by_content(tmp_path: Path) -> None:
-    """Any file that can be loaded as a signing key is detected, whatever its name or encoding."""
+    """A signing key is detected, whatever its name or encoding."""
     key = signing.generate()
     for passphrase, encoding in (("", "utf-16"), ("sesame", "utf-8-sig")):
         original = tmp_path / encoding
         saved = tmp_path / "notes.txt"
         signing.save(key, original, passphrase)
         saved.write_text(original.read_text(), encoding)
-        signing.load(saved, passphrase)
         assert has_private_key(saved)
 
 

@@ -303,24 +303,24 @@ def test_trace_accepts_extra_columns_and_period(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("", "line 1: it should name the columns host,start,stop, not ''"),
-        ("host,from,to\na,1,2\n", "line 1: it should name the columns"),
+        ("", "there is no up-time in it"),
+        ("host,from,to\na,1,2\n", "line 1: 'host,from,to' is not the header"),
+        ("Our lab\nhost,start,stop\na,1,2\n", "line 1: 'Our lab' is not the header; begin"),
+        ("host;start;stop\na;1;2\n", "line 1: .* separate the columns with commas"),
         ("host,start,stop\n", "there is no up-time in it"),
         ("host,start,stop\na,1,2\na,x,4\n", "line 3: 'x' is neither a number nor a date"),
         ("host,start,stop\na,1\n", "line 2: it has 2 columns, fewer than the header"),
         ("host,start,stop\na\n", "line 2: it has 1 column, fewer than the header"),
         ("host,start,stop\na,5,2\n", "line 2: an up-time from 5 to 2 is impossible"),
         ("host,start,stop\na,-5,2\n", "line 2: an up-time from -5 to 2"),
-        ("host,start,stop\na,nan,2\n", "line 2: an up-time from nan"),
+        ("host,start,stop\na,nan,2\n", "line 2: 'nan' is neither a number"),
         ("host,start,stop\na,1,1e300\n", "line 2: an up-time from 1 to 1e300"),
         ("host,start,stop\na,1,9\nb,1,2\na,8,12\n", "line 4: host a was up until 9 s"),
-        ('host,start,stop\na,"1,2\n', "not a CSV file"),
-        ("host,start,stop\na,0,1,10,5\n", "line 2: it has 5 columns, .* put semicolons"),
+        ('host,start,stop\na,"1,2\n', "line 2: unexpected end of data; save it as a CSV file"),
+        ("host,start,stop\na,0,1,10,5\n", "line 2: it has 5 columns, .* without commas"),
         ("host,start,stop\na,0,1\n,2,3\n", "line 3: it names no host"),
-        ("host;start;stop\na;0;36.000\n", "line 2: '36.000' can be 36 or 36000; write"),
-        ("host,start,stop\na,01/02/2024,02/02/2024\n", "can be two dates; write it as 2024-01-31"),
-        ("host,start,stop\na,13/01/2024,01/14/2024\n", "line 2: '01/14/2024' is not a valid date"),
-        ("host,start,stop\na,13/01/24,14/01/24\n", "can be two dates"),
+        ('host,start,stop\na,0,"36,000"\n', "line 2: '36,000' can be 36 or 36000; write"),
+        ("host,start,stop\na,01/02/2024,02/02/2024\n", "nor a date of the form 2024-01-31"),
         ("host,start,stop\na,1 Foo 2024,2 Foo 2024\n", "is neither a number nor a date"),
         ("host,start,stop\na,1,2\nb,3,4\nTotal,4,6\n", "line 4: 'Total' looks like a summary"),
         ("host,start,stop\na,1,2\na,3,4\na Total,,6\n", "line 4: 'a Total' looks like a summary"),
@@ -334,7 +334,7 @@ def test_trace_accepts_extra_columns_and_period(tmp_path: Path) -> None:
             "line 4: 'Mean' looks like a summary",
         ),
         ("host,start,stop\na,45322.625,45323.39\n", "may be the dates of a spreadsheet"),
-        ("host,start,stop\na,2024-13-01,2025-01-01\n", "'2024-13-01' is not a valid date and time"),
+        ("host,start,stop\na,2024-13-01,2025-01-01\n", "'2024-13-01' is neither a number nor"),
     ],
 )
 def test_bad_trace_line_is_reported_with_location(tmp_path: Path, text: str, message: str) -> None:
@@ -373,18 +373,12 @@ def test_doubtful_host_name_gets_one_warning(
     "data",
     [
         b"\xef\xbb\xbfhost,start,stop\r\na,0,36000\r\na,40000.5,86400\r\n",
-        "\ufeffhost\tstart\tstop\r\na\t0\t36000\r\na\t40000,5\t86400\r\n".encode("utf-16-le"),
-        b"sep=;\nhost;start;stop\na;0;36000\n;;\na;40000,5;86400",
-        b"Our lab, 2024\n\n Host , Start , Stop ,\na,0,36000,\na,40000.5,86400,\n,,,\n",
-        b'host,start,stop\rsalle caf\xe9,0,36000\rsalle caf\xe9,"40000,5",86400\r',
+        b"\n Host , Start , Stop ,\na,0,36000,\na,40000.5,86400,\n,,,\n",
+        b'host,start,stop\ra,0,36000\ra,"40000,5",86400\r',
         b"host,start,stop\na,1700000000,1700036000\na,1700040000.5,1700086400\n",
         b"host,start,stop\na,1700000000000,1700036000000\na,1700040000500,1700086400000\n",
         b"host,start,stop\na,2024-01-31 08,2024-01-31T18Z\na,2024-01-31 19:06:40.5,2024-02-01 08",
-        b"host;start;stop\na;31.1.2024 8:00;31.1.2024 18:00\na;31.1.2024 19:06:40,5;1.2.2024 8:00",
-        b"host,start,stop\na,31/01/2024 8:00,31/01/2024 18\na,31/01/2024 19:06:40.5,01/02/2024 08",
-        b"host,start,stop\na,1/31/2024 8 AM,1/31/2024 6 PM\na,1/31/2024 7:06:40.5 PM,2/1/2024 8 AM",
-        b"host,start,stop\na,31 Jan 2024,31 Jan 2024 10:00\na,31-Jan-24 11:06:40.5,1 February 2024",
-        b"host;start;stop\na;Jan 31, 2024;Jan 31, 2024 10 am\na;Jan 31 2024 11:06:40.5;Feb 1, 2024",
+        b"host,start,stop\na,31 Jan 2024,31 Jan 2024 10:00\na,2024-01-31T12:06:40.5+01,1 Feb 2024",
         "host,start,stop\ncaf\u00e9 1,0,36000\ncafe\u0301\u00a01,40000.5,86400\n".encode(),
         b"host,start_hours,stop_hours\na,0,10\na,11.11125,24\n",
         b"Host,Start (hours),Stop (hours)\na,0,10\na,11.11125,24\n",
@@ -401,17 +395,10 @@ def test_trace_accepts_spreadsheet_formats(tmp_path: Path, data: bytes) -> None:
     assert (trace.stops, trace.period) == ((36_000, 86_400), 86_400)
 
 
-def test_trace_is_found_by_decomposed_unicode_name(tmp_path: Path) -> None:
-    """The é is one code point in the requested name, and two in the name on disk."""
-    write_file(tmp_path / "cafe\u0301.csv", "host,start,stop\na,1,2\n")
-
-    assert read_traces(tmp_path / "caf\u00e9.csv").traces[0].starts == (1,)
-
-
 def test_binary_or_missing_trace_is_reported(tmp_path: Path) -> None:
     file = tmp_path / "trace.csv"
     file.write_bytes(b"PK\x03\x04\x14\x00\x06\x00\xff\xfe" + 200 * b"\xe9")
-    with pytest.raises(ConfigurationError, match="trace.csv.*it should name the columns"):
+    with pytest.raises(ConfigurationError, match="trace.csv, line 1: it is not in UTF-8"):
         read_traces(file)
     with pytest.raises(ConfigurationError, match="none.csv cannot be read: No such file"):
         read_traces(tmp_path / "none.csv")

@@ -289,8 +289,8 @@ def test_hosts_file_accepts_bom_crlf_and_units(tmp_path: Path) -> None:
         '\ufeff[[hosts]]\r\ncount = "1 000"\r\nerror_rate = "5 %"\r\nlifetime_days = "2 weeks"\r\n'
         'downstream = "8 Mbit/s"\r\nlongest_down_hours = "1d"\r\n'
     )
-    for name, encoding in (("hosts.TOML", "utf-8"), ("hosts.toml.txt", "utf-16-le")):
-        (tmp_path / name).write_bytes(text.encode(encoding))
+    for name in ("hosts.TOML", "hosts.toml.txt"):
+        (tmp_path / name).write_bytes(text.encode())
         (group,) = read_hosts([str(tmp_path / name)])
         assert (group.count, group.error_rate, group.lifetime_days) == (
             1000,

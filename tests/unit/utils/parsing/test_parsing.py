@@ -1,4 +1,4 @@
-"""Tests of parsing hand-typed input: numbers, units, quotes, encodings and misspelt names.
+"""Tests of parsing hand-typed input: numbers, units, encodings and misspelt names.
 
 Input must be read as the user meant it, or else rejected.  It must never become a different number.
 """
@@ -12,12 +12,9 @@ import pytest
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.utils.parsing import quantities
-from pyboinc.utils.parsing.characters import unquoted
 from pyboinc.utils.parsing.quantities import Units, parse_number
 from pyboinc.utils.parsing.spelling import find_misspelt, nearest
-from pyboinc.utils.parsing.text_files import decode_text
-
-PATH = Path("a.txt")
+from pyboinc.utils.parsing.text_files import read_text
 
 
 @pytest.mark.parametrize(
@@ -28,9 +25,7 @@ PATH = Path("a.txt")
         ("64e6", 64_000_000),
         ("1_000", 1000),
         ("1 000", 1000),
-        ("1\u00a0000\u202f000", 1_000_000),
         ("1'000", 1000),
-        ("1\u2019000,5", 1000.5),
         ("1.000.000", 1_000_000),
         ("1,000,000", 1_000_000),
         ("1.234,5", 1234.5),
@@ -42,13 +37,11 @@ PATH = Path("a.txt")
         ("0.125", 0.125),
         ("1000.125", 1000.125),
         ("1.1250", 1.125),
-        ("\u22125", -5),
+        ("-5", -5),
         ("+5", 5),
         ("\uff11\uff10", 10),
-        ("\u0663\u066b\u0665", 3.5),
         ("9223372036854775807", 2**63 - 1),
         ("2.000e3", 2000),
-        ('"7"', 7),
         ("5k", 5000),
     ],
 )
@@ -73,6 +66,8 @@ def test_common_number_formats_are_parsed(text: str, number: float) -> None:
         "1-2",
         "2\u00b2",
         "nan",
+        "\u22125",
+        '"7"',
     ],
 )
 def test_invalid_number_returns_none(text: str) -> None:
@@ -133,30 +128,18 @@ def test_units_are_exact(text: str, units: Units, number: float) -> None:
     assert parse_number(text, units) == number
 
 
-@pytest.mark.parametrize(
-    ("text", "expected"),
-    [
-        ('"7"', "7"),
-        ("\u201c7\u201d", "7"),
-        (" '7' ", "7"),
-        ('"a","b"', '"a","b"'),
-        ('"', '"'),
-        ("it's", "it's"),
-    ],
-)
-def test_surrounding_quotes_are_stripped(text: str, expected: str) -> None:
-    assert unquoted(text) == expected
+def test_byte_order_mark_and_line_ends_do_not_change_text(tmp_path: Path) -> None:
+    (tmp_path / "a.txt").write_bytes("a\r\ncaf\xe9\rb\n".encode("utf-8-sig"))
+
+    assert read_text(tmp_path / "a.txt") == "a\ncaf\xe9\nb\n"
 
 
-def test_non_utf8_text_falls_back_to_latin1_or_is_rejected() -> None:
-    data = b"a\n caf\xe9\n"
+@pytest.mark.parametrize(("encoding", "line"), [("cp1252", 2), ("utf-16", 1)])
+def test_text_in_another_encoding_is_rejected(tmp_path: Path, encoding: str, line: int) -> None:
+    (tmp_path / "a.txt").write_text("a\ncaf\xe9\n", encoding)
 
-    assert decode_text(data, PATH, or_latin1=True) == "a\n caf\xe9\n"
-    with pytest.raises(ConfigurationError, match=r"a\.txt, line 2: 'café' is not in UTF-8; save"):
-        decode_text(data, PATH)
-    # The line of a file with secrets is not quoted.
-    with pytest.raises(ConfigurationError, match=r"a\.txt, line 2: it is not in UTF-8"):
-        decode_text(data, PATH, secret=True)
+    with pytest.raises(ConfigurationError, match=f"a.txt, line {line}: it is not in UTF-8; save"):
+        read_text(tmp_path / "a.txt")
 
 
 def test_only_close_misspellings_get_suggestion() -> None:
