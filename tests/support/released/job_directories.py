@@ -216,6 +216,8 @@ def keep(data: Path, place: Path) -> None:
             fcntl.flock(lock, fcntl.LOCK_EX)
     for file in (*place.rglob("lock"), *place.rglob("idle")):  # these name the computer
         file.write_text(file.read_text().replace(f"\n{os.uname().nodename}\n", "\nlaptop\n"))
+    for launcher in place.rglob("pyboinc..bin/*"):  # these name the developer's own Python
+        launcher.write_text(launcher.read_text().replace(f"{Path.home()}/", "/home/ada/"))
     if place.name != "pool_on_hosts_killed":  # one served app version is enough; it is rebuilt
         shutil.rmtree(place / ".pyboinc/local/apps", ignore_errors=True)
     runs = Path(f"{place}.runs")

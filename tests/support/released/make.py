@@ -46,7 +46,8 @@ def main(commit: str) -> None:
     run("git", "-C", checkout, "worktree", "add", "--quiet", "--detach", SOURCE, commit)
     try:
         run(sys.executable, "-m", "venv", SCRATCH / "env")
-        run(PYTHON, "-m", "pip", "install", "--quiet", "--editable", SOURCE, "pytest", "joblib")
+        packages = ("--editable", f"{SOURCE}[conda]", "pytest", "joblib")
+        run(PYTHON, "-m", "pip", "install", "--quiet", *packages)
         data.mkdir(parents=True, exist_ok=True)
         job_directories.make(data)
         volunteers_and_projects.make(data)
