@@ -286,7 +286,7 @@ def test_edited_program_is_distinguished_from_random_inputs(commit: str, tmp_pat
     run = released.run()
     assert code_and_stdout(run) == (4, "")
     assert "app_master.py changed. Choose:" in run.stderr
-    assert code_and_stdout(released.run("--trust-old-results")) == (0, SQUARES)
+    assert code_and_stdout(released.run("--use-old-calls")) == (0, SQUARES)
 
 
 def test_batch_with_quorum_and_faults_resumes(commit: str, tmp_path: Path) -> None:
