@@ -16,6 +16,7 @@ import socket
 from contextlib import suppress
 
 from pyboinc.errors import BackendError
+from pyboinc.slave.files import write_atomically
 from pyboinc.system.short_paths import MAX_SOCKET_PATH_BYTES, new_short_paths
 from pyboinc.worker.framing import Receiver
 from pyboinc.worker.processes import close_all
@@ -58,9 +59,7 @@ def announce(archive_directory: str, address: str) -> None:
     """
     path = _address_file(archive_directory)
     os.makedirs(os.path.dirname(path), exist_ok=True)
-    with open(f"{path}.new", "wb") as file:
-        file.write(os.fsencode(address))
-    os.replace(f"{path}.new", path)  # a keeper may be reading it
+    write_atomically(path, os.fsencode(address))  # a keeper may be reading it
 
 
 def forget_addresses(state_directory: str) -> None:

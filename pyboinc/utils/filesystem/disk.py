@@ -28,6 +28,9 @@ from pyboinc.utils.filesystem import rmtree
 Content = bytes | Iterator[bytes]
 """The content of a file: bytes, or an iterator of chunks if it may be too large for memory."""
 
+SetAccess = Callable[[Path], None]
+"""Sets the mode and group of a temporary file that is complete, before it gets its final name."""
+
 
 def _ignore_step(step: str, subject: str) -> None:
     """Do nothing: the default of :data:`before_step`."""
@@ -163,15 +166,19 @@ def path_in(directory: Path | str, name: str) -> str:
     return f"{directory}/{name}"
 
 
-def publish(path: Path, data: Content, *, private: bool = False) -> None:
+def publish(
+    path: Path, data: Content, *, private: bool = False, set_access: SetAccess | None = None
+) -> None:
     """Write *data* to *path* atomically and durably; if *private*, only its owner can read it.
 
     A crash leaves the previous state, and possibly a temporary file (:func:`remove_temporaries`).
     """
-    publish_all({path: data}, private=private)
+    publish_all({path: data}, private=private, set_access=set_access)
 
 
-def publish_all(files: Mapping[Path, Content], *, private: bool = False) -> None:
+def publish_all(
+    files: Mapping[Path, Content], *, private: bool = False, set_access: SetAccess | None = None
+) -> None:
     """Write each of *files* like :func:`publish`.  They must all be in the same directory.
 
     Where possible, multiple files share one sync, because each sync takes milliseconds.
@@ -182,11 +189,11 @@ def publish_all(files: Mapping[Path, Content], *, private: bool = False) -> None
     temporaries = {path: _temporary_for(path) for path in files}
     shares_sync = len(files) > 1 and storage.CAN_SYNC_FILE_SYSTEM
     try:
-        for path, temporary in temporaries.items():
+        for path, data in files.items():
             with wrap_os_errors("write", path):
                 crash_point("write", path)
                 mode = 0o600 if private else _mode_for_new_file(path)
-                _write_temporary(path, temporary, files[path], mode, sync=not shares_sync)
+                _write_temporary(path, data, mode, set_access, sync=not shares_sync)
         # Sync before renaming, or a power cut could leave the new name without its content.
         if shares_sync:
             sync_file_system(directory)
@@ -216,12 +223,17 @@ def _mode_for_new_file(path: Path) -> int:
     return 0o600 if ".pyboinc" in path.parts[:-1] and path.name != "run.json" else 0o666
 
 
-def _write_temporary(path: Path, temporary: Path, data: Content, mode: int, sync: bool) -> None:
+def _write_temporary(
+    path: Path, data: Content, mode: int, set_access: SetAccess | None, sync: bool
+) -> None:
+    temporary = _temporary_for(path)
     flags = os.O_CREAT | os.O_TRUNC | os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW
     descriptor = os.open(temporary, flags, mode)
     try:
         for chunk in chunks_of(data):
             _write_all(descriptor, chunk)
+        if set_access:
+            set_access(temporary)
         if sync:
             crash_point("fsync", path)
             storage.sync(descriptor)

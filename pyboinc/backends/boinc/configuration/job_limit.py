@@ -14,7 +14,7 @@ import os
 import re
 import stat
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 
 from pyboinc.backends.boinc.configuration.xml_elements import (
@@ -23,7 +23,6 @@ from pyboinc.backends.boinc.configuration.xml_elements import (
     parse,
     remove_element,
 )
-from pyboinc.system import storage
 from pyboinc.utils.filesystem import disk
 
 CONFIG_AUX_XML = "config_aux.xml"
@@ -62,7 +61,8 @@ def write_job_limit(root: Path, app: str, jobs: int | None, per_gpu: bool = Fals
         if data == _NEW_FILE and before != _NEW_FILE:
             path.unlink()
         elif data != before:
-            _replace_file(path, data)
+            # BOINC's programs don't start if the file is incomplete.
+            disk.publish(path, data, set_access=partial(_copy_access, path))
     return any(_own_limits(element, tag) for element in _limit_elements(parse(data, str(path))))
 
 
@@ -133,17 +133,10 @@ def _limit_elements(config: Element) -> list[Element]:
     return config.find_all("max_jobs_in_progress")
 
 
-def _replace_file(path: Path, data: bytes) -> None:
-    """Replace *path* atomically: BOINC's programs don't start if it is incomplete."""
-    temporary = path.with_name(f".{path.name}.tmp")
-    with open(temporary, "wb") as file:
-        if path.exists():
-            status = path.stat()
-            os.fchown(file.fileno(), -1, status.st_gid)  # the web server may read it by its group
-            os.fchmod(file.fileno(), stat.S_IMODE(status.st_mode))
-        else:
-            os.fchmod(file.fileno(), _NEW_FILE_MODE)
-        file.write(data)
-        file.flush()
-        storage.sync(file.fileno())
-    os.rename(temporary, path)
+def _copy_access(original: Path, replacement: Path) -> None:
+    if original.exists():
+        status = original.stat()
+        os.chown(replacement, -1, status.st_gid)  # the web server may read it by its group
+        replacement.chmod(stat.S_IMODE(status.st_mode))
+    else:
+        replacement.chmod(_NEW_FILE_MODE)

@@ -13,11 +13,11 @@ import stat
 import subprocess
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Protocol
 
 from pyboinc.errors import BackendError
-from pyboinc.system import storage
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import shell_quote
 
@@ -192,24 +192,9 @@ def _mask_content(element: re.Match[str]) -> str:
 
 def _write(path: Path, data: bytes, group_source: Path, mode: int) -> None:
     """Atomically replace the file *path*, giving it *mode* and the group of *group_source*."""
-    temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
-    with disk.wrap_os_errors("write", path):
-        disk.crash_point("write", path)
-        flags = os.O_CREAT | os.O_TRUNC | os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW
-        # The file may contain a password, so keep the temporary file private until it is complete.
-        descriptor = os.open(temporary, flags, 0o600)
-        try:
-            with os.fdopen(descriptor, "wb") as file:
-                file.write(data)
-                file.flush()
-                storage.sync(file.fileno())
-            _set_mode_and_group(temporary, group_source, mode)
-            disk.crash_point("publish", path)
-            os.rename(temporary, path)
-        except BaseException:
-            temporary.unlink(missing_ok=True)
-            raise
-        disk.sync_directory(path.parent)
+    set_access = partial(_set_mode_and_group, group_source=group_source, mode=mode)
+    # The file may contain a password, so it is private until it is complete.
+    disk.publish(path, data, private=True, set_access=set_access)
 
 
 def _set_mode_and_group(path: Path, group_source: Path, mode: int) -> None:

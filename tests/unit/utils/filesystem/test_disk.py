@@ -846,3 +846,15 @@ def test_read_chunks_rejects_a_file_that_grows_past_the_limit(tmp_path: Path) ->
     path.write_bytes(b"abc")
     with pytest.raises(RejectedResult, match="grew past the limit"):
         next(chunks)
+
+
+def test_failure_to_set_access_leaves_the_old_file(tmp_path: Path) -> None:
+    def refuse(temporary: Path) -> None:
+        assert temporary.read_bytes() == b"new"
+        raise PermissionError(errno.EPERM, "not in that group")
+
+    (tmp_path / "file").write_bytes(b"old")
+    with pytest.raises(JobDirectoryError, match="cannot write .*file: Operation not permitted"):
+        disk.publish(tmp_path / "file", b"new", set_access=refuse)
+
+    assert [path.read_bytes() for path in tmp_path.iterdir()] == [b"old"]
