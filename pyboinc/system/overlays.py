@@ -26,6 +26,8 @@ import struct
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
+from pyboinc.system.storage import linux_mounts
+
 # Flags of mount(2) and unshare(2), from Linux's mount.h and sched.h.
 _MS_RDONLY = 1
 _MS_REMOUNT = 32
@@ -119,7 +121,8 @@ def mount_all(directories: Iterable[str], shared: Iterable[str], scratch: str) -
         lower = f"{_MOUNT_ROOT}/lower{position}"
         overlay = Overlay(position, path, upper, lower)
         shared_paths = filter(os.path.exists, (os.path.join(path, name) for name in shared))
-        exempt = {*shared_paths, *_mount_points(), *_writable_foreign_directories(path)}
+        mount_points = [point for point, _ in linux_mounts()]
+        exempt = {*shared_paths, *mount_points, *_writable_foreign_directories(path)}
         _mount_overlay(overlay)
         _mount_real_files(overlay, exempt)
         _mounted[os.stat(path).st_dev] = overlay
@@ -282,14 +285,6 @@ def _writable_foreign_directories(path: str) -> list[str]:
     with os.scandir(path) as entries:
         children = [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
     return [child for child in children if not can_copy_up(child) and os.access(child, os.W_OK)]
-
-
-def _mount_points() -> list[str]:
-    with open("/proc/self/mountinfo", "rb") as file:
-        points = [line.split()[4] for line in file]
-    # Decode octal escapes, such as \040 for a space.
-    points = [re.sub(rb"\\(\d{3})", lambda code: bytes([int(code[1], 8)]), path) for path in points]
-    return [os.fsdecode(path) for path in points]
 
 
 def _call_c_function(name: str, *arguments: Any) -> None:

@@ -109,12 +109,17 @@ def mounts() -> list[tuple[str, str]]:
 
     try:
         if LINUX:
-            with open("/proc/self/mounts", "rb") as file:
-                return parse_linux_mounts(os.fsdecode(file.read()))
+            return linux_mounts()
         listing = subprocess.run(["/sbin/mount"], capture_output=True, check=False).stdout
     except OSError:
         return []
     return parse_bsd_mounts(os.fsdecode(listing))
+
+
+def linux_mounts() -> list[tuple[str, str]]:
+    """Like :func:`mounts`, but raise ``OSError`` if they are unknown."""
+    with open("/proc/self/mounts", "rb") as file:
+        return parse_linux_mounts(file.read())
 
 
 def file_system_of(path: str | os.PathLike[str]) -> str:
@@ -135,10 +140,17 @@ def is_on_network(path: str | os.PathLike[str]) -> bool:
     return _is_network_by_device[device]
 
 
-def parse_linux_mounts(text: str) -> list[tuple[str, str]]:
+def parse_linux_mounts(table: bytes) -> list[tuple[str, str]]:
     """Parse lines such as ``server:/data /data nfs4 rw 0 0``."""
-    rows = (line.split(" ") for line in text.splitlines())
-    return [(path.replace("\\040", " "), kind) for _, path, kind, *_ in rows]  # \040 is a space
+    rows = (line.split(b" ") for line in table.split(b"\n") if line)
+    return [(_unescape(path), _unescape(kind)) for _, path, kind, *_ in rows]
+
+
+def _unescape(field: bytes) -> str:
+    r"""Decode a field with octal escapes, such as ``\040`` for a space."""
+    import re
+
+    return os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda code: bytes([int(code[1], 8)]), field))
 
 
 def parse_bsd_mounts(text: str) -> list[tuple[str, str]]:

@@ -113,16 +113,23 @@ def test_ineffective_locks_are_reported_as_error(
     assert "local disk" in finding.remedy
 
 
-MOUNTS = """\
+MOUNTS = b"""\
 rootfs / ext4 rw 0 0
 server:/home /home nfs4 rw 0 0
 server:/big /home/ann/my\\040data cifs rw 0 0
+ /caf\xc3\xa9\\011\r\\134040 tmpfs rw 0 0
 """
 
 
 @pytest.mark.parametrize(
     ("path", "kind"),
-    [("/home/ann/x", "nfs4"), ("/etc", "ext4"), ("/home/ann/my data/x", "cifs"), ("/", "ext4")],
+    [
+        ("/home/ann/x", "nfs4"),
+        ("/etc", "ext4"),
+        ("/home/ann/my data/x", "cifs"),
+        ("/", "ext4"),
+        ("/café\t\r\\040/x", "tmpfs"),
+    ],
 )
 def test_file_system_type_comes_from_innermost_mount(
     path: str, kind: str, monkeypatch: pytest.MonkeyPatch
