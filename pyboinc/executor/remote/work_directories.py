@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import re
-from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from pathlib import Path, PurePath
@@ -22,6 +21,7 @@ from pyboinc.jobs.jobdir.ownership import OUTCOME_DIRECTORIES
 from pyboinc.shipping.analysis.send_policy import is_pyboinc_file
 from pyboinc.slave.files_left import is_hidden
 from pyboinc.slave.portable_paths import relative_name
+from pyboinc.utils.filesystem.walking import walk_entries
 from pyboinc.utils.introspection.user_code import is_shared_folder, is_users_file
 
 _MAX_NAMED = 100
@@ -116,14 +116,13 @@ class WorkDirectories:
     def walk(self, directories: Iterable[str]) -> Iterator[os.DirEntry[str]]:
         """Yield the user's visible entries below *directories*, breadth first."""
         roots = set(directories)
-        pending = deque(sorted(roots))
-        while pending:
-            for entry in visible_entries(pending.popleft()):
-                if not entry.is_dir(follow_symlinks=False):
-                    yield entry
-                elif entry.path not in roots and self._is_users_directory(entry.path):
-                    pending.append(entry.path)
-                    yield entry
+
+        def is_wanted(entry: os.DirEntry[str]) -> bool:
+            if not entry.is_dir(follow_symlinks=False):
+                return True
+            return entry.path not in roots and self._is_users_directory(entry.path)
+
+        return walk_entries(sorted(roots), is_wanted, visible_entries)
 
     def _is_users_directory(self, path: str) -> bool:
         name = relative_name(path, self._job_directory)

@@ -5,12 +5,12 @@ from __future__ import annotations
 import glob
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
 
 from pyboinc.shipping.analysis.send_policy import is_pyboinc_file
 from pyboinc.slave.portable_paths import absolute_path, relative_name
+from pyboinc.utils.filesystem.walking import entries_in, is_visible, walk_entries
 
 _MAX_NAME_LENGTH = 255
 """No file has a longer name, and a host's longer pattern would be slow to compile."""
@@ -73,7 +73,8 @@ def _glob(directory: str, parts: Sequence[str]) -> list[str]:
             candidates = (os.path.join(parent, part) for parent in directories)
             paths = [] if part.startswith(".") else list(filter(os.path.lexists, candidates))
         else:
-            entries = (entry for parent in directories for entry in _entries(parent))
+            listed = (entry for parent in directories for entry in entries_in(parent))
+            entries = filter(is_visible, listed)
             paths = [entry.path for entry in entries if fnmatchcase(entry.name, part)]
     return paths
 
@@ -86,11 +87,4 @@ def _outermost(paths: Iterable[str]) -> list[str]:
 def _walk(path: str) -> Iterator[str]:
     """Yield *path* and everything below it, without following the links there."""
     yield path
-    for entry in _entries(path):
-        yield from _walk(entry.path) if entry.is_dir(follow_symlinks=False) else [entry.path]
-
-
-def _entries(directory: str) -> list[os.DirEntry[str]]:
-    with suppress(OSError), os.scandir(directory) as entries:
-        return [entry for entry in entries if not entry.name.startswith(".")]
-    return []
+    yield from (entry.path for entry in walk_entries([path], is_visible))

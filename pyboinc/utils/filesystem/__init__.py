@@ -1,4 +1,4 @@
-"""Writes, moves and removes files safely, and finds other spellings of a path.
+"""Writes, moves and removes files safely, walks trees, and finds other spellings of a path.
 
 For example, a reader sees either the old or the new content of this file, even after a power cut::
 

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from pyboinc.system.inotify import Inotify, InotifyEvent, parse_events
+from pyboinc.utils.filesystem.walking import is_visible, walk_entries
 from pyboinc.utils.introspection.user_code import is_users_file
 
 _WRITES = InotifyEvent.MODIFY | InotifyEvent.MOVED_TO | InotifyEvent.CREATE
@@ -31,10 +32,11 @@ def walk_directories(roots: Iterable[str]) -> Iterator[str]:
     """
     for root in filter(os.path.isdir, roots):
         yield root
-        names = next(os.walk(root), ("", [], []))[1]
-        visible = [os.path.join(root, name) for name in names if not name.startswith(".")]
-        children = [path for path in visible if is_users_file(path) and not os.path.islink(path)]
-        yield from walk_directories(children)
+        yield from (entry.path for entry in walk_entries([root], _is_users_directory))
+
+
+def _is_users_directory(entry: os.DirEntry[str]) -> bool:
+    return entry.is_dir(follow_symlinks=False) and is_visible(entry) and is_users_file(entry.path)
 
 
 def _directories_up_to_limit(roots: Iterable[str]) -> Iterator[str]:

@@ -18,22 +18,16 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.file_events import is_within
 from pyboinc.system import overlays
 from pyboinc.utils.filesystem import rmtree
+from pyboinc.utils.filesystem.walking import walk_entries
 from pyboinc_simulator.repository.survey import Survey
 from pyboinc_simulator.repository.view import View, is_special, with_parents
 
 
 def walk(top: str, skipped: frozenset[str] = frozenset()) -> Iterator[tuple[str, os.stat_result]]:
     """Yield the path and the status of everything below *top*, a directory before its entries."""
-    pending = [top]
-    while pending:
-        with suppress(OSError), os.scandir(pending.pop()) as entries:
-            for entry in entries:
-                with suppress(FileNotFoundError):  # a job that still runs has removed it
-                    status = entry.stat(follow_symlinks=False)
-                    if entry.path not in skipped:
-                        yield entry.path, status
-                        if stat.S_ISDIR(status.st_mode):
-                            pending.append(entry.path)
+    for entry in walk_entries([top], lambda entry: entry.path not in skipped):
+        with suppress(OSError):  # a job that still runs may have removed it
+            yield entry.path, entry.stat(follow_symlinks=False)
 
 
 def remove(path: str) -> None:

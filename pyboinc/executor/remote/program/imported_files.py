@@ -15,7 +15,6 @@ import posixpath
 import sys
 from collections import deque
 from collections.abc import Iterator
-from contextlib import suppress
 from importlib.machinery import EXTENSION_SUFFIXES
 from operator import attrgetter
 from pathlib import Path
@@ -26,6 +25,7 @@ from pyboinc.jobs.state_names import CHECKPOINT_FILE
 from pyboinc.reuse.keys.object_keys import is_importable, is_users_module
 from pyboinc.slave.files import problem_on_windows
 from pyboinc.slave.portable_paths import absolute_path, relative_name
+from pyboinc.utils.filesystem.walking import entries_in
 from pyboinc.utils.introspection.user_code import is_shared_folder, is_users_file, users_file
 
 _JOB_DIRECTORY_ENTRIES = ("new", "old", CHECKPOINT_FILE)
@@ -160,10 +160,9 @@ class ImportedFiles:
 
 def visible_entries(directory: str) -> list[os.DirEntry[str]]:
     """List *directory* without hidden files and bytecode; empty if it cannot be read."""
-    with suppress(OSError), os.scandir(directory) as entries:
-        visible = [entry for entry in entries if not entry.name.startswith((".", "__pycache__"))]
-        return sorted(visible, key=attrgetter("name"))
-    return []
+    entries = entries_in(directory)
+    visible = [entry for entry in entries if not entry.name.startswith((".", "__pycache__"))]
+    return sorted(visible, key=attrgetter("name"))
 
 
 def is_directory(entry: os.DirEntry[str]) -> bool:
