@@ -320,6 +320,8 @@ def _choose_backend(values: Mapping[str, Any], origins: Mapping[str, str]) -> tu
     rivals = [name for name in _RIVALS_OF_SSH if values[name] and values[name] != "ssh"]
     if origins["slurm"] == "--slurm" and not values["slurm"]:
         raise ConfigurationError('--slurm has no options; give for example --slurm "-c 16"')
+    if origins["ssh"] == "--ssh" and not values["ssh"]:  # as with "$(cat FILE)" of a missing file
+        raise ConfigurationError("--ssh names no computers; give for example --ssh ws1,ann@ws2")
     logins = [name for name in ("ssh", "slurm") if values[name]]
     flags = [name for name in logins if origins[name].startswith("--")]
     if len(logins) > 1 or (flags and rivals):

@@ -218,7 +218,7 @@ def computers(value: object) -> tuple[str, ...]:
     are dropped.
     """
     if isinstance(value, str):
-        value = re.sub(r"(?<!\S)#.*", "", value.replace("\ufeff", ""))
+        value = re.sub(r"(?<!\S)#[^\r\n]*", "", value.replace("\ufeff", ""))
     try:
         names = " ".join(file_names(value)).replace("\ufeff", "").split()
     except ValueError:

@@ -46,8 +46,15 @@ def _line_and_advice(text: str, error: Exception) -> str:
     number = int(location[1]) if location else len(lines)
     if not 0 < number <= len(lines):
         return ""
-    advice = 'write numbers as 0.3, and text or values with a unit in straight quotes, as in "4GB"'
-    # For a duplicate name, tomllib says "Cannot overwrite a value".
-    if "overwrite" in str(error):
-        advice = "that name is given twice; keep one"
-    return f": {lines[number - 1].strip()!r}; {advice}"
+    line = lines[number - 1].strip(" \t")
+    return f": {line!r}; {_advice(line, str(error))}"
+
+
+def _advice(line: str, error: str) -> str:
+    if "overwrite" in error:  # tomllib says "Cannot overwrite a value"
+        return "that name is given twice; keep one"
+    if not line.expandtabs().isprintable():
+        return "it has an invisible character; type the line again, and save the file as UTF-8"
+    if "Invalid statement" in error:
+        return "write it as name = value, or delete it"
+    return 'write numbers as 0.3, and text or values with a unit in straight quotes, as in "4GB"'

@@ -216,7 +216,10 @@ class _HostTable:
             raise ConfigurationError(
                 f"{key} is {value!r}, but must be a number, or a distribution in quotes"
             )
-        distribution = constant(number) if number is not None else parse(str(value), units)
+        try:
+            distribution = constant(number) if number is not None else parse(str(value), units)
+        except ConfigurationError as error:
+            raise ConfigurationError(f"{key}: {error}") from None
         # Check the 1st and 99th percentiles only, because a normal distribution is unbounded.
         extremes = distribution.quantile(0.01), distribution.quantile(0.99)
         if not all(min_value <= extreme <= max_value for extreme in extremes):

@@ -131,7 +131,8 @@ def _check_host_names(rows: list[_UpTime]) -> None:
             group_start = len(host_rows)
             text = f"{row.host!r} is taken for a host; delete the line if it sums up other rows"
             warnings.setdefault("summary", f"{row.where}: {text}")
-        simplified = "".join(row.host.casefold().split()).strip(string.punctuation)
+        printable = "".join(filter(str.isprintable, row.host))
+        simplified = "".join(printable.casefold().split()).strip(string.punctuation)
         spelling = spellings.setdefault(simplified or row.host, row.host)
         if spelling != row.host:
             is_case = spelling.casefold() == row.host.casefold()
@@ -258,6 +259,8 @@ def _parse_row(where: str, row: list[str], header: _Header) -> _UpTime:
     host = unicodedata.normalize("NFC", " ".join(host.split()))
     if not host:
         raise ConfigurationError(f"{where}: it names no host")
+    if any(unicodedata.category(character) == "Cc" for character in host):
+        raise ConfigurationError(f"{where}: {host!r} has a control character; retype the name")
     try:
         start_time, stop_time = (_parse_time(cell, header.unit) for cell in (start, stop))
     except ValueError as error:

@@ -602,6 +602,8 @@ def test_settings_file_supports_every_value_type(tmp_path: Path) -> None:
         ("seed = x\n", r"pyboinc\.toml is not TOML: .*line 1"),
         ("seed = 7\nmemory = 4GB\n", "line 2.*: 'memory = 4GB'; write .* quotes, as in \"4GB\""),
         ("memory = \u201c4GB\u201d", "line 1.* in straight quotes"),
+        ("seed =\u00a07", "line 1.* it has an invisible character"),
+        ("```toml\nseed = 7", "line 1.*'```toml'; write it as name = value, or delete it"),
         ("failure_rate = 0,3", "'failure_rate = 0,3'; write numbers as 0.3"),
         ("hosts = 1.000", "hosts in .*pyboinc.toml: 1.0 can be 1 or 1000"),
         ("Seed = 7", "Seed in .*: there is no such setting; did you mean seed"),
@@ -887,6 +889,15 @@ def test_computer_after_a_space_is_pointed_out(words, is_noted):
 )
 def test_computers_may_come_from_a_file(text: str) -> None:
     assert readers.computers(text) == ("ws1", "ws2")
+
+
+def test_comment_among_computers_ends_at_a_carriage_return() -> None:
+    assert readers.computers("ws1 # by the window\rws2") == ("ws1", "ws2")
+
+
+def test_empty_list_of_computers_does_not_mean_a_local_run() -> None:
+    with pytest.raises(ConfigurationError, match="--ssh names no computers"):
+        load_with(("--ssh", ""))
 
 
 def test_computers_from_a_file_in_utf16_are_rejected() -> None:

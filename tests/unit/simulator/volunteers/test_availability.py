@@ -319,6 +319,7 @@ def test_trace_accepts_extra_columns_and_period(tmp_path: Path) -> None:
         ('host,start,stop\na,"1,2\n', "line 2: unexpected end of data; save it as a CSV file"),
         ("host,start,stop\na,0,1,10,5\n", "line 2: it has 5 columns, .* without commas"),
         ("host,start,stop\na,0,1\n,2,3\n", "line 3: it names no host"),
+        ("host,start,stop\na,0,1\na\0,2,3\n", "line 3: .* has a control character"),
         ('host,start,stop\na,0,"36,000"\n', "line 2: '36,000' can be 36 or 36000; write"),
         ("host,start,stop\na,01/02/2024,02/02/2024\n", "nor a date of the form 2024-01-31"),
         ("host,start,stop\na,1 Foo 2024,2 Foo 2024\n", "is neither a number nor a date"),
@@ -348,6 +349,7 @@ def test_bad_trace_line_is_reported_with_location(tmp_path: Path, text: str, mes
     [
         ("aB3x,1,5\nAb3x,3,4\nAB3X,3,4", "line 3: the host names 'Ab3x' and 'aB3x' differ only"),
         ("alpha,1,5\nalpha.,6,9\nb,0,9", "line 3: the host names 'alpha.' and 'alpha' differ only"),
+        ("a,1,5\na\u200b,6,9\nb,0,9", "line 3: the host names 'a\\u200b' and 'a' differ only"),
         ("a,0,9\nb,0,9\nmean,0,9", "line 4: 'mean' is taken for a host"),
         (
             "a,1700000000,1700030000\nb,1700001000,1700040000\nmean,1700002000,1700050000",
