@@ -5,9 +5,6 @@ emulator's, extended with a web server and a BOINC scheduler.  Either flag selec
 
     python app_master.py --serve 127.0.0.1:8080     # people attach their own clients
     python app_master.py --boinc-clients 2          # PyBOINC starts two clients itself
-
-A lab of an earlier release that is still running reads its web pages from ``static/``.  Those files
-are links to the ones in :mod:`pyboinc.server.web`.
 """
 
 from __future__ import annotations

@@ -128,8 +128,6 @@ class ServerPaths:
         self.shared_server_lock = root / "standing"
         #: the Unix socket on which ``pyboinc serve`` listens for masters
         self.shared_server_socket = root / "channel"
-        #: the socket of earlier releases of ``pyboinc serve``, whose protocol is incompatible
-        self.legacy_socket = root / "socket"
 
 
 class PrivateLabPaths:

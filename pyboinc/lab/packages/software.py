@@ -113,12 +113,7 @@ class PackagePlan:
         return names
 
     def to_bytes(self) -> bytes:
-        fields = asdict(self)
-        if not self.programs:  # so that an earlier release can still read the plan
-            del fields["programs"], fields["pins"]
-        if not any(self.environments.values()):
-            del fields["environments"]
-        return json.dumps(fields).encode()
+        return json.dumps(asdict(self)).encode()
 
     @classmethod
     def of_batch(cls, directory: Path) -> PackagePlan:

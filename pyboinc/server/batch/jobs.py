@@ -445,9 +445,8 @@ class MemoryReservation:
         if self._needed <= DEFAULTS["memory"] < size:
             self._notes.append(f"{NOTE}: {raised_message('memory', _MEMORY_MARGIN * size)}")
         self._needed = size
-        if size > DEFAULTS["memory"]:  # earlier releases would read a smaller one as a limit
-            sql = "replace into served values (?, ?)"
-            self._store.stage_statement(self._key, sql, (self._key, size))
+        sql = "replace into served values (?, ?)"
+        self._store.stage_statement(self._key, sql, (self._key, size))
 
 
 def _always_agree(output: Output, other: Output) -> bool:

@@ -107,14 +107,6 @@ MIGRATIONS: dict[int, tuple[str, ...]] = {
 }
 """The statements that bring a database to each version, from the version before it."""
 
-COMPATIBLE_MIGRATIONS = frozenset({7, 8, 9, 10, 11, 12})
-"""The migrations after which an earlier release that has a database open can go on using it.
-
-Such a migration only adds columns with defaults.  Earlier releases refuse a database whose table
-``project`` has a newer version, so these are counted in SQLite's ``user_version`` instead.  A
-program or a lab that is running while PyBOINC is upgraded then keeps working.
-"""
-
 
 def latest_version() -> int:
     return max(MIGRATIONS)
@@ -128,8 +120,9 @@ def version_of(database: sqlite3.Connection) -> int:
     version = rows[0][0] if rows else 0
     if not isinstance(version, int) or (rows and version < min(MIGRATIONS)):
         raise sqlite3.DatabaseError(f"no release of PyBOINC has the schema version {version!r}")
-    ((compatible_version,),) = database.execute("pragma user_version").fetchall()
-    return max(version, int(compatible_version))
+    # Earlier releases recorded the versions 7 to 12 only here.
+    ((user_version,),) = database.execute("pragma user_version").fetchall()
+    return max(version, int(user_version))
 
 
 def migrate(database: sqlite3.Connection) -> None:
@@ -141,7 +134,4 @@ def migrate(database: sqlite3.Connection) -> None:
         for version in range(max(stored_version + 1, min(MIGRATIONS)), latest_version() + 1):
             for statement in MIGRATIONS[version]:
                 database.execute(statement)
-            if version in COMPATIBLE_MIGRATIONS:
-                database.execute(f"pragma user_version = {version:d}")
-            else:
-                database.execute("update project set version = ?", (version,))
+            database.execute("update project set version = ?", (version,))

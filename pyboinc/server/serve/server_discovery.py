@@ -46,7 +46,7 @@ SERVER_SETTINGS = (
 
 
 _INTRODUCTION_KEYS = ("master", "place", "options", "given")
-"""The message keys for the fields of :class:`Introduction`.  Older servers rely on them."""
+"""The message keys for the fields of :class:`Introduction`."""
 
 
 class Introduction(NamedTuple):
@@ -76,8 +76,6 @@ class ServerDiscovery:
         self._local_directory = self._paths.server.root
         self.lock_path = self._paths.server.shared_server_lock
         self.socket_path = self._paths.server.shared_server_socket
-        # Where the shared servers of earlier releases listen.  This release does not connect there.
-        self._legacy_socket_path = self._paths.server.legacy_socket
 
     def describe_shared_server(self) -> str:
         return f"pyboinc serve, process {locks.lock_holder(self.lock_path) or 'unknown'}"
@@ -104,8 +102,6 @@ class ServerDiscovery:
         if locks.is_held_beyond_flock(self.lock_path):
             computer = locks.other_computer_with(self.lock_path)
             self.refuse_if_served(f"start this again; or run it on {computer}, where the server is")
-        if self._legacy_socket_path.exists():
-            self.refuse_if_served("start it again: it is from an earlier version of PyBOINC")
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             with self._short_socket_path() as path:
@@ -124,7 +120,6 @@ class ServerDiscovery:
         is_free = not locks.is_held_beyond_flock(self._paths.lock)
         descriptor = locks.try_lock_exclusive(self.lock_path) if is_free else None
         if descriptor is not None:
-            disk.remove(self._legacy_socket_path)
             return descriptor
         self.refuse_if_served("start this one; or leave it running, and masters will use it")
         master_pid = locks.lock_holder(self._paths.lock)

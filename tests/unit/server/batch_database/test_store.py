@@ -114,8 +114,8 @@ def test_released_store_opens_whole(
     content = path.read_bytes()
     with closing(sqlite3.connect(shutil.copy(path, tmp_path / "copy"))) as database:
         is_current = schema.version_of(database) == schema.latest_version()
-    # Migrations that earlier releases can live with do not raise the version in this table.
-    before["project"][0]["version"] = max(schema.MIGRATIONS.keys() - schema.COMPATIBLE_MIGRATIONS)
+    if not is_current:
+        before["project"][0]["version"] = schema.latest_version()
     with closing(Store(path, read_only)) as store, closing(Store(tmp_path / "new")) as new:
         assert columns_of(store) == columns_of(new)
         for table, rows in before.items():
@@ -234,15 +234,3 @@ def test_unknown_version_is_refused(
     with pytest.raises(DirectoryDamaged, match=message):
         Store(path, read_only)
     assert path.read_bytes() == content
-
-
-def test_release_62d74467_can_still_use_a_current_database(tmp_path: Path) -> None:
-    """That release may still be running while PyBOINC is upgraded.
-
-    It refuses a database whose table ``project`` has a version above 6.  So later migrations are
-    counted elsewhere, and ``schema.version_of`` takes both into account.
-    """
-    with closing(Store(tmp_path / "db")) as store:
-        assert store.execute("select version from project") == [(6,)]
-    with closing(sqlite3.connect(tmp_path / "db")) as database:
-        assert schema.version_of(database) == schema.latest_version()

@@ -1,1 +1,0 @@
-../../../server/web/static/page.js
