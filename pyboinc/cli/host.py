@@ -13,13 +13,12 @@ from pathlib import Path
 import click
 
 from pyboinc import config
-from pyboinc.backends.lab import PROTOCOL
 from pyboinc.backends.lab.api_client import LabApiClient
 from pyboinc.backends.lab.membership import load_membership
 from pyboinc.cli.common.options import ParsedBy, echo
 from pyboinc.config import readers
 from pyboinc.config.table import BY_NAME
-from pyboinc.errors import BackendError, ConfigurationError, PyboincError, RejectedRequest
+from pyboinc.errors import BackendError, ConfigurationError, PyboincError
 from pyboinc.server.clients.allocation import Allocation
 from pyboinc.server.clients.client_copy import ClientCopy
 from pyboinc.server.clients.lent_allocation import (
@@ -189,17 +188,12 @@ def _project_login(url: str) -> ProjectLogin:
 
 def _lab_login(all_members: bool) -> ProjectLogin:
     lab = load_membership()
-    fields: dict[str, object] = {"protocol": PROTOCOL, "lends_computers": True}
+    fields: dict[str, object] = {"lends_computers": True}
     if all_members:
         say(f"pyboinc: {_ALL_MEMBERS_WARNING}")
         fields["office_password"] = click.prompt("Office password", hide_input=True, err=True)
-    try:
-        reply = LabApiClient(lab, "host").request("/", fields).fields
-        return ProjectLogin(f"{lab.url}{reply['project']}/", reply["account_key"])
-    except (RejectedRequest, KeyError):
-        raise ConfigurationError(
-            "the lab's PyBOINC is too old for `pyboinc host`; ask its administrator to upgrade it"
-        ) from None
+    reply = LabApiClient(lab, "host").request("/", fields).fields
+    return ProjectLogin(f"{lab.url}{reply['project']}/", reply["account_key"])
 
 
 def _stop_event() -> asyncio.Event:

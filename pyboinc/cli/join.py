@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import click
 
-from pyboinc.backends.lab import PROTOCOL
 from pyboinc.backends.lab.api_client import LabApiClient
 from pyboinc.backends.lab.membership import JoinedLab, save_membership
 from pyboinc.cli.common.options import ParsedBy, echo
@@ -25,7 +24,7 @@ def command(url: str, key: str) -> None:
     Programs then send their jobs there with --lab: python app_master.py --lab
     """
     lab = JoinedLab(url, key)
-    LabApiClient(lab, "join").request("/", {"protocol": PROTOCOL})
+    LabApiClient(lab, "join").request("/", {})
     path = save_membership(lab)
     echo(f"You have joined the lab at {lab.url} (saved in {path}).")
     echo("To send a program's jobs there, add --lab to its command, or set PYBOINC_LAB=1")

@@ -52,8 +52,6 @@ class JobRequirement(NamedTuple):
     unit: str
     #: what to do if no host has enough
     remedy: str
-    #: the flag by which a lab announces that it knows the limit; empty if all releases do
-    feature: str
     #: whether amounts are bytes
     is_size: bool = False
     #: it counts only for a job that also has this requirement
@@ -66,33 +64,28 @@ REQUIREMENTS = {
         whole_number(1, MAX_CORES),
         unit="cores",
         remedy="attach a larger one, or lower the setting cores",
-        feature="files_and_cores",
     ),
     "memory": JobRequirement(
         positive_number(1e15, BYTES),
         unit="of memory",
         remedy="attach a larger one, or lower the setting memory",
-        feature="",
         is_size=True,
     ),
     "disk": JobRequirement(
         positive_number(MAX_DISK, BYTES),
         unit="of disk space",
         remedy="free some space on one, or let BOINC use more of its disk",
-        feature="",
         is_size=True,
     ),
     "gpus": JobRequirement(
         _read_gpus,
         unit="NVIDIA GPU",
         remedy="attach a host on which BOINC may use one, or remove the setting gpus",
-        feature="gpus",
     ),
     "gpu_memory": JobRequirement(
         _read_gpu_memory,
         unit="of GPU memory",
         remedy="attach a larger one, or lower the setting gpu_memory",
-        feature="gpus",
         is_size=True,
         only_with="gpus",
     ),
@@ -101,15 +94,11 @@ REQUIREMENTS = {
         None,
         unit="software",
         remedy="install what is missing on a host; a program must be on the PATH of BOINC's client",
-        feature="",
     ),
 }
 
 #: The parser for each requirement that is a limit.
 RESOURCE_LIMITS = {name: row.read for name, row in REQUIREMENTS.items() if row.read}
-
-#: The feature that a server must have for each limit that earlier releases do not know.
-LIMIT_FEATURES = {name: row.feature for name, row in REQUIREMENTS.items() if row.feature}
 
 #: The parser for each limit.  The maxima are far beyond any real job; they only catch typos, and
 #: numbers that would overflow a column of BOINC's database.
@@ -214,7 +203,7 @@ class Limits:
 
 
 def omit_unneeded(limits: Mapping[str, float]) -> dict[str, float]:
-    """Leave out the requirements that are 0, because older servers may not know them."""
+    """Leave out the requirements that are 0, so that limits with and without them are equal."""
     return {name: value for name, value in limits.items() if value or name not in REQUIREMENTS}
 
 

@@ -42,9 +42,18 @@ from servers.served_masters import (
 )
 
 from pyboinc import codec
+from pyboinc.backends.lab.api_client import PROTOCOL
 from pyboinc.slave.seal import Seal
 
 ANSWER = "The answer is 506\n"
+
+WITH_OTHER_PROTOCOL = """
+import runpy
+from pyboinc.backends.lab import api_client
+
+api_client.PROTOCOL = {}
+runpy.run_path("app_master.py", run_name="__main__")
+"""
 
 
 @pytest.fixture(params=WITH_LABS)
@@ -137,6 +146,30 @@ def test_unfinished_batch_finishes(lab: ReleasedLab) -> None:
     queued = set(range(3, 12)) - held
     assert held
     assert computer.done.total() == len(queued) > 0
+
+
+@pytest.mark.parametrize("commit", ["f20189c8"])
+@pytest.mark.parametrize(
+    ("protocol", "remedy"),
+    [(PROTOCOL - 1, "upgrade yours"), (PROTOCOL + 1, "ask its administrator to upgrade it")],
+)
+def test_batch_is_collected_once_both_sides_are_upgraded(
+    lab: ReleasedLab, protocol: int, remedy: str
+) -> None:
+    """The batch was submitted before the upgrade.  A refused run in between loses nothing."""
+    for name, task in lab.client.tasks.items():
+        lab.client.finish(name, square(task.sequence))
+    lab.client.ask(seconds=0.0)
+    assert lab.join("ada") == 0
+    member = {"cwd": lab.path / "job", "XDG_CONFIG_HOME": str(lab.path / "ada")}
+    launcher = lab.path / "other_protocol.py"
+    launcher.write_text(WITH_OTHER_PROTOCOL.format(protocol))
+    refused = python(str(launcher), "--lab", **member)
+    assert (refused.returncode, remedy in refused.stderr) == (2, True), refused.stderr
+
+    with lab.site.office(1):
+        run = python("app_master.py", "--lab", **member)
+    assert (run.returncode, run.stdout) == (0, ANSWER), run.stderr
 
 
 @pytest.mark.parametrize("commit", ["0b6a8a18"])

@@ -40,14 +40,7 @@ from pyboinc.backends.lab.package_sender import PackageSender
 from pyboinc.backends.lab.program_requests import ProgramRequests
 from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.config import Settings
-from pyboinc.config.limits import LIMIT_FEATURES, Limits
-from pyboinc.errors import (
-    BackendError,
-    CheckpointMismatch,
-    ConfigurationError,
-    PyboincError,
-    RejectedRequest,
-)
+from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError, PyboincError
 from pyboinc.jobs.backend_api import Attempt, Backend, Counts, WaitReason, waiting
 from pyboinc.jobs.backend_api.attempt_rows import AttemptRow
 from pyboinc.jobs.backend_api.attempts import is_any_in_progress
@@ -66,9 +59,6 @@ from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import shell_quote
 from pyboinc.utils.messages.log import say
 from pyboinc.worker.isolated_validator import IsolatedValidator
-
-PROTOCOL = 1
-"""The version of the protocol between masters and labs.  A lab supports all earlier versions."""
 
 OWN_FUNCTION = "own"
 """Tells the lab that the program has its own ``compare`` function, which the master will run."""
@@ -99,12 +89,10 @@ class _BeginReply(TypedDict):
     add_package: str
     #: the text to append to that command, after the names of the packages
     after_adding: NotRequired[str]
-    #: whether jobs may have large files, output files and several cores
-    files_and_cores: NotRequired[bool]
-    #: whether jobs may ask for a GPU
-    gpus: NotRequired[bool]
-    #: whether a request's data may be staged, and that of calls which the lab has may be omitted
-    resumes_uploads: NotRequired[bool]
+    #: whether the lab passes the batch on to a real project
+    forwards: bool
+    #: whether the lab can provide the packages that the batch needs
+    takes_packages: bool
 
 
 class LabBackend(Backend):
@@ -130,15 +118,12 @@ class LabBackend(Backend):
         self._packages: PackageSender | None = None
         self._programs = ProgramRequests()
         self._large_files = LargeFileSender(directory, self._post, self._try_post)
-        self._session_id: str | None = None  # None if the lab is too old to give one
-        # What the lab lacks of this batch, perhaps nothing.  None before the first session, and if
-        # the lab is too old to tell.
-        self._lost: LostState | None = None
+        self._session_id: str | None = None  # None before the first session
+        self._lost: LostState  # what the lab lacks of this batch; each session sets it
         self._calls_at_lab = 0
         self._submitted = 0
         self._counts = Counts()
         self._command_count = 0
-        self._has_statuses = True  # until the lab has proved too old for them
         self.first_errors: list[str] = []
 
     def _make_client(self, master_id: str) -> LabApiClient:
@@ -148,7 +133,7 @@ class LabBackend(Backend):
 
     def check_settings(self) -> None:
         load_user_rules(self._directory.path)  # raises if app_types.py is broken
-        self._client.request("/", {"protocol": PROTOCOL})
+        self._client.request("/", {})
 
     def describe_hosts(self) -> Hosts:
         if self._hosts is None:
@@ -156,7 +141,7 @@ class LabBackend(Backend):
             # For a new batch, fail instead of retrying: the lab's address may be wrong.
             has_begun = self._directory.batch_number
             request = client.request_with_retries if has_begun else client.request
-            self._hosts = hosts_of_lab(request("/", {"protocol": PROTOCOL}).fields)
+            self._hosts = hosts_of_lab(request("/", {}).fields)
         return self._hosts
 
     def offline_label(self) -> str | None:
@@ -189,7 +174,6 @@ class LabBackend(Backend):
         record = self._directory.run_record
         spool = self._directory.spool
         fields = {
-            "protocol": PROTOCOL,
             "computer": os.uname().nodename,
             "process": os.getpid(),
             "program": record.program or "a notebook",
@@ -215,32 +199,24 @@ class LabBackend(Backend):
                 f"the lab's jobs for this batch differ from those in {spool.path}, which may come "
                 "from an older backup; start a new batch with --fresh"
             )
-        if self._max_backups and not reply.get("makes_backups"):
-            say("pyboinc: max_backups has no effect until the lab's administrator upgrades PyBOINC")
-        takes_samples = bool(reply.get("takes_samples"))
-        takes_extras = bool(reply.get("takes_extras"))
-        can_stage = bool(reply.get("resumes_uploads"))
-        self._large_files = LargeFileSender(self._directory, self._post, self._try_post, can_stage)
+        self._large_files = LargeFileSender(self._directory, self._post, self._try_post)
         sender = PackageSender(
             self._large_files.post,
             reply["platforms"],
             self._allowed_credentials,
-            takes_samples,
-            takes_extras,
-            self._sends_environment and bool(reply.get("takes_environment")),
+            self._sends_environment,
             self._client.tell_user,
         )
-        self._packages = sender if reply.get("takes_packages") else None
+        self._packages = sender if reply["takes_packages"] else None
         if reply.get("note") and self._session_id is None:
             self._show_note(reply["note"])
         self._session = session = cast(_BeginReply, reply)
-        self._session_id = reply.get("session")
-        if self._session_id is not None:
-            self._counts = Counts.from_message(reply)
-            self._calls_at_lab = reply["calls"]
-            self._lost = LostState(self._directory, self._submitted, reply)
-            if self._lost.needs_repair and not record.abandoned:
-                self._repair(self._lost)
+        self._session_id = reply["session"]
+        self._counts = Counts.from_message(reply)
+        self._calls_at_lab = reply["calls"]
+        self._lost = LostState(self._directory, self._submitted, reply)
+        if self._lost.needs_repair and not record.abandoned:
+            self._repair(self._lost)
         return session
 
     def _show_note(self, text: str) -> None:
@@ -266,10 +242,8 @@ class LabBackend(Backend):
     def _send_calls(self, first: int, last: int) -> None:
         spool = self._directory.spool
         record = self._directory.run_record
-        if self._lost is not None:
-            first = min(first, self._calls_at_lab)
+        first = min(first, self._calls_at_lab)
         calls = list(spool.calls(first, last))
-        limits = self._limits_for_lab(calls)
         for digest, script in {call.bundle: call.slave for call in calls}.items():
             self._upload_archive(digest, script)
         self._upload_large_files(calls)
@@ -278,36 +252,21 @@ class LabBackend(Backend):
                 "first": start,
                 "last": stop,
                 "at": spool.start_of(start),  # the offset in the spool, in bytes
-                "limits": limits,
+                "limits": dict(self._directory.job_limits),
                 "in_program": record.limits_in_program,
                 "max_output": record.max_output,
+                "settled": self._lost.settled(max(start, self._calls_at_lab), stop),
             }
-            if self._lost is not None:
-                fields["settled"] = self._lost.settled(max(start, self._calls_at_lab), stop)
             self._post_calls(fields, start, stop)
 
     def _post_calls(self, fields: Mapping[str, Any], start: int, stop: int) -> None:
-        if stop <= self._calls_at_lab and self._ensure_session(self._token).get("resumes_uploads"):
+        if stop <= self._calls_at_lab:
             self._post("calls", {**fields, "omits_data": True})  # their limits may have changed
             return
         jobs = f"job {start}" if stop == start + 1 else f"jobs {start} to {stop - 1}"
         records = self._directory.spool.records(start, stop)
         self._large_files.post("calls", fields, records, f"the input of {jobs}")
         self._calls_at_lab = max(self._calls_at_lab, stop)
-
-    def _limits_for_lab(self, calls: Sequence[SpooledCall]) -> dict[str, float]:
-        """Return those of the batch's limits that the lab knows; raise if a job needs another."""
-        limits = dict(self._directory.job_limits)
-        session = self._ensure_session(self._token)
-        unknown = [name for name, feature in LIMIT_FEATURES.items() if not session.get(feature)]
-        for name in unknown:
-            default = getattr(Limits(), name)
-            if limits.pop(name, default) != default or any(name in call.limits for call in calls):
-                raise ConfigurationError(
-                    f"the lab's PyBOINC is too old for the setting {name}; ask its administrator "
-                    "to upgrade it"
-                )
-        return limits
 
     def use_archives(self, archives: Mapping[str, str]) -> None:
         def send() -> None:
@@ -325,13 +284,6 @@ class LabBackend(Backend):
         for call in calls:
             self._large_files.send_for(self._directory.run_record.archive_to_run(call.bundle))
 
-    def _require_files_and_cores(self) -> None:
-        if not self._ensure_session(self._token).get("files_and_cores"):
-            raise ConfigurationError(
-                "the lab's PyBOINC is too old for large files, output files or several cores; ask "
-                "its administrator to upgrade it"
-            )
-
     def _upload_archive(self, digest: str, slave: str = "") -> None:
         """Upload an archive unless the lab has it; raise if its computers could not run it.
 
@@ -339,8 +291,6 @@ class LabBackend(Backend):
         """
         session = self._ensure_session(self._token)
         archives = self._directory.archives
-        if any(archives.listed_files(digest)):
-            self._require_files_and_cores()
         # Do this even if the lab has the archive, because the installed packages may have changed.
         if not self.hosts_share_disk():
             self._provide_packages(digest, slave)
@@ -395,8 +345,7 @@ class LabBackend(Backend):
         self._command("withdraw", list(sequences))
 
     def stop_early(self, sequences: Sequence[int]) -> None:
-        with suppress(RejectedRequest):  # the lab is too old
-            self._command("stop_early", list(sequences))
+        self._command("stop_early", list(sequences))
 
     def cancel(self) -> int:
         return int(self._command("cancel"))
@@ -432,7 +381,7 @@ class LabBackend(Backend):
 
         path = f"/{self._token}/news"
         # Fail now if the lab is down.  The requests below would wait for it to come back.
-        self._client.request("/", {"protocol": PROTOCOL})
+        self._client.request("/", {})
         while self._in_session(fetch):
             pass
 
@@ -450,8 +399,7 @@ class LabBackend(Backend):
 
     def counts(self) -> Counts:
         if self._session is None and self._directory.batch_number:  # e.g. `pyboinc status`
-            reply = self._look_up("counts")
-            return Counts.from_message({**reply, "counts": reply["answer"]})
+            return Counts.from_message(self._query("counts"))
         # The lab may have sent its counts before it got the latest jobs.
         counts = self._counts
         uncounted = max(0, self._submitted - self._counts.total)
@@ -464,7 +412,7 @@ class LabBackend(Backend):
         return ((name, _parse_attempts(attempts)) for name, attempts in self._query("retried"))
 
     def longest_running(self) -> tuple[int, float] | None:
-        if answer := self._query_if_supported("longest_running"):
+        if answer := self._query("longest_running"):
             sequence, seconds = answer  # a duration, since the lab's clock may differ from ours
             return sequence, time.time() - seconds
         return None
@@ -476,7 +424,7 @@ class LabBackend(Backend):
         return is_any_in_progress(self.describe(f"{self._directory.batch_number}_{sequence}"))
 
     def last_trickle(self) -> tuple[str, float, str] | None:
-        if answer := self._query_if_supported("last_trickle"):
+        if answer := self._query("last_trickle"):
             name, sent_time, text = answer
             return name, sent_time, text
         return None
@@ -484,24 +432,20 @@ class LabBackend(Backend):
     def instance_statuses(self) -> list[InstanceStatus]:
         """A pool asks this often, so leave it to :meth:`wait` to deal with a lab in trouble."""
         fields = {"what": "instance_statuses", "arguments": (), "session": self._session_id}
-        answer = []
         try:
-            if self._has_statuses:
-                answer = self._client.request(f"/{self._token}/look-up", fields).fields["answer"]
-        except PyboincError as error:
-            self._has_statuses = not isinstance(error, RejectedRequest)
+            answer = self._client.request(f"/{self._token}/look-up", fields).fields["answer"]
+        except PyboincError:
+            return []
         return list(map(InstanceStatus.from_message, answer))
 
     def attempt_rows(self, first: int, last: int) -> list[AttemptRow] | None:
-        answer = self._query_if_supported("attempt_rows", first, last)
-        return None if answer is None else list(map(AttemptRow.from_message, answer))
+        return list(map(AttemptRow.from_message, self._query("attempt_rows", first, last)))
 
     def measurements(self) -> BatchMeasurements:
-        answer = self._query_if_supported("measurements")
-        return BatchMeasurements.from_message(answer) if answer else BatchMeasurements()
+        return BatchMeasurements.from_message(self._query("measurements"))
 
     def wait_reasons(self) -> list[WaitReason]:
-        return waiting.from_data(self._query_if_supported("wait_reasons") or ())
+        return waiting.from_data(self._query("wait_reasons"))
 
     def host_cores(self, since: float) -> dict[str, int]:
         return self._count_at_hosts("host_cores", "hosts", since)
@@ -511,12 +455,12 @@ class LabBackend(Backend):
 
     def _count_at_hosts(self, query: str, greeting_field: str, since: float) -> dict[str, int]:
         if not self._directory.batch_number:  # the lab does not know the batch yet
-            hosts = self._client.request("/", {"protocol": PROTOCOL}).fields.get(greeting_field, {})
+            hosts = self._client.request("/", {}).fields[greeting_field]
             return {name: count for name, (count, contact) in hosts.items() if contact >= since}
-        return dict(self._query_if_supported(query, since) or {})
+        return dict(self._query(query, since))
 
     def platforms(self) -> tuple[list[str], bool]:
-        reply = self._session or self._client.request("/", {"protocol": PROTOCOL}).fields
+        reply = self._session or self._client.request("/", {}).fields
         return reply["platforms"], reply.get("may_mix_platforms", False)
 
     def close(self) -> None:
@@ -549,21 +493,12 @@ class LabBackend(Backend):
 
     def _query(self, method: str, *arguments: Any) -> Any:
         """Call a read-only *method* of the lab's backend, even if another master owns the batch."""
-        return self._look_up(method, *arguments)["answer"]
-
-    def _look_up(self, method: str, *arguments: Any) -> Any:
         fields = {"what": method, "arguments": arguments}
         if not self._directory.read_only:
-            return self._post("look-up", fields)
+            return self._post("look-up", fields)["answer"]
         # A command that only looks does not wait for a lab that is down.
         reply = self._client.request(f"/{self._token}/look-up", fields | {"session": None})
-        return _check_not_expired(reply.fields)
-
-    def _query_if_supported(self, method: str, *arguments: Any) -> Any:
-        """Like :meth:`_query`, but return None if the lab is too old to know the *method*."""
-        with suppress(RejectedRequest):
-            return self._query(method, *arguments)
-        return None
+        return _check_not_expired(reply.fields)["answer"]
 
     def _command(self, method: str, *arguments: Any) -> Any:
         return self._in_session(partial(self._execute, method, *arguments))
@@ -573,7 +508,7 @@ class LabBackend(Backend):
         self._command_count += 1
         fields = {"command": method, "arguments": arguments, "number": self._command_count}
         reply = self._post("do", fields)
-        save_revision(self._directory, reply.get("revision", 0))
+        save_revision(self._directory, reply["revision"])
         return reply["answer"]
 
 
@@ -642,15 +577,7 @@ class FileReceiver:
 
 
 def hosts_of_lab(greeting: Mapping[str, Any]) -> Hosts:
-    # A lab of an earlier release does not say whether it forwards, but only one that does has
-    # advice on installing app versions at a project.
-    if greeting.get("forwards", "after_adding" in greeting):
-        return FORWARDING_LAB
-    return replace(
-        LAB,
-        take_large_files=bool(greeting.get("files_and_cores")),
-        take_environment=bool(greeting.get("takes_environment")),
-    )
+    return FORWARDING_LAB if greeting["forwards"] else replace(LAB, take_environment=True)
 
 
 def _describe_program(slave: str, directory: JobDirectory) -> str:

@@ -30,6 +30,12 @@ from pyboinc.errors import BackendError, PyboincError
 from pyboinc.system.polling import wait_readable
 from pyboinc.utils.messages.log import say
 
+PROTOCOL = 2
+"""The version of the protocol between a lab and its members, which every request carries.
+
+A lab refuses any other version.  Raise it whenever a request or a reply changes.
+"""
+
 _TIMEOUT_SECONDS = 60.0
 """How long the lab may be silent before it is considered unreachable."""
 
@@ -117,7 +123,7 @@ class LabApiClient:
     def _send(self, path: str, fields: Mapping[str, Any], data: RequestData = b"") -> _Exchange:
         self._lab = lab = self._locate()
         headers = {"Authorization": f"Bearer {lab.key}", "PyBOINC-Master": self._program_id}
-        return _Exchange(lab.url, path, headers, pack(fields), data)
+        return _Exchange(lab.url, path, headers, pack({"protocol": PROTOCOL, **fields}), data)
 
     def request(self, path: str, fields: Mapping[str, Any], data: RequestData = b"") -> Message:
         """Send a request, and return the response; raises :class:`LabUnreachable`."""

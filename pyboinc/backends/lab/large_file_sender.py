@@ -57,16 +57,12 @@ class LargeFileSender:
     """Sends files and data for the job *directory* during one session with the lab.
 
     *post* repeats a request until the lab answers, whereas *try_post* returns None after a failure.
-    *can_stage* says whether the lab is new enough to accept staged data.
     """
 
-    def __init__(
-        self, directory: JobDirectory, post: Post, try_post: Post, can_stage: bool = False
-    ) -> None:
+    def __init__(self, directory: JobDirectory, post: Post, try_post: Post) -> None:
         self._directory = directory
         self._post = post
         self._try_post = try_post
-        self._can_stage = can_stage
         self._sent: set[str] = set()
 
     def send_for(self, archive: str) -> None:
@@ -93,7 +89,7 @@ class LargeFileSender:
                 f"{name} is too large for a lab: {format_size(size)}, where the limit is "
                 f"{format_size(limit)}; pass large data as files (pyboinc docs file_transfer)"
             )
-        if size <= _FIRST_PART_BYTES or not self._can_stage:
+        if size <= _FIRST_PART_BYTES:
             return self._post(endpoint, fields, data)
         content.seek(0)
         digest = file_digest(content, "sha256").hexdigest()  # type: ignore[call-overload]

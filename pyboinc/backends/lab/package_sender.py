@@ -13,7 +13,6 @@ is still ``fetching``.  :mod:`pyboinc.lab.packages.program_packages` is the lab'
 from __future__ import annotations
 
 import os
-import re
 import weakref
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import asdict
@@ -59,9 +58,7 @@ class PackageSender:
     *post* sends a request about the batch to the lab: it has the signature of
     :meth:`.large_file_sender.LargeFileSender.post`.  *platforms* are those of the lab's
     computers.  *allowed_credentials* is the setting ``allow_credentials``, which lets files be sent
-    although they seem to contain secrets.  *takes_samples* says whether the lab is new enough to
-    find wheels for the packages that conda or the system has compiled, and *takes_extras* whether
-    it accepts a requirement with extras.  *sends_environment* says whether hosts also get the
+    although they seem to contain secrets.  *sends_environment* says whether hosts also get the
     packages that an archive does not import.
     """
 
@@ -70,16 +67,12 @@ class PackageSender:
         post: Callable[..., Any],
         platforms: Sequence[str],
         allowed_credentials: Sequence[str],
-        takes_samples: bool,
-        takes_extras: bool = True,
         sends_environment: bool = False,
         tell_user: Callable[[str], None] = lambda text: say(f"pyboinc: {text}"),
     ) -> None:
         self._tell_user = tell_user
         self._post = post
         self._platforms = platforms
-        self._takes_samples = takes_samples
-        self._takes_extras = takes_extras
         # The function tells the guard that files leave this computer, so it must check them.
         self._guard = CredentialGuard(allowed_credentials, lambda: True)
         self._installed = InstalledPackages()
@@ -180,15 +173,6 @@ class PackageSender:
             self._unsendable.add(package)
             self._say_once(printable_line(f"the lab's computers get no {package.name}: {error}"))
 
-    def _for_lab(self, requirement: str, platform: str) -> str:
-        if self._takes_extras or "[" not in requirement:
-            return requirement
-        self._say_once(
-            f"computers with {platform} get {requirement} without its extras, because the lab's "
-            "PyBOINC is too old; ask its administrator to upgrade it"
-        )
-        return re.sub(r"\[.*\]", "", requirement)
-
     def _describe(
         self, package: InstalledPackage, platforms: dict[str, list[str]]
     ) -> dict[str, Any]:
@@ -199,15 +183,10 @@ class PackageSender:
             tags=package.tags,
             fingerprint=package.fingerprint,
             digest=self._packed[package][0] if package in self._packed else "",
-            platforms={
-                name: [self._for_lab(text, name) for text in platforms[name]] for name in platforms
-            },
+            platforms=platforms,
             sample=package.sample,
         )
-        fields = asdict(needed)
-        if not self._takes_samples:
-            del fields["sample"]  # a lab refuses a field that it does not know
-        return fields
+        return asdict(needed)
 
     def _pack_or_upload(self, package: InstalledPackage) -> None:
         """Pack *package* the first time that the lab asks for it, and upload it the second time.

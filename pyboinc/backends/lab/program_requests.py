@@ -41,10 +41,8 @@ class ProgramRequests:
 
 
 def _obstacle(session: Mapping[str, Any]) -> str:
-    if not session.get("takes_programs"):
-        return "its PyBOINC is too old (ask its administrator to upgrade it)"
-    if session.get("forwards"):
+    if session["forwards"]:
         return "it forwards jobs to a BOINC project"
-    if not session.get("takes_packages"):
+    if not session["takes_packages"]:
         return "it has no app versions (its administrator is told why when it starts)"
     return ""

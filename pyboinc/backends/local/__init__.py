@@ -95,7 +95,7 @@ class LocalBackend(DatabaseBackend):
         return self._workers
 
     def _handle_message(self, message: Message) -> None:
-        if "counts" in message:
+        if "named_counts" in message:
             self._counts = Counts.from_message(message)
         self.first_errors += message.get("errors", ())
         if "given_up" in message and not self._settings.quiet:
@@ -160,8 +160,7 @@ class LocalBackend(DatabaseBackend):
         self._link.run({"withdraw": list(sequences)})
 
     def stop_early(self, sequences: Sequence[int]) -> None:
-        # A shared server of an earlier release sees only the second key, and does nothing.
-        self._link.run({"stop_early": list(sequences), "withdraw": []})
+        self._link.run({"stop_early": list(sequences)})
 
     def cancel(self) -> int:
         failed_before = self._tally().failed

@@ -104,9 +104,9 @@ class SshBackend(LabBackend):
         with _rewording_errors():
             return super()._in_session(action)
 
-    def _look_up(self, method: str, *arguments: Any) -> Any:
+    def _query(self, method: str, *arguments: Any) -> Any:
         with _rewording_errors():
-            return super()._look_up(method, *arguments)
+            return super()._query(method, *arguments)
 
     def _receive(self, news: Message) -> int:
         """Hold back the errors of instances until a job fails, since a retry may deal with them."""

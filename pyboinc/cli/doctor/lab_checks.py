@@ -12,7 +12,6 @@ from pathlib import Path
 from tempfile import TemporaryFile
 
 from pyboinc import config
-from pyboinc.backends.lab import PROTOCOL
 from pyboinc.backends.lab.api_client import LabApiClient, LabUnreachable, RequestTooLarge
 from pyboinc.backends.lab.membership import load_membership
 from pyboinc.cli.common.stored_batch import StoredBatch
@@ -29,7 +28,7 @@ def check_all(job_directory: Path) -> Iterator[DoctorFinding]:
         max_output = with_remembered(config.load(job_directory), job_directory).max_output
         lab = load_membership()
         client = LabApiClient(lab, "doctor")
-        greeting = client.request("/", {"protocol": PROTOCOL}).fields
+        greeting = client.request("/", {}).fields
     except (PyboincError, OSError) as error:
         yield DoctorFinding.fault("the lab cannot be checked", str(error))
         return
@@ -37,15 +36,11 @@ def check_all(job_directory: Path) -> Iterator[DoctorFinding]:
     with suppress(PyboincError):  # there is no batch, or the check of the directory reports it
         yield from check_waiting_jobs(StoredBatch(job_directory))
     unknown = f"cannot tell whether results of {format_size(max_output)} can be uploaded"
-    limit = greeting.get("max_checked_bytes")
-    if greeting.get("forwards"):
+    limit = greeting["max_checked_bytes"]
+    if greeting["forwards"]:
         yield DoctorFinding.unchecked(
             f"{unknown}: the lab forwards its jobs to a BOINC project",
             "its administrator can run: pyboinc doctor --project PROJECT_DIR",
-        )
-    elif limit is None:
-        yield DoctorFinding.unchecked(
-            f"{unknown}: the lab has an older PyBOINC", "ask its administrator to upgrade it"
         )
     elif max_output + MAX_OVERHEAD >= limit:
         yield DoctorFinding.unchecked(f"{unknown}: the lab tests less than {format_size(limit)}")

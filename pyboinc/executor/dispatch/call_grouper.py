@@ -121,7 +121,7 @@ class CallGrouper:
         pause = _RECOUNT_IN_PLACE_SECONDS if self._batch.runs_in_place else _RECOUNT_SECONDS
         if now >= self._cores_counted_at + pause:
             self._cores_counted_at = now
-            with suppress(PyboincError):  # the server of an older lab does not support this query
+            with suppress(PyboincError):  # keep the last answer while the server is away
                 since = now - _ACTIVE_HOST_SECONDS
                 limits = self._batch.settings.limits
                 self._capacities = capacity_by_host(self._batch.backend, limits, since)

@@ -50,10 +50,6 @@ __all__ = [
 ]
 
 
-_LISTED_COUNTS = 9
-"""Earlier releases read :class:`Counts` as a list, and accept only this many fields."""
-
-
 @dataclass(frozen=True, slots=True)
 class Counts:
     """The progress of a batch: the number of jobs in each state.
@@ -108,17 +104,11 @@ class Counts:
         return {"queued": self.queued - downloading - uploading, **listed}
 
     def to_message(self) -> dict[str, Any]:
-        """Serialize the counts by name, and as the list that earlier releases read."""
-        named = asdict(self)
-        return {"named_counts": named, "counts": list(named.values())[:_LISTED_COUNTS]}
+        return {"named_counts": asdict(self)}
 
     @classmethod
     def from_message(cls, message: Mapping[str, Any]) -> Counts:
-        """Read the counts that any release has sent, ignoring unknown fields."""
-        named = message.get("named_counts")
-        if named is None:
-            return cls(*message["counts"])
-        return cls(**{name: named[name] for name in named.keys() & cls.__dataclass_fields__})
+        return cls(**message["named_counts"])
 
     def expected_rate(self, recent_rate: float | None) -> float | None:
         """Return the expected jobs per second: *recent_rate*, but at most the ``capacity``.

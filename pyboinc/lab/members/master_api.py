@@ -34,10 +34,9 @@ from typing import Any
 from aiohttp import web
 
 from pyboinc.backends.boinc.files.archives import NotSigned
-from pyboinc.backends.lab import OWN_FUNCTION, PROTOCOL
+from pyboinc.backends.lab import OWN_FUNCTION
 from pyboinc.backends.lab.api_client import pack
 from pyboinc.backends.lab.large_file_sender import MAX_DATA_BYTES, MAX_WHEEL_BYTES
-from pyboinc.config.limits import LIMIT_FEATURES
 from pyboinc.errors import (
     BackendError,
     ConfigurationError,
@@ -193,11 +192,6 @@ class MasterApi:
 
     async def _answer(self, person: str, master: str, message: MasterMessage[Any]) -> _Body:
         fields = message.fields
-        if fields.protocol > PROTOCOL:
-            raise ConfigurationError(
-                "the lab has an older PyBOINC than this program; ask its administrator to "
-                "upgrade it"
-            )
         if isinstance(fields, requests.Greeting):
             greeting = self._capabilities() | await self._describe_hosts(person)
             return pack(greeting | {"max_checked_bytes": MAX_CHECKED_BYTES})
@@ -246,8 +240,7 @@ class MasterApi:
                 answer = await in_thread(session.execute, fields)
                 return pack({"answer": answer, "revision": session.revision})
             case requests.BaseQuery():
-                answer = await in_thread(session.look_up, fields)
-                return pack({"answer": answer, **session.counts.to_message()})
+                return pack({"answer": await in_thread(session.look_up, fields)})
             case requests.News():
                 return await self._send_news(batch, session, fields)
             case requests.Leave():
@@ -271,11 +264,6 @@ class MasterApi:
         reply = await batch.in_thread(session.begin, record, metadata, fields.revision)
         await batch.make_jobs()
         reply["takes_packages"] = self.packages.is_offered_to(batch)
-        reply["takes_samples"] = True
-        reply["takes_extras"] = True
-        reply["takes_environment"] = True
-        reply["takes_programs"] = True
-        reply["resumes_uploads"] = True
         reply["forwards"] = not batch.is_in_own_project
         # The program has its own compare() function, and its jobs go to a full BOINC project.
         if fields.compare == OWN_FUNCTION and not batch.is_in_own_project:
@@ -285,15 +273,13 @@ class MasterApi:
         if needs_computers and not await self.batches.has_computers(batch.person):
             reply["note"] = _NO_COMPUTERS_NOTE
         reply |= await asyncio.to_thread(session.read_inventory, reply["bytes"], counts)
-        features = {"makes_backups": True, "files_and_cores": True}
-        features |= dict.fromkeys(LIMIT_FEATURES.values(), True)
-        return pack(reply | self._capabilities() | features)
+        return pack(reply | self._capabilities())
 
     async def _send_news(
         self, batch: LabBatch, session: MasterSession, fields: requests.News
     ) -> _Body:
         await batch.in_thread(session.acknowledge, fields.received, fields.answers)
-        await _wait_for_updates(session, fields.counts, fields.seconds)
+        await _wait_for_updates(session, fields.named_counts, fields.seconds)
         await self.batches.forget_if_deleted(batch)
         # The batch has been deleted while this request was waiting.
         if not batch.metadata and fields.session:
@@ -308,7 +294,6 @@ class MasterApi:
         hosts = await self.batches.list_hosts(person)
         return {
             "forwards": self.batches.has_real_project,
-            "takes_environment": True,
             "hosts": {host.name: (host.cpus, host.last_rpc) for host in hosts},
             "gpu_hosts": {host.name: (host.gpus, host.last_rpc) for host in hosts if host.gpus},
         }
@@ -341,7 +326,9 @@ def _answer_without_batch(fields: requests.BatchRequest) -> bytes:
     raise BackendError(NOT_STARTED)
 
 
-async def _wait_for_updates(session: MasterSession, counts: list[float], seconds: float) -> None:
+async def _wait_for_updates(
+    session: MasterSession, counts: requests.NamedCounts, seconds: float
+) -> None:
     deadline = time.monotonic() + min(seconds, _MAX_LONG_POLL_SECONDS)
     while not await asyncio.to_thread(session.has_updates, counts) and time.monotonic() < deadline:
         await asyncio.sleep(_POLL_SECONDS)

@@ -1,8 +1,7 @@
 """The fields of each request that a master sends to a lab, with their types and limits.
 
-:mod:`pyboinc.lab.members.master_api` lists the requests.  A field that was added after the first
-release has a default, since earlier masters don't send it.  A lab refuses a field that it does not
-know, so a master may send a new field only if the lab's reply to "begin" says that it is supported.
+:mod:`pyboinc.lab.members.master_api` lists the requests.  A lab refuses a field that it does not
+know, so any change here needs a new :data:`~pyboinc.backends.lab.api_client.PROTOCOL`.
 
 A request's body is a line of JSON with these fields, followed by raw bytes that are called its
 *data* below.  A *token* is the random name that a master has chosen for its batch.
@@ -15,7 +14,8 @@ from typing import Annotated
 
 from msgspec import Meta, field
 
-from pyboinc.backends.lab import OWN_FUNCTION, PROTOCOL
+from pyboinc.backends.lab import OWN_FUNCTION
+from pyboinc.backends.lab.api_client import PROTOCOL
 from pyboinc.backends.lab.large_file_sender import MAX_DATA_BYTES, MAX_WHEEL_BYTES
 from pyboinc.config.limits import Limits
 from pyboinc.jobs.backend_api.attempt_rows import MAX_JOBS_PER_QUERY
@@ -430,14 +430,11 @@ class Acknowledgement(BatchRequest, frozen=True, kw_only=True):
 
 
 class News(Acknowledgement, frozen=True):
-    """A long poll: waits up to *seconds* for outcomes, or until the job *counts* change.
+    """A long poll: waits up to *seconds* for outcomes, or until the job counts change."""
 
-    *counts* and *named_counts* are the counts that the master knows, as a list and by name.
-    """
-
-    counts: Annotated[list[Statistic], Meta(max_length=20)]
+    #: the counts that the master knows
+    named_counts: NamedCounts
     seconds: Seconds
-    named_counts: NamedCounts = field(default_factory=dict)
 
 
 class Leave(Acknowledgement, frozen=True):

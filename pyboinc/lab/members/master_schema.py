@@ -19,8 +19,14 @@ from typing import IO, Any, Generic, TypeVar
 
 from aiohttp import web
 
-from pyboinc.backends.lab.api_client import pack
-from pyboinc.errors import DirectoryDamaged, JobDirectoryError, PyboincError, RejectedRequest
+from pyboinc.backends.lab.api_client import PROTOCOL, pack
+from pyboinc.errors import (
+    ConfigurationError,
+    DirectoryDamaged,
+    JobDirectoryError,
+    PyboincError,
+    RejectedRequest,
+)
 from pyboinc.jobs.jobdir.spool import read_calls, read_input_chunks, read_range
 from pyboinc.lab.disk_space import DiskSpace
 from pyboinc.lab.members.master_requests import (
@@ -175,7 +181,9 @@ class MasterSchema(Schema[MasterMessage[Any]]):
             if newline:
                 break
         try:
-            return validate(_parse_json(line), self.body_fields), rest
+            fields = _parse_json(line)
+            _check_protocol(fields)  # first, because another version has other fields
+            return validate(fields, self.body_fields), rest
         except MemoryError:
             raise RejectedRequest("its fields do not fit in the lab's memory") from None
 
@@ -201,6 +209,26 @@ def _parse_json(line: bytearray) -> object:
         return json.loads(line.decode())
     except (ValueError, RecursionError) as error:
         raise RejectedRequest(f"its first line is not JSON: {error}") from None
+
+
+def _check_protocol(fields: object) -> None:
+    """Refuse a request in another version of the protocol, and say which side must upgrade."""
+    if not isinstance(fields, dict):
+        return  # validation refuses it, and likewise a version that is not a number
+    version = fields.get("protocol", 1)  # in version 1, most requests had no number
+    if type(version) is not int or version == PROTOCOL:
+        return
+    if version > PROTOCOL:
+        problem = "the lab has an older PyBOINC than you"
+        remedy = "ask its administrator to upgrade it"
+    else:
+        problem = "the lab has a newer PyBOINC than you"
+        remedy = "upgrade yours"
+    error = ConfigurationError(
+        f"{problem} (protocol {PROTOCOL}; yours is {version}); {remedy}, and run the same command "
+        "again (nothing is lost)"
+    )
+    raise web.HTTPBadRequest(text=pack_error(error).decode())
 
 
 def staged_data_of(fields: object) -> StagedData | None:
@@ -244,11 +272,7 @@ def _check_calls(fields: CallsUpload, data: UploadedData) -> None:
 
 
 def refusal(error: RejectedRequest) -> web.Response:
-    message = (
-        f"the lab rejected a request: {error}; if this PyBOINC is newer than the lab's, ask its "
-        "administrator to upgrade"
-    )
-    return error_response(RejectedRequest(message))
+    return error_response(RejectedRequest(f"the lab rejected a request: {error}"))
 
 
 def error_response(error: PyboincError) -> web.Response:

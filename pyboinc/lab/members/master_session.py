@@ -180,10 +180,7 @@ class MasterSession:
             self._batch.close()  # a backend reads this limit when it starts
 
     def _require_jobs(self, count: int) -> None:
-        """Raise unless the lab has at least *count* jobs.
-
-        This fails only for a master of an earlier release, which does not repair lost jobs first.
-        """
+        """Raise unless the lab has at least *count* jobs; a master repairs lost ones first."""
         if len(self._directory.spool) < count:
             log.warning("%s: its master has jobs that the lab has lost", self._batch)
             raise BackendError(
@@ -301,7 +298,7 @@ class MasterSession:
         backend = self._batch.open()
         match query:
             case requests.CountsQuery():
-                return self.count().to_message()["counts"]
+                return self.count().to_message()
             case requests.LongestRunningQuery():
                 if longest := backend.longest_running():
                     sequence, sent_time = longest
@@ -363,13 +360,15 @@ class MasterSession:
         self._batch.first_errors = []
         return errors
 
-    def has_updates(self, known_counts: list[float]) -> bool:
+    def has_updates(self, known_counts: requests.NamedCounts) -> bool:
         """In any thread: return whether files or notes are waiting, or the counts are stale."""
         if not self._batch.metadata or self._unsent_outcomes() or self._verdicts.questions():
             return True
         if self._batch.problem and self._batch.backend is None:
             raise JobDirectoryError(self._batch.problem)
-        return bool(self._batch.first_errors or self.counts.to_message()["counts"] != known_counts)
+        # The capacity is an estimate, whose drift is no reason to end a long poll.
+        counts = replace(self.counts, capacity=known_counts.get("capacity"))
+        return bool(self._batch.first_errors) or asdict(counts) != known_counts
 
     def read_updates(self, counts: Counts) -> tuple[dict[str, Any], Iterator[bytes]]:
         """In any thread: return the fields and the data of a reply to the request "news".

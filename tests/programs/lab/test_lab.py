@@ -364,7 +364,8 @@ def test_users_see_only_their_own_results(lab: LabSite, tmp_path: Path) -> None:
     for query, answer in ((["counts"], 0), (["describe", "1_0"], []), (["retried"], [])):
         fields = {"what": query[0], "arguments": query[1:]}
         reply = bobs_client.request(f"/{token}/look-up", fields)[0]["answer"]
-        assert (reply[0] if query == ["counts"] else reply) == answer, "it is a batch of their own"
+        found = reply["named_counts"]["total"] if query == ["counts"] else reply
+        assert found == answer, "it is a batch of their own"
     _, page = lab.address.get("", {"Cookie": f"pyboinc_lab={lab.key}"})
     assert b"1 program at work" in page, "a batch without jobs is not at work"
     browser = {"Accept": "text/html", "Cookie": f"pyboinc_lab={keys['bob']}"}

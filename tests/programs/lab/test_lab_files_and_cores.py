@@ -88,7 +88,7 @@ def stage(tmp_path, uploads, limit, is_refused):
             raise RequestTooLarge("the lab")
         return None
 
-    sender = LargeFileSender(job_directory(tmp_path / "own"), post, post, can_stage=True)
+    sender = LargeFileSender(job_directory(tmp_path / "own"), post, post)
     return sender.post("archive", {}, CONTENT, "the code")
 
 
@@ -106,11 +106,6 @@ def test_parts_shrink_until_they_get_through(tmp_path, is_refused):
 def test_proxy_that_refuses_the_smallest_part_ends_the_upload(tmp_path):
     with pytest.raises(RequestTooLarge):
         stage(tmp_path, LargeUploads(job_directory(tmp_path / "ann/1")), 1000, is_refused=True)
-
-
-def test_older_lab_gets_the_data_in_one_request(tmp_path):
-    sender = LargeFileSender(job_directory(tmp_path), lambda *request: request, None)
-    assert sender.post("wheel", {}, CONTENT) == ("wheel", {}, CONTENT)
 
 
 def test_damaged_upload_is_discarded(tmp_path):

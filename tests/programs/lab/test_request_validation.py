@@ -41,6 +41,7 @@ from servers.mutated_requests import Mutator
 from servers.route_table import Server, lab_server, served_project
 from source import ROOT
 
+from pyboinc.backends.lab.api_client import PROTOCOL, pack
 from pyboinc.lab import lab_server as _lab_server  # noqa: F401  # defines every schema
 from pyboinc.server.web.routes import Audience, Route
 from pyboinc.server.web.schemas import ClientFields, Fields, Url
@@ -181,6 +182,26 @@ def test_refusal_names_an_unknown_field_or_one_of_the_wrong_type(lab: Server) ->
     assert not member.directory.exists()
 
 
+@pytest.mark.parametrize(
+    ("fields", "remedy"),
+    [
+        ({}, "upgrade yours"),
+        ({"protocol": PROTOCOL - 1}, "upgrade yours"),
+        ({"protocol": PROTOCOL + 1}, "ask its administrator to upgrade it"),
+    ],
+)
+def test_another_protocol_is_refused_with_the_side_to_upgrade(
+    lab: Server, fields: dict[str, int], remedy: str
+) -> None:
+    """The version comes before all other checks, since the other fields may differ too."""
+    member = Member(lab)
+    for action in {request.action for request in CONVERSATION}:
+        status, text = member.send(action, pack(fields | {"unknown": 1}))
+        assert (status, json.loads(text)["kind"]) == (400, "ConfigurationError")
+        assert remedy in text
+    assert not member.directory.exists()
+
+
 def with_fields(request: MasterRequest, **fields: Any) -> MasterRequest:
     return request._replace(fields=request.fields | fields)
 
@@ -219,16 +240,6 @@ REFUSALS = {
     "a tag that pip would count up to": (with_tag("macosx_999999999_0_arm64"), "tags"),
 }
 """For each case, an invalid request and a word that its error message must contain."""
-
-
-def test_counts_that_a_master_echoes_may_have_any_name(lab: Server) -> None:
-    """A master sends back the job counts that it last got.  A newer lab may add kinds of count."""
-    member = Member(lab)
-    member.succeed(BEGIN, ARCHIVE, CALLS)
-    (news, *_) = [request for request in CONVERSATION if "named_counts" in request.fields]
-    named = {"total": -1, "capacity": None, "of_a_later_release": 1}
-    member.succeed(with_fields(news, counts=[-1], named_counts=named))
-    assert "named_counts" in member.refusal(with_fields(news, named_counts={"total": "1"}))
 
 
 def test_dangerous_values_are_refused_by_name(lab: Server) -> None:

@@ -6,6 +6,7 @@ import json
 from hashlib import sha256
 from typing import Any, NamedTuple
 
+from pyboinc.backends.lab.api_client import PROTOCOL
 from pyboinc.jobs.jobdir.spool import as_line, checksum
 from pyboinc.shipping.archive.zip_writer import uncompressed_zip
 
@@ -20,7 +21,9 @@ class MasterRequest(NamedTuple):
 
     @property
     def body(self) -> bytes:
-        return json.dumps(self.fields).encode() + b"\n" + self.data
+        is_object = isinstance(self.fields, dict)
+        fields = {"protocol": PROTOCOL, **self.fields} if is_object else self.fields
+        return json.dumps(fields).encode() + b"\n" + self.data
 
 
 def call_header(sequence: int, size: int, crc32: str) -> dict[str, Any]:
@@ -56,7 +59,7 @@ def query(name: str, *arguments: Any) -> MasterRequest:
 BEGIN = MasterRequest(
     "begin",
     {
-        "protocol": 1,
+        "protocol": PROTOCOL,
         "computer": "laptop",
         "process": 1,
         "program": "app_master.py",
@@ -128,9 +131,7 @@ CONVERSATION = [
     query("describe", "1_0"),
     query("host_cores", 0.0),
     query("host_gpus", 0.0),
-    MasterRequest(
-        "news", {**ACKNOWLEDGEMENT, "counts": [0], "named_counts": {"total": 0}, "seconds": 0}
-    ),
+    MasterRequest("news", {**ACKNOWLEDGEMENT, "named_counts": {"total": 0}, "seconds": 0}),
     MasterRequest("leave", ACKNOWLEDGEMENT),
 ]
 """It lacks :data:`PACKAGES`, which only a lab with app versions accepts."""

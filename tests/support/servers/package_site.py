@@ -69,7 +69,6 @@ class Site:
         self.pip_runs: list[PipDownload] = []
         self.sends_environment = False
         self.runs_pip = True  # set to False to copy wheels directly, since pip takes a second
-        self.takes_samples = True  # set to False to imitate the master of an earlier release
         self.programs: NeededPrograms | None = None
         (path / "index").mkdir()
         for name, value in ("NO_INDEX", 1), ("FIND_LINKS", path / "index"):
@@ -144,9 +143,7 @@ class Site:
             request = validate(json.loads(json.dumps(fields)), Packages)
             return self.runner.run(self.packages.prepare(batch, request))
 
-        sender = PackageSender(
-            post, [LINUX, WINDOWS], (), self.takes_samples, sends_environment=self.sends_environment
-        )
+        sender = PackageSender(post, [LINUX, WINDOWS], (), sends_environment=self.sends_environment)
         sender.prepare(DIGEST, imports, "app_slave.py", self.programs, requested)
 
     def serve_new_platforms(self) -> None:

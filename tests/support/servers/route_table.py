@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 from job_hosts.fake_client import FakeClient
 from source import SUPPORT
 
+from pyboinc.backends.lab.api_client import PROTOCOL
 from pyboinc.lab.members.access_keys import AccessKeys
 from servers.lab_site import (
     MASTER_COMMAND,
@@ -46,7 +47,8 @@ FORM = "key={key}"
 PERSON = f"?email_addr=a%40b.c&passwd_hash={'5' * 32}"
 SCHEDULER = "<scheduler_request>\n<authenticator>{key}</authenticator>\n</scheduler_request>\n"
 UPLOAD = "<file_upload><name>1_0_0_r0</name><xml_signature>{key}</xml_signature>\n<data>\n"
-COUNTS = '{{"what": "counts", "arguments": []}}'
+GREETING = '{{"protocol": {protocol}}}\n'
+COUNTS = '{{"protocol": {protocol}, "what": "counts", "arguments": []}}'
 DOOR_LIMIT = 8 * 10**6
 DOOR_LIMIT_WITH_DATA = DOOR_LIMIT + (1 << 30)
 
@@ -73,7 +75,7 @@ TABLE = [
     Row("POST /act", {"administrator"}, None, body="status=", limit=1000),
     Row("POST /act", READERS, None, body="cancel=owner/x", limit=1000, proof="has no program"),
     Row("POST /rpc.php", {"office"}, None, body="{login}", limit=10**6, proof="<signing_key>"),
-    Row("POST /door/", INVITED, None, body="{{}}\n", limit=10**4),
+    Row("POST /door/", INVITED, None, body=GREETING, limit=10**4),
     Row("POST /door/upload-check", INVITED, None, body="{{}}\n", limit=4 << 30),
     Row("POST /door/{token}/look-up", {"owner"}, None, body=COUNTS, limit=DOOR_LIMIT),
     # An invited person is told that the fields are invalid.
@@ -128,7 +130,7 @@ class Server:
         key = self.keys[who]
         password = md5(f"{key}office".encode()).hexdigest() if key else ""
         login = REQUEST.format(name="office", password=password, cpid="1", domain="a", projects="")
-        values = {**self.values, "key": key, "login": login}
+        values = {**self.values, "key": key, "login": login, "protocol": str(PROTOCOL)}
         method, route = row.route.split()
         path = re.sub("^P/", values["project"], row.path or route).format_map(values)
         return method, path, row.body.format_map(values).encode()

@@ -49,8 +49,7 @@ def test_batch_without_jobs_is_never_outdated(bench: LabBench) -> None:
         assert reply["revision"] == revision
 
 
-def test_older_master_is_told_to_resend_lost_jobs(bench: LabBench) -> None:
-    """A master of an earlier release sends no ``Repair``, but names jobs that the lab lacks."""
+def test_master_that_names_lost_jobs_is_told_to_resend_them(bench: LabBench) -> None:
     session = MasterSession(bench.submit("ann", 3))
     with pytest.raises(BackendError, match="run the same command again"):
         bench.call(session.execute, Reissue(1, ([3], True)))

@@ -21,7 +21,7 @@ from pyboinc.backends import Counts
 from pyboinc.backends.lab import FileReceiver, LabBackend, api_client
 from pyboinc.backends.lab.api_client import LabApiClient, pack
 from pyboinc.backends.lab.membership import JoinedLab, save_membership
-from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError
+from pyboinc.errors import BackendError, CheckpointMismatch
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.jobs.jobdir.run_record import RunRecord
 from pyboinc.lab.lab_batch import LabBatch
@@ -117,6 +117,11 @@ def test_jobs_count_as_queued_before_the_lab_has_counted_them(
         "checksum": "00000000",
         "archives": [digest],
         "platforms": [],
+        "takes_packages": False,
+        "session": "1",
+        "revision": 0,
+        "calls": 0,
+        "finished": [],
     }
     # "answer" is for the query longest_running: job 1 has been running for 60 seconds.
     reply |= {"outcomes": [], "errors": [], "answer": [1, 60.0], **Counts(1, done=1).to_message()}
@@ -134,45 +139,13 @@ def test_jobs_count_as_queued_before_the_lab_has_counted_them(
             assert (job, start_time <= time.time() - 60) == (1, True)
 
 
-def test_older_lab_is_sent_no_gpu_job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
-    reply = {"batch": "1", "bytes": 0, "checksum": "00000000", "archives": [], "platforms": []}
-    with stub_lab(200, pack(reply)) as lab, closing(JobDirectory(tmp_path)) as directory:
-        save_membership(lab)
-        directory.lock()
-        directory.begin(RunRecord("token", "lab", 1, "m.py"))
-        directory.spool.append("app_slave.py", "a" * 64, 1, {"gpus": 1}, b"")
-        with closing(LabBackend(directory, config.load(tmp_path, environ={}))) as backend:
-            assert backend.host_gpus(since=0.0) == {}
-            with pytest.raises(ConfigurationError, match="too old for the setting gpus"):
-                backend.submit(0, 1)
-
-
-def test_queries_that_an_older_lab_rejects_have_the_default_answers(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
-    body = pack({"kind": "RejectedRequest", "message": "the lab cannot look that up"})
-    with stub_lab(400, body) as lab, closing(JobDirectory(tmp_path)) as directory:
-        save_membership(lab)
-        directory.lock()
-        directory.begin(RunRecord("token", "lab", 1, "m.py", batch="1"))
-        with closing(LabBackend(directory, config.load(tmp_path, environ={}))) as backend:
-            assert backend.host_cores(since=0.0) == {}
-            assert backend.host_gpus(since=0.0) == {}
-            assert backend.longest_running() is None
-            assert backend.last_trickle() is None
-            assert backend.measurements().instances == 0
-
-
 @pytest.mark.parametrize(
     ("status", "body"),
     [
         (502, b"<html>"),
         (400, pack({"kind": "BackendError", "message": "this batch has not been started"})),
-        (400, pack({"kind": "RejectedRequest", "message": "the lab cannot look that up"})),
     ],
-    ids=["away", "restored", "older"],
+    ids=["away", "restored"],
 )
 def test_asking_for_statuses_neither_waits_for_a_lab_nor_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: int, body: bytes
@@ -253,7 +226,7 @@ def test_file_is_sent_whole_each_time_and_in_chunks(
         file.write(b"wheel")
         for _ in range(2):
             LabApiClient(lab, "me").request("/", {}, file)
-            assert writes[-4:] == [b"{}\n", b"wh", b"ee", b"l"]
+            assert writes[-4:] == [pack({"protocol": api_client.PROTOCOL}), b"wh", b"ee", b"l"]
 
 
 def test_request_timeout_is_an_outage() -> None:

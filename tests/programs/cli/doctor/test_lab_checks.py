@@ -16,7 +16,7 @@ from pyboinc.backends.lab.membership import JoinedLab, save_membership
 from pyboinc.errors import BackendError
 
 URL = "http://lab.test/"
-CAN_CHECK = {"max_checked_bytes": 10**9}
+CAN_CHECK = {"max_checked_bytes": 10**9, "forwards": False}
 
 
 @pytest.fixture(autouse=True)
@@ -48,9 +48,8 @@ def test_limit_of_a_proxy_is_a_fault_until_it_is_raised_as_advised(tmp_path, mon
 @pytest.mark.parametrize(
     ("greeting", "upload", "exit_code", "text"),
     [
-        ({}, None, 0, "an older PyBOINC"),
         (CAN_CHECK | {"forwards": True}, None, 0, "doctor --project"),
-        ({"max_checked_bytes": 1000}, None, 0, "the lab tests less"),
+        (CAN_CHECK | {"max_checked_bytes": 1000}, None, 0, "the lab tests less"),
         (CAN_CHECK, {"received": 1000}, 2, "arrived"),
         (CAN_CHECK, LabUnreachable(URL, "reset by peer"), 2, "broke off (reset by peer)"),
         (CAN_CHECK, BackendError("HTTP status 403"), 2, "HTTP status 403"),

@@ -110,7 +110,7 @@ def test_uploads_are_not_held_in_memory(tmp_path: Path) -> None:
         scheduler("cgi", client.request().replace(md5().hexdigest().encode(), output_md5.encode()))
 
         # The master fetches the outcome.
-        news = {"received": [], "counts": [], "seconds": 0}
+        news = {"received": [], "named_counts": {}, "seconds": 0}
         url = f"{lab.address.url}door/{TOKEN}/news"
         reply = post(url, iter([MasterRequest("news", news).body]), key)
         assert json.loads(reply[: reply.index(b"\n")])["outcomes"] == [["1_0.out", SIZE]]

@@ -291,9 +291,8 @@ def test_batch_of_an_earlier_release_gets_no_named_package(site, channel) -> Non
 @pytest.mark.parametrize(
     ("session", "cause"),
     [
-        ({"takes_packages": True}, "too old"),
-        ({"takes_programs": True, "forwards": True}, "forwards jobs"),
-        ({"takes_programs": True}, "no app versions"),
+        ({"forwards": True, "takes_packages": False}, "forwards jobs"),
+        ({"forwards": False, "takes_packages": False}, "no app versions"),
     ],
 )
 def test_lab_that_brings_no_programs_is_not_asked(capsys, session, cause) -> None:

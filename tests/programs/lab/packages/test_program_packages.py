@@ -198,7 +198,7 @@ def test_late_platform_waits_for_the_wheels_of_every_archive(linux_site: Site) -
         request = validate(json.loads(json.dumps(fields)), Packages)
         return site.runner.run(site.packages.prepare(batch, request))
 
-    PackageSender(post, [LINUX, WINDOWS], (), True).prepare("a" * 64, [], "other.py")
+    PackageSender(post, [LINUX, WINDOWS], ()).prepare("a" * 64, [], "other.py")
     newcomer = site.bench.client(platforms=(WINDOWS,))
     newcomer.ask()
     site.bench.wait()
@@ -667,23 +667,6 @@ def test_copy_of_an_unnamed_installer_is_sent_if_the_index_has_no_wheel(
     site.install(compiled_waves(None))
     assert site.modules_sent_to(site.submit("waves"), LINUX)["waves"] == "waves"
     assert "from its package index" not in capsys.readouterr().err
-
-
-def test_request_for_an_earlier_lab_has_no_sample(site: Site) -> None:
-    """Such a lab refuses a request with a field that it does not know."""
-    site.install(CONDAS_WAVES)
-    post = Mock(return_value={"notes": []})
-    PackageSender(post, [LINUX], (), takes_samples=False).prepare(DIGEST, ["waves"], "a.py")
-    (package,) = post.call_args.args[1]["packages"]
-    assert "sample" not in package
-
-
-def test_conda_package_of_an_earlier_master_is_not_looked_up(site: Site) -> None:
-    site.takes_samples = False
-    site.install(CONDAS_WAVES)
-    with pytest.raises(ConfigurationError, match="system's Python: install it with pip"):
-        site.submit("waves")
-    assert site.lookups == []
 
 
 def test_jobs_get_the_authors_python_version(

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import shutil
-from unittest.mock import Mock
 
 import pytest
 from packaging.requirements import Requirement
-from servers.package_site import DIGEST, Site, files_of
+from servers.package_site import Site, files_of
 
-from pyboinc.backends.lab.package_sender import PackageSender
 from pyboinc.lab.packages import wheel_store
 from pyboinc.shipping.app_versions import WINDOWS
 from pyboinc.shipping.app_versions.wheels import PipDownload
@@ -81,12 +79,3 @@ def test_platform_with_unsatisfiable_requirements_gets_no_jobs(
     install_trainer(site, requirements)
     assert site.modules_sent_to(site.submit("trainer"), WINDOWS) is None
     assert f"the index has no wheel of {cause}\n" in capsys.readouterr().err
-
-
-def test_earlier_lab_is_sent_no_extras(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    install_trainer(site, "kit[blas]==1")
-    post = Mock(return_value={"notes": []})
-    PackageSender(post, [WINDOWS], (), True, takes_extras=False).prepare(DIGEST, ["trainer"], "a")
-    (package,) = post.call_args.args[1]["packages"]
-    assert package["platforms"] == {WINDOWS: ["kit==1"]}
-    assert "get kit[blas]==1 without its extras" in capsys.readouterr().err

@@ -14,12 +14,10 @@ from pyboinc.shipping.analysis.send_policy import RequestedBy, SendRules, reason
 PRIVATE = {
     "served project": hosts.OWN_COMPUTERS,
     "lab": hosts_of_lab({"forwards": False}),
-    "earlier lab": hosts_of_lab({}),
 }
 PUBLIC = {
     "BOINC project": hosts.VOLUNTEERS,
     "forwarding lab": hosts_of_lab({"forwards": True}),
-    "earlier forwarding lab": hosts_of_lab({"after_adding": ""}),
     "third party's backend": Backend.describe_hosts(None),
 }
 RECEIVERS = {"all": [*PRIVATE, *PUBLIC], "private": [*PRIVATE], "none": []}

@@ -198,13 +198,9 @@ def test_estimate_comes_from_measured_time_and_does_not_limit_run_time(cluster: 
     assert float(element_text(answer, "rsc_fpops_bound")) >= Limits().delay_bound * 1e9
 
 
-def test_counts_message_keeps_the_list_that_earlier_releases_read() -> None:
+def test_backups_and_capacity_are_sent_and_shown() -> None:
     counts = Counts(9, 1, 2, 3, 3, retries=1, backups=2, capacity=0.5)
-    message = counts.to_message()
-    assert message["counts"] == [9, 1, 2, 3, 3, 1, 0.0, 0.0, 0]
-    message["named_counts"]["of_a_later_release"] = 1
-    assert Counts.from_message(message) == counts
-    assert Counts.from_message({"counts": message["counts"]}) == Counts(9, 1, 2, 3, 3, 1)
+    assert Counts.from_message(counts.to_message()) == counts
     assert counts_text(counts, 6).endswith("1 retry, 2 backups")
     assert BatchProgress(counts, 6, rate=3.0, elapsed=1.0).time_left == 6.0
 
