@@ -39,7 +39,7 @@ NEEDED = strace:strace mariadb-install-db:mariadb-server-core my_print_defaults:
 	/usr/sbin/slurmctld:slurmctld /usr/sbin/slurmd:slurmd sbatch:slurm-client /usr/sbin/munged:munge \
 	wine:wine wine:wine64 x86_64-w64-mingw32-gcc:gcc-mingw-w64-x86-64
 
-.PHONY: demo test test-all test-rest test-macos quick docs needed compiled sweep flakes mutants clean
+.PHONY: demo test test-all test-rest test-macos quick docs needed sweep flakes mutants clean
 
 demo: .venv/installed                  ## sum of squares on emulated volunteers, three instances in ten failing
 	@rm -rf .venv/demo && cp -R examples/sum_of_squares .venv/demo
@@ -96,9 +96,6 @@ needed:                                ## what tests need beside Python, if it m
 	@missing=; for each in $(NEEDED); do \
 		command -v $${each%%:*} > /dev/null || missing="$$missing $${each#*:}"; done; \
 	test -z "$$missing" || tests/install.sh $$missing || echo "Tests that need them are left out"
-
-compiled: .venv/installed              # accepted as in earlier versions; there is nothing to compile
-	.venv/bin/python -m pyboinc_simulator.compiled
 
 sweep: .venv/bin/pytest                ## every fault that can be enumerated; hours.  PARTS="fuzz" runs some
 	$(SUPPORT) -m sweep --record $(PARTS)

@@ -170,8 +170,9 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name, "lab")
         environ = {**environment(), "UV_PYTHON_INSTALL_MIRROR": name}
-        command = [sys.executable, "-m", "pyboinc", "lab", str(folder)]
-        lab = subprocess.Popen([*command, "--serve", "127.0.0.1:0"], env=environ, text=True)
+        command = [sys.executable, "-m", "pyboinc", "lab"]
+        serve = [*command, "serve", str(folder), "--serve", "127.0.0.1:0"]
+        lab = subprocess.Popen(serve, env=environ, text=True)
         try:
             while not (folder / "url").exists():
                 time.sleep(0.1)
@@ -179,7 +180,7 @@ def main() -> None:
             word = json.loads((folder / "lab.json").read_text())["word"]
             homes = []
             for person in range(PEOPLE):
-                invite = [*command, "--invite", f"person{person}"]
+                invite = [*command, "invite", str(folder), f"person{person}"]
                 printed = subprocess.run(
                     invite, env=environ, stdout=-1, text=True, check=True
                 ).stdout

@@ -96,14 +96,14 @@ class Office:
         self._environ = environment() | ({"UV_PYTHON_INSTALL_MIRROR": mirror} if mirror else {})
         self._programs = 0
         self._pyboinc = [python, "-m", "pyboinc"]
-        self.lab_command = [*self._pyboinc, "lab", str(path / "lab")]
-        self.lab = self._start([*self.lab_command, "--serve=127.0.0.1:0", "--while-in-use"])
+        serve = [*self._pyboinc, "lab", "serve", str(path / "lab")]
+        self.lab = self._start([*serve, "--serve=127.0.0.1:0", "--while-in-use"])
         stack.callback(self.lab.kill)  # after an orderly stop, it would leave a standby process
         wait_until((path / "lab/url").exists)
         url = (path / "lab/url").read_text().strip()
         password = json.loads((path / "lab/lab.json").read_text())["word"]
         for person in ("ann", "bob"):
-            join = self.administer("--invite", person).split("\n")[1].split()[1:]
+            join = self.administer("invite", person).split("\n")[1].split()[1:]
             environ = {**self._environ, "XDG_CONFIG_HOME": str(path / person)}
             command = [*self._pyboinc, *join]
             subprocess.run(command, env=environ, cwd=path, capture_output=True, check=True)
@@ -143,9 +143,9 @@ class Office:
         command = ["boinccmd", "--host", f"127.0.0.1:{port}", "--passwd", "password", *words]
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
-    def administer(self, *flags: str) -> str:
+    def administer(self, action: str, *words: str) -> str:
         # In a source checkout, `python -m` would import that instead of the version to measure.
-        command = [*self.lab_command, *flags]
+        command = [*self._pyboinc, "lab", action, str(self.path / "lab"), *words]
         return subprocess.check_output(command, env=self._environ, cwd=self.path, text=True)
 
     def submit(
@@ -211,8 +211,6 @@ def rounds(office: Office) -> str:
 
 def packages(office: Office) -> str:
     imports = f"import {', '.join(PACKAGES)}"
-    if "Add PACKAGE" in office.administer("--help"):  # where programs don't bring their own
-        office.administer(*(f"--with={name}" for name in PACKAGES))
     rows_of(office.submit(6, 10, imports=imports))
     start = time.monotonic()
     rows = rows_of(office.submit(24, 2, imports=imports))

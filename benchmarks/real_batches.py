@@ -275,9 +275,9 @@ class Server:
 
     def _start_lab(self, lab: Path) -> None:
         flags = ["--serve=127.0.0.1:0", "--while-in-use"]
-        self._start("server", "-m", "pyboinc", "lab", str(lab), *flags)
+        self._start("server", "-m", "pyboinc", "lab", "serve", str(lab), *flags)
         wait_until((lab / "url").exists)
-        invitation = self._pyboinc("lab", str(lab), "--invite", "ann")
+        invitation = self._pyboinc("lab", "invite", str(lab), "ann")
         self._pyboinc(*invitation.split("\n")[1].split()[1:])
         password = json.loads((lab / "lab.json").read_text())["word"]
         url = (lab / "url").read_text().strip()

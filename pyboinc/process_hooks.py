@@ -9,7 +9,6 @@ Apart from the audit hook, PyBOINC changes the following in a Python that runs t
 
 In the program, and in its forks:
     this module           ``os.stat`` and ``os.readlink``, once their events have a subscriber
-    ``moved_modules``     ``sys.meta_path``, for PyBOINC's own former module names
     ``os_hooks``          ``os.environ._data``, and the read methods of stdin's raw file
     ``stdlib_shadowing``  ``sys.meta_path``, ``sys.excepthook``
     ``exits``             ``sys.excepthook``; the handler of SIGINT while a master runs

@@ -67,28 +67,10 @@ MODULE_BY_NAME = {
 }
 """Maps each public name to its module, relative to the package."""
 
-_COMMON_NAMES = ("Executor", "Pool", "ProcessPoolExecutor", "load_results", "pyboinc_cores")
-"""Public names that the standard library has too, or that an older program may use itself.
-
-``from pyboinc import *`` skips any of them that the importing module has already defined.
-"""
-
-_SPECIFIC_ERRORS = {name for name, module in MODULE_BY_NAME.items() if module == "errors"} - {
-    "JobsFailed",
-    "PyboincError",
-}
-"""The errors that ``from pyboinc import *`` leaves out.
-
-It must not replace a program's own class with a common name such as ``ConfigurationError``.
-"""
-
 
 def __getattr__(name: str) -> Any:
-    if name == "__all__":
-        already_defined = sys._getframe(1).f_globals.keys() & _COMMON_NAMES
-        return [
-            public for public in MODULE_BY_NAME if public not in already_defined | _SPECIFIC_ERRORS
-        ]
+    if name == "__all__":  # not a variable of the package, which type checkers would try to read
+        return list(MODULE_BY_NAME)
     if name not in MODULE_BY_NAME:
         raise AttributeError("module 'pyboinc' has no attribute %r" % name)
     try:
@@ -163,11 +145,6 @@ def _is_master() -> bool:
     except OSError:
         return False
 
-
-try:
-    import_module("pyboinc.moved_modules").install()
-except ModuleNotFoundError:
-    pass  # it is not sent to hosts
 
 if _is_master():
     try:

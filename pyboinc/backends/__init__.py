@@ -6,9 +6,6 @@ for third parties, and has every type that its signatures name::
     from pyboinc.backends import Backend, Counts
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING
-
 from pyboinc.config import Settings
 from pyboinc.jobs.backend_api import (
     GIVEN_UP,
@@ -28,7 +25,6 @@ from pyboinc.jobs.backend_api.attempt_rows import AttemptRow
 from pyboinc.jobs.backend_api.measurements import BatchMeasurements, Total
 from pyboinc.jobs.backend_api.statuses import InstanceStatus
 from pyboinc.jobs.jobdir import JobDirectory
-from pyboinc.moved_modules import current_names
 
 __all__ = [
     "GIVEN_UP",
@@ -50,11 +46,3 @@ __all__ = [
     "failure_from_bytes",
     "failure_to_bytes",
 ]
-
-if not TYPE_CHECKING:  # a type checker that saw it would accept any misspelt name
-
-    def __getattr__(name):
-        """Import a former submodule, such as ``attempts``, which earlier releases did at once."""
-        if not current_names(f"{__name__}.{name}"):
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return import_module(f"{__name__}.{name}")

@@ -37,17 +37,15 @@ class _RerunCommand(click.Command):
 
 
 @click.command(cls=_RerunCommand, short_help="Run jobs again.")
-# The argument "directory" receives all words: the jobs, and then optionally the directory.  Its
-# name is part of a released interface, and must stay.
-@click.argument("directory", metavar="[JOB]... [DIR]", nargs=-1)
+@click.argument("words", metavar="[JOB]... [DIR]", nargs=-1)
 @click.option("--failed", is_flag=True, help="All failed jobs.")
 @click.option("--job", "job_flags", metavar="JOB", multiple=True, help="The same as JOB.")
-def command(directory: tuple[str, ...], failed: bool, job_flags: tuple[str, ...]) -> None:
+def command(words: tuple[str, ...], failed: bool, job_flags: tuple[str, ...]) -> None:
     """Mark each JOB of the batch in DIR to be run again when its master is next started.
 
     Their earlier outcomes are set aside, not removed.
     """
-    jobs = list(directory)
+    jobs = list(words)
     path_text = jobs.pop() if jobs and not _is_job_name(Path(jobs[-1])) else "."
     if re.fullmatch(r"[0-9]+([-,][0-9]+)+", path_text) and not Path(path_text).is_dir():
         raise click.UsageError(f"{path_text} is not a job; list the jobs with spaces, as in 3 4 5")

@@ -8,7 +8,6 @@ from typing import Any
 import click
 
 from pyboinc import config
-from pyboinc.backends.served import check_installed
 from pyboinc.cli.common.help_sections import EVERYDAY
 from pyboinc.cli.common.options import ANY_PATH, settings_options
 from pyboinc.cli.common.server_command import ServerCommand, refuse_address_flag
@@ -80,7 +79,6 @@ def _refuse_misplaced_address(word: str) -> None:
 
 
 def _serve_directory(directory: Path, argv: list[str]) -> None:
-    check_installed()  # raises if the optional packages for the next line are missing
     from pyboinc.server.serve.shared_server import serve
 
     given_settings, positional = config.split_argv(argv)

@@ -60,7 +60,6 @@ To restart daemons that exit, for example after a database outage, add this line
         "Keys and app versions": ("make_key", "public_key", "apps", "prune"),
         "Jobs": ("validator", "output_limit", "cores", "gpu", "gpu_memory"),
     },
-    unlisted=("no_compiler",),
     short_help="Prepare a BOINC project, on its server.",
 )
 @click.argument("project", metavar="PROJECT_DIR", type=PROJECT_DIRECTORY)
@@ -119,7 +118,6 @@ To restart daemons that exit, for example after a database outage, add this line
     help="The least memory of a GPU that gets jobs, and the most that a job may ask for (at"
     " first: 0). Implies --gpu.",
 )
-@click.option("--no-compiler", is_flag=True, expose_value=False, help="Obsolete; has no effect.")
 @click.option("--dry-run", is_flag=True, help="Show what would be done, and do nothing.")
 @click.option("--prune", is_flag=True, help="Delete app versions that newer ones have replaced.")
 @click.option("--remove", is_flag=True, help="Undo the setup.")

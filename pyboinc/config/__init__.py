@@ -176,8 +176,6 @@ class Settings:
     run_new_calls: bool
     use_old_calls: bool
     trust_old_results: bool
-    keep_results: bool
-    accept_changes: bool
     accept_copy: bool
     quiet: bool
     no_progress: bool
@@ -200,20 +198,6 @@ class Settings:
     def limits(self) -> Limits:
         """The default limits of a job, which ``pyboinc_call`` can override."""
         return with_given(self.given(LIMIT_READERS), Limits())
-
-    # The choices after an edit, each in its current or its superseded spelling.
-
-    @property
-    def wants_new_calls(self) -> bool:
-        return self.run_new_calls or self.keep_results
-
-    @property
-    def wants_old_calls(self) -> bool:
-        return self.use_old_calls or self.accept_changes
-
-    @property
-    def wants_old_results(self) -> bool:
-        return self.trust_old_results or self.accept_changes
 
     @property
     def progress(self) -> bool:

@@ -448,9 +448,7 @@ def usage(program: str) -> str:
         f"{name} runs its jobs with PyBOINC, which reads these flags.  All other arguments are",
         "the program's own.",
     ]
-    others = [
-        each for each in SETTINGS if not (each.name in EVERYDAY_SETTINGS or each.is_superseded)
-    ]
+    others = [each for each in SETTINGS if each.name not in EVERYDAY_SETTINGS]
     lines += ["", "Everyday flags:", *_help_lines(BY_NAME[name] for name in EVERYDAY_SETTINGS)]
     lines += ["", "Other flags:", *_help_lines(others)]
     footer = "pyboinc config shows the current settings, and pyboinc --help lists all commands."

@@ -76,8 +76,6 @@ class SettingKeywords(LimitKeywords, total=False):
     run_new_calls: bool | str | None
     use_old_calls: bool | str | None
     trust_old_results: bool | str | None
-    keep_results: bool | str | None
-    accept_changes: bool | str | None
     accept_copy: bool | str | None  # resume the batch although the job directory is a copy
     quiet: bool | str | None
     no_progress: bool | str | None

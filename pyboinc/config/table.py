@@ -42,8 +42,6 @@ class Setting:
     yields_to_program: bool = False
     #: Describes the default in words, for cases where the bare value would not be helpful.
     default_text: str = ""
-    #: Whether newer settings say the same, so that help texts leave this one out.
-    is_superseded: bool = False
     #: If the user's program defines the same flag, a smaller value is meant only for the program.
     least_plausible: float = -math.inf
     #: Whether the value is a list of another program's options, and so may begin with "--".
@@ -471,13 +469,6 @@ SETTINGS: tuple[Setting, ...] = (
         "trust_old_results",
         "keep using the cached results although the slave has changed",
         in_file=False,
-    ),
-    _switch("keep_results", "the same as run_new_calls", in_file=False, is_superseded=True),
-    _switch(
-        "accept_changes",
-        "trust_old_results, and also use_old_calls if no new call has a result",
-        in_file=False,
-        is_superseded=True,
     ),
     _switch(
         "accept_copy",

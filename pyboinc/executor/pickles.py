@@ -56,6 +56,18 @@ _PROTOCOL = 5
 _LARGE_ARRAY_BYTES = 1 << 14
 _MAPPED_ARRAY_BYTES = 1 << 20
 
+_MOVED_CLASSES = {
+    ("pyboinc.backends.attempts", "Attempt"): "pyboinc.jobs.backend_api",
+    ("pyboinc.backends.jobs", "Failure"): "pyboinc.jobs.backend_api",
+    ("pyboinc.backends.jobs", "Job"): "pyboinc.jobs.backend_api",
+    ("pyboinc.backend_api.attempts", "Attempt"): "pyboinc.jobs.backend_api",
+    ("pyboinc.backend_api.jobs", "Failure"): "pyboinc.jobs.backend_api",
+    ("pyboinc.backend_api.jobs", "Job"): "pyboinc.jobs.backend_api",
+    ("pyboinc.executor.private_files.own_files", "Change"): "pyboinc.executor.own_files",
+    ("pyboinc.worker.own_files", "Change"): "pyboinc.executor.own_files",
+}
+"""The present module of each class that stored pickles name by another."""
+
 
 def dumps(value: Any) -> bytes:
     file = io.BytesIO()
@@ -453,6 +465,9 @@ def replace_arguments(
 
 
 class _LocalUnpickler(pickle.Unpickler):
+    def find_class(self, module: str, name: str) -> Any:
+        return super().find_class(_MOVED_CLASSES.get((module, name), module), name)
+
     def persistent_load(self, path: str) -> Any:
         """Load an array of a call that an earlier release has stored."""
         return load_saved_pickle(path)

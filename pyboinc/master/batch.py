@@ -251,7 +251,7 @@ class MasterBatch:
         directory.master_lock.resume()
         if self.phase in directory.journal.phases:
             self.calls.continue_at(self.phase, directory.journal.phases[self.phase])
-            accept = self.settings.wants_old_results
+            accept = self.settings.trust_old_results
             program = self.caller.program
             update_slaves(directory, self.calls.archives, accept, program, self.phase)
             save_record_and_switch_archives(directory, self.backend)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyboinc import __version__
-from pyboinc.backends.finding import BUILT_IN_LAB, backend_name, find_backend
+from pyboinc.backends.finding import find_backend
 from pyboinc.config import Settings
 from pyboinc.config.faults.draws import new_seed
 from pyboinc.config.readers import format_value
@@ -70,7 +70,7 @@ class BatchOpener:
         for note in settings.notes:
             self.display.note(note)
         self._warn_of_settings_for_pools()
-        open_backend = find_backend(backend_name(settings))
+        open_backend = find_backend(settings.backend)
         directory.lock()
         must_discard = fresh and self._load_for_fresh_start()
         if not fresh:
@@ -199,7 +199,7 @@ class BatchOpener:
         settings = self.settings
         if not self.is_pool:  # a local pool may declare files outside the job directory
             IncludedFiles(path.resolve(), settings.include)  # raises if a pattern can't be used
-        open_backend = find_backend(backend_name(settings))
+        open_backend = find_backend(settings.backend)
         with closing(open_backend(JobDirectory(path, read_only=True), settings)) as backend:
             backend.check_settings()
 
@@ -240,7 +240,7 @@ class BatchOpener:
             seed = new_seed() if earlier is None else earlier.seed
         record = RunRecord(
             token=os.urandom(16).hex(),
-            backend=backend_name(settings),
+            backend=settings.backend,
             seed=seed,
             program=relative_program_name(self.program, directory.path),
             limits=settings.limits.asdict(),
@@ -261,12 +261,7 @@ class BatchOpener:
         settings = self.settings
         record = self.directory.run_record
         command = master_command(directory, self.program)
-        name = backend_name(settings)
-        if (record.backend, name) == ("lab", BUILT_IN_LAB):
-            # An installed package has since registered its own backend named "lab".  This batch was
-            # started before that, with the built-in one.
-            record.backend = name
-        if record.backend != name:
+        if record.backend != settings.backend:
             stored = record.serve_settings
             words = [
                 each for n in ("ssh", "slurm") if n in stored for each in (f"--{n}", stored[n])
@@ -274,7 +269,7 @@ class BatchOpener:
             flags = shell_quote(*words) if words else f"--backend {record.backend}"
             raise CheckpointMismatch(
                 f"this batch was started with the backend {record.backend!r}, not with "
-                f"{name!r}: continue with {flags}, or start a new batch with --fresh"
+                f"{settings.backend!r}: continue with {flags}, or start a new batch with --fresh"
             )
         if not settings.accept_copy:
             accepting = with_settings(command, {"accept_copy": True})
@@ -293,7 +288,7 @@ class BatchOpener:
         archives.programs = tuple(record.programs)
         self.calls.classes.add(record.modules)
         if not self.is_pool:
-            accept = settings.wants_old_results
+            accept = settings.trust_old_results
             if note := update_slaves(directory, archives, accept, self.program, phase=1):
                 self.display.note(note)
         if record.directory != str(directory.path):

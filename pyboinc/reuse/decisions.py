@@ -130,8 +130,6 @@ class ProgramFacts:
     """The user passed ``--run-new-calls``: run the new calls, but keep the old results on disk."""
     asks_for_recorded_calls: bool
     """The user passed ``--use-old-calls``: keep the recorded calls despite the changes."""
-    prefers_matching_calls: bool = False
-    """That request came as ``--accept-changes``, which yields to new calls that have results."""
     has_accepted_before: bool
     """An earlier run kept the recorded calls because of ``--use-old-calls``."""
     program_changed: bool
@@ -313,7 +311,6 @@ CALL_CASES: tuple[DecisionRule[CallFacts], ...] = (
             facts.asks_for_recorded_calls
             and facts.program_changed
             and not (facts.makes_same_calls or facts.asks_for_new_calls)
-            and not facts.prefers_matching_calls
         ),
         decision=Decision.KEEP_RECORDED,
         when="has changed its calls, and you pass `--use-old-calls`",

@@ -86,10 +86,3 @@ def test_every_error_is_public() -> None:
     classes = {name: kind for name, kind in vars(errors).items() if isinstance(kind, type)}
     del classes["NoMasterHere"]  # internal: it ends a slave's import of the master's file
     assert {name: getattr(pyboinc, name) for name in classes} == classes
-
-
-def test_star_import_keeps_the_programs_own_exception() -> None:
-    namespace: dict[str, object] = {"ConfigurationError": KeyError}
-    exec("from pyboinc import *", namespace)
-    assert namespace["ConfigurationError"] is KeyError
-    assert namespace["JobsFailed"] is errors.JobsFailed

@@ -61,7 +61,7 @@ def test_setup_upgrades_and_removes_released_project(
     monkeypatch.setattr(socket, "gethostname", lambda: "server")
     project = unpack(commit, "project", tmp_path)
     before = snapshot_tree(project)
-    flags = ("--yes", "--no-compiler")
+    flags = ("--yes",)
     assert run_cli("setup", project, *flags).exit_code == 0
     changed = {name for name, entry in snapshot_tree(project).items() if entry != before.get(name)}
     changed = {name for name in changed if not name.startswith("config.xml.before")}
@@ -145,7 +145,7 @@ def test_quorum_is_rejected_until_setup_is_rerun(
     advice = str(caught.value).partition("its owner must run: ")[2]
     command = shlex.split(advice.partition(";")[0])
     assert command[:3] == ["pyboinc", "setup", str(root)]
-    assert run_cli(*command[1:], "--yes", "--no-compiler").exit_code == 0
+    assert run_cli(*command[1:], "--yes").exit_code == 0
     check_quorum(project, 2)
 
 

@@ -21,9 +21,7 @@ def test_the_list_of_public_names_is_sorted() -> None:
 
 
 def test_the_list_of_public_names_is_complete() -> None:
-    """``MODULE_BY_NAME`` has all names that ``pyboinc`` offers; ``__all__`` omits only errors."""
-    assert set(pyboinc.__all__) <= set(MODULE_BY_NAME)
-    assert {MODULE_BY_NAME[name] for name in MODULE_BY_NAME.keys() - pyboinc.__all__} == {"errors"}
+    assert pyboinc.__all__ == list(MODULE_BY_NAME)
     for name in MODULE_BY_NAME:
         assert getattr(pyboinc, name) is not None
     assert dir(pyboinc) == sorted(MODULE_BY_NAME)
@@ -31,7 +29,8 @@ def test_the_list_of_public_names_is_complete() -> None:
 
 def test_programs_page_documents_every_public_name() -> None:
     page = (ROOT / "docs" / "programs.md").read_text("utf-8")
-    assert [name for name in pyboinc.__all__ if not re.search(rf"`{name}\b", page)] == []
+    names = [name for name, module in MODULE_BY_NAME.items() if module != "errors"]
+    assert [name for name in names if not re.search(rf"`{name}\b", page)] == []
 
 
 @pytest.mark.parametrize("name", sorted(MODULE_BY_NAME))
@@ -67,7 +66,7 @@ def test_import_pyboinc_loads_nothing_but_itself() -> None:
     )
     loaded = run.stdout.split()
     own_modules = [name for name in loaded if name.split(".")[0] == "pyboinc"]
-    helpers = "moved_modules", "public_names", "slave_detection"
+    helpers = "public_names", "slave_detection"
     assert own_modules == ["pyboinc", *(f"pyboinc.{name}" for name in helpers)]
     foreign = {name.split(".")[0] for name in loaded} - sys.stdlib_module_names - {"pyboinc"}
     assert foreign == set()

@@ -10,7 +10,6 @@ emulator's, extended with a web server and a BOINC scheduler.  Either flag selec
 from __future__ import annotations
 
 from dataclasses import replace
-from importlib.util import find_spec
 
 from pyboinc.backends.local import LocalBackend
 from pyboinc.backends.local.server_link import Message
@@ -29,7 +28,6 @@ class ServedBackend(LocalBackend):
 
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
         super().__init__(directory, settings)
-        check_installed()
         self._clients = ManagedClients(directory.path, settings.boinc_clients, settings.quiet)
         self._announcer = AddressAnnouncer(directory.path, settings.quiet)
         self.access: ProjectAccess | None = None
@@ -120,12 +118,3 @@ class ServedBackend(LocalBackend):
         super().close()
         if had_private_server:
             self._announcer.announce_end()
-
-
-def check_installed() -> None:
-    """Raise :class:`ConfigurationError` if a package needed for serving is missing."""
-    missing = [name for name in ("aiohttp", "cryptography", "msgspec") if find_spec(name) is None]
-    if missing:
-        raise ConfigurationError(
-            f"serving needs {' and '.join(missing)}: python -m pip install {' '.join(missing)}"
-        )

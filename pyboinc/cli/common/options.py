@@ -64,7 +64,7 @@ def settings_options(*names: str) -> Iterator[click.Option]:
         flags = [setting.flag, name]
         text = f"{setting.help[0].upper()}{setting.help[1:]}."
         if setting.is_flag:
-            yield click.Option(flags, is_flag=True, help=text, hidden=setting.is_superseded)
+            yield click.Option(flags, is_flag=True, help=text)
         elif name in ("include", "outputs", "programs"):
             yield click.Option(
                 flags, metavar=setting.metavar, multiple=True, callback=_split_names, help=text

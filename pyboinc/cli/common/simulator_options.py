@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from importlib.util import find_spec
-from pathlib import Path
-from shlex import quote
 from typing import Any
 
 import click
 
-import pyboinc
 from pyboinc.cli.common.options import ANY_PATH, ParsedBy, settings_options
 from pyboinc.config.readers import MAX_COUNT, whole_number
-from pyboinc.errors import ConfigurationError
 
 _COUNT = ParsedBy(whole_number(1, MAX_COUNT))
 _SEED = ParsedBy(whole_number(0, 2**63 - 1))
@@ -108,17 +103,3 @@ BATCH_FLAGS = (
     _option("--sweep NAME=V1,V2...", "Compare values, as in quorum=1,2 or scheduler=served,stock."),
     _option("--fail-if CONDITION...", 'Exit with code 1 if this holds, as in "p95_days>7".'),
 )
-
-
-def check_installed() -> None:
-    for name in ("numpy", "simpy"):
-        if find_spec(name) is None:
-            raise ConfigurationError(
-                f"the simulator needs {name}; install it: python -m pip install {name}"
-            )
-    if find_spec("pyboinc_simulator") is None:
-        checkout = quote(str(Path(pyboinc.__file__).parents[1]))
-        raise ConfigurationError(
-            "the simulator is not installed, as can happen after a checkout is updated; install "
-            f"it again: python -m pip install -e {checkout}"
-        )

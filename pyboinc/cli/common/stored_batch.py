@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from pyboinc import config
-from pyboinc.backends.finding import BUILT_IN_SSH, find_backend
+from pyboinc.backends.finding import find_backend
 from pyboinc.cli.common.stored_master import StoredMaster
 from pyboinc.config import Settings
 from pyboinc.errors import (
@@ -97,7 +97,7 @@ class StoredBatch:
     def backend(self) -> Backend:
         """The batch's backend.  Creating it does not start anything."""
         backend = find_backend(self.record.backend)(self.directory, self.settings)
-        if self.directory.read_only and self.record.backend in ("ssh", BUILT_IN_SSH):
+        if self.directory.read_only and self.record.backend == "ssh":
             from pyboinc.backends.ssh import SshBackend  # slow to import
 
             return backend.reader() if isinstance(backend, SshBackend) else backend

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc import config
-from pyboinc.backends.finding import BUILT_IN_LAB, backend_name
 from pyboinc.errors import PyboincError
 from pyboinc.jobs.backend_api import Failure
 from pyboinc.jobs.jobdir import JobDirectory
@@ -131,9 +130,8 @@ class StoredMaster:
         backend = self._record.backend
         # The command must name the backend, unless the configuration selects it anyway.
         is_implied = "ssh" in settings or "slurm" in settings
-        if not is_implied and backend != backend_name(config.load(self._directory.path)):
-            location = {"lab": True} if backend == BUILT_IN_LAB else {"backend": backend}
-            settings = {**location, **settings}
+        if not is_implied and backend != config.load(self._directory.path).backend:
+            settings = {"backend": backend, **settings}
         return with_settings(command, settings)
 
     def command_to_continue(self, failures: Sequence[Failure] = ()) -> str:

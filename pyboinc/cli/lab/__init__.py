@@ -6,67 +6,33 @@ arguments and help.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import click
 
-from pyboinc.backends.served import check_installed
 from pyboinc.cli.common.help_sections import EVERYDAY
 from pyboinc.cli.common.options import NEW_DIRECTORY
 from pyboinc.cli.common.server_command import ServerCommand
-from pyboinc.cli.lab import action_flags, actions
+from pyboinc.cli.lab import actions
 from pyboinc.cli.lab.options import directory_argument, older_than_option, server_options
 from pyboinc.cli.lab.versions import update_versions
-from pyboinc.utils.messages.log import say
-from pyboinc.utils.parsing.spelling import nearest
 
 _SERVER_SECTIONS = {EVERYDAY: ("serve", "hours", "while_in_use")}
 
 
 class _LabGroup(click.Group):
-    """The subcommands.  A command line without one has the superseded form ``lab DIR --FLAG``."""
-
-    superseded = action_flags.command
-
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(self.commands)  # in the order of their definition
 
-    def make_context(
-        self, info_name: str | None, args: list[str], parent: Any = None, **extra: Any
-    ) -> click.Context:
-        words = args
-        wants_help = not {"-h", "--help"}.isdisjoint(words)
-        if words and words[0] in self.commands:
-            if wants_help or self._is_subcommand(words):
-                return super().make_context(info_name, args, parent, **extra)
-        elif wants_help or not words:
-            return super().make_context(info_name, ["--help"] if words else [], parent, **extra)
-        try:
-            return self.superseded.make_context(info_name, list(words), parent, **extra)
-        except click.UsageError as error:
-            is_unknown = words[0].isalpha() and not Path(words[0]).exists()
-            name = nearest(words[0], self.commands)
-            if is_unknown and name not in (None, words[0]):
-                message = f"{error.format_message()}\nDid you mean: pyboinc lab {name}"
-                raise click.UsageError(message, error.ctx) from None
-            raise
-
-    def _is_subcommand(self, words: list[str]) -> bool:
-        """Whether the first word is a subcommand, rather than a directory of the same name."""
-        try:
-            parser = self.superseded.make_parser(click.Context(self.superseded))
-            _, surplus, _ = parser.parse_args(list(words))
-        except click.UsageError:
-            return True
-        # The user may have forgotten DIR, but a script may well create a lab called "backup".
-        if not surplus and not Path(words[0]).is_dir():
-            say(
-                f"pyboinc: {words[0]} is taken for the lab's directory; if you meant the command, "
-                f"run: pyboinc lab {words[0]} DIR"
-            )
-        return bool(surplus)
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        if os.path.isabs(args[0]) and os.path.isdir(args[0]):
+            args = ["serve", *args]  # installed systemd units have `pyboinc lab DIR`
+        return super().resolve_command(ctx, args)
 
 
 @click.group(cls=_LabGroup, short_help="Share office computers among the members of a lab.")
@@ -76,7 +42,6 @@ def command() -> None:
     Begin with `pyboinc lab serve DIR`, on a computer that stays on.  DIR is the lab's directory.
     The other commands work whether or not the lab is running, and need no restart.
     """
-    check_installed()  # raises if the optional packages for a lab are missing
 
 
 @command.command(cls=ServerCommand, sections=_SERVER_SECTIONS, short_help="Serve the lab until ^C.")
@@ -159,11 +124,9 @@ def keys(directory: Path, new_office_password: bool, new_admin_key: bool) -> Non
 @command.command("add-packages", short_help="Give packages to jobs that bring none.")
 @directory_argument
 @click.argument("packages", metavar="PACKAGE...", nargs=-1, required=True)
-# An older master that lacks several packages advises to name the further ones in this way.
-@click.option("--with", "further", multiple=True, hidden=True, help="A further package.")
-def add_packages(directory: Path, packages: Sequence[str], further: Sequence[str]) -> None:
+def add_packages(directory: Path, packages: Sequence[str]) -> None:
     """Give each PACKAGE, such as scipy==1.15, to jobs that bring none."""
-    update_versions(directory, [*packages, *further])
+    update_versions(directory, packages)
 
 
 @command.command()

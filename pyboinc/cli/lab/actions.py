@@ -1,6 +1,6 @@
 """Carries out the actions of ``pyboinc lab``, and prints their results.
 
-The modules of a lab need optional packages, so they are imported only when they are used.
+The modules of a lab are slow to import, so they are imported only when they are used.
 
 A lab has three kinds of secret.  Computers attach with the *office password*, each invited person
 submits jobs with a personal key, and the *administrator's key* gives access to the status page.

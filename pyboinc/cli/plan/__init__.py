@@ -1,7 +1,6 @@
 """``pyboinc plan``: estimates how long a batch will take, by simulating it and its volunteers.
 
-For example: ``pyboinc plan --jobs 1000 --job-minutes 15``.  The package's other modules need the
-simulator, so they are imported only after checking that it is installed.
+For example: ``pyboinc plan --jobs 1000 --job-minutes 15``.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ import click
 
 from pyboinc.cli.common.help_sections import EVERYDAY, SectionedCommand
 from pyboinc.cli.common.options import json_flag
-from pyboinc.cli.common.simulator_options import BATCH_FLAGS, check_installed, common_flags
+from pyboinc.cli.common.simulator_options import BATCH_FLAGS, common_flags
 
 _COMMON_FLAGS = common_flags(default_hosts=200, default_seeds=10, report="the charts")
 _EVERYDAY = "jobs", "job_minutes", "hosts", "quorum", "like", "sweep", "report"
@@ -41,7 +40,6 @@ def command(**flags: Any) -> None:
             f"unexpected argument {words[0]!r}; to plan the jobs of a program, run it first, and "
             "then name its directory: pyboinc plan --like DIR"
         )
-    check_installed()
-    from pyboinc.cli.plan.planning import plan_batch
+    from pyboinc.cli.plan.planning import plan_batch  # slow to import
 
     sys.exit(0 if plan_batch(flags) else 1)

@@ -1,30 +1,20 @@
 """``pyboinc simulate``: tests the user's program on simulated volunteers, in virtual time.
 
-For example: ``pyboinc simulate app_master.py``.  Without a program, the command is the superseded
-spelling of ``pyboinc plan``.  The package's other modules need the simulator, so they are imported
-only after checking that it is installed.
+For example: ``pyboinc simulate app_master.py``.
 """
 
 from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Sequence
-from copy import copy
 from pathlib import Path
 from typing import Any
 
 import click
-from click.core import ParameterSource
 
 from pyboinc.cli.common.help_sections import EVERYDAY, SectionedCommand
-from pyboinc.cli.common.options import ANY_PATH, echo, json_flag, module_flag
-from pyboinc.cli.common.simulator_options import (
-    BATCH_FLAGS,
-    PROGRAM_FLAGS,
-    check_installed,
-    common_flags,
-)
+from pyboinc.cli.common.options import ANY_PATH, json_flag, module_flag
+from pyboinc.cli.common.simulator_options import BATCH_FLAGS, PROGRAM_FLAGS, common_flags
 from pyboinc.config.table import BY_FLAG
 from pyboinc.errors import ConfigurationError
 
@@ -42,13 +32,6 @@ _SECTIONS = {
     "Faults and hosts": ("fault", "hosts", "master_crashes", "every_crash_point", "crash_at"),
 }
 _COMMON_FLAGS = common_flags(default_hosts=20, default_seeds=1, report="the findings")
-_ADVICE = "To test one: pyboinc simulate PROGRAM; to plan a batch: pyboinc plan"
-
-
-def _hidden(option: click.Option) -> click.Option:
-    hidden = copy(option)
-    hidden.hidden = True
-    return hidden
 
 
 class _SimulateCommand(SectionedCommand):
@@ -59,6 +42,8 @@ class _SimulateCommand(SectionedCommand):
         try:
             remaining = super().parse_args(ctx, args)
         except click.NoSuchOption as error:
+            if any(error.option_name in option.opts for option in BATCH_FLAGS):
+                ctx.fail(f"{error.option_name} belongs to `pyboinc plan`, which runs no program.")
             if error.option_name in BY_FLAG:  # the flags of PyBOINC's settings
                 ctx.fail(
                     f"{error.option_name} has no meaning in a simulation, only in a real run. To "
@@ -80,7 +65,7 @@ def _may_be_program(word: str) -> bool:
     cls=_SimulateCommand,
     sections=_SECTIONS,
     short_help="Test a program on simulated volunteers.",
-    params=[*_COMMON_FLAGS, *PROGRAM_FLAGS, *map(_hidden, BATCH_FLAGS)],
+    params=[*_COMMON_FLAGS, *PROGRAM_FLAGS],
 )
 @click.argument("program", type=ANY_PATH, required=False)
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
@@ -103,50 +88,15 @@ def command(
     validation, portability, shared-host, timing, and faults (those that you ask for).  A step is
     one change that the program makes to its job directory or to the project.
     """
-    check_installed()
-    program_flags_given = _flags_given(PROGRAM_FLAGS)
-    batch_flags_given = _flags_given(BATCH_FLAGS)
-    # Scripts rely on `simulate --json` printing a plan.
-    has_default_program = os.path.isfile("app_master.py") and not flags["as_json"]
+    # These are slow to import.
+    from pyboinc.cli.simulate.checking import check_program
+    from pyboinc.master.program_lookup import find_program
+
     if is_module:
         if program is None:
             raise ConfigurationError("-m needs a module, as in: pyboinc simulate -m study.fit")
-    elif program is None and (program_flags_given or has_default_program) and not batch_flags_given:
+    elif program is None:
         program = Path("app_master.py")
-    elif program is not None and os.path.isfile(program / "app_master.py"):
+    elif os.path.isfile(program / "app_master.py"):
         program /= "app_master.py"
-    if program is None:
-        _refuse_flags(
-            program_flags_given, "without a program; name it: pyboinc simulate app_master.py"
-        )
-        from pyboinc.cli.plan.planning import plan_batch
-
-        echo("pyboinc: no program is tested; this plans a batch of imaginary jobs", err=True)
-        passed = plan_batch(flags)
-        echo(f"pyboinc: no program was tested. {_ADVICE}", err=True)
-    else:
-        _refuse_flags(
-            batch_flags_given,
-            f"with a program, which makes its own jobs; remove the flag, or {program}",
-        )
-        from pyboinc.cli.simulate.checking import check_program
-        from pyboinc.master.program_lookup import find_program
-
-        passed = check_program(find_program(program, is_module), arguments, flags)
-    sys.exit(0 if passed else 1)
-
-
-def _flags_given(options: Sequence[click.Option]) -> list[str]:
-    """Return the names of those *options* that are on the command line."""
-    source_of = click.get_current_context().get_parameter_source
-    names = (option.name or "" for option in options)
-    return [name for name in names if source_of(name) is ParameterSource.COMMANDLINE]
-
-
-def _refuse_flags(names: list[str], reason: str) -> None:
-    """Raise an error about the first of the flags *names*, if there are any.
-
-    *reason* completes the sentence "--flag has no meaning ...".
-    """
-    if names:
-        raise ConfigurationError(f"--{names[0].replace('_', '-')} has no meaning {reason}")
+    sys.exit(0 if check_program(find_program(program, is_module), arguments, flags) else 1)

@@ -17,7 +17,7 @@ from pathlib import Path
 from subprocess import CompletedProcess
 from typing import TYPE_CHECKING, Any
 
-from pyboinc.backends.finding import backend_name, find_backend
+from pyboinc.backends.finding import find_backend
 from pyboinc.errors import ConfigurationError, DirectoryBusy, PyboincError
 from pyboinc.executor import simulation_hooks
 from pyboinc.executor.cache.earlier_results import EarlierResults
@@ -144,7 +144,7 @@ class PoolBatch(MasterBatch):
                 directory.lock(create_new_and_old=False)
                 with suppress(PyboincError):  # opening the batch reports it, or starts afresh
                     directory.load()
-            with closing(find_backend(backend_name(settings))(directory, settings)) as backend:
+            with closing(find_backend(settings.backend)(directory, settings)) as backend:
                 yield backend
 
     def _has_no_quorum(self) -> bool:
@@ -177,7 +177,7 @@ class PoolBatch(MasterBatch):
         The numbering of phases continues, so that the journal lists the jobs of all pools.
         """
         backend = self.directory.run_record.backend
-        if backend_name(other.settings) != backend:
+        if other.settings.backend != backend:
             in_notebook = "" if self.caller.program else " (in a notebook also: fresh=True)"
             raise ConfigurationError(
                 f"the jobs in {self.directory.path} belong to the backend {backend!r}; give this "

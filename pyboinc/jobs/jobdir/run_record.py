@@ -46,6 +46,9 @@ _JSON_KEYS = {
 The keys must stay as they are, because existing job directories have them.
 """
 
+_BACKEND_NAMES = {"pyboinc-lab": "lab", "pyboinc-ssh": "ssh"}
+"""Other names by which existing job directories know built-in backends."""
+
 
 @dataclass(slots=True)
 class RunRecord:
@@ -166,6 +169,7 @@ def parse_record(path: Path, text: bytes) -> RunRecord:
         stored = json.loads(text)
         check_format(path, stored["format"])
         stored["format"] = FORMAT
+        stored["backend"] = _BACKEND_NAMES.get(stored["backend"], stored["backend"])
         return RunRecord(**{field_names.get(key, key): value for key, value in stored.items()})
     except (json.JSONDecodeError, UnicodeDecodeError, KeyError, TypeError):
         raise _damaged(path) from None

@@ -153,9 +153,8 @@ class RunComparison:
         self._program_changes = self._find_program_changes()
         self._initial_random_states = random_states()
         self.program_facts = ProgramFacts(
-            asks_for_new_calls=settings.wants_new_calls,
-            asks_for_recorded_calls=settings.wants_old_calls and not self._other_program_exists(),
-            prefers_matching_calls=settings.accept_changes and not settings.use_old_calls,
+            asks_for_new_calls=settings.run_new_calls,
+            asks_for_recorded_calls=settings.use_old_calls and not self._other_program_exists(),
             has_accepted_before=self._recorded.is_accepted,
             program_changed=bool(self._program_changes),
             slave_changed=bool(self._slave_changes),

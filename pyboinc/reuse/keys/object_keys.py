@@ -655,7 +655,9 @@ def _token(*_: Any) -> None:
     """
 
 
-_token.__module__ = "pyboinc.reuse.object_keys"  # the keys of stored results have this former name
+# The keys of stored results have this name, and pickle checks that it leads to the function.
+_token.__module__ = "pyboinc.reuse.object_keys"
+sys.modules[_token.__module__] = sys.modules[__name__]
 
 
 @functools.cache

@@ -114,7 +114,7 @@ def restore_initial_random_states() -> None:
 
 def _asks_for_new_draws() -> bool:
     """Whether a flag or an environment variable asks for ``--fresh`` or ``--run-new-calls``."""
-    for setting in (BY_NAME["fresh"], BY_NAME["run_new_calls"], BY_NAME["keep_results"]):
+    for setting in (BY_NAME["fresh"], BY_NAME["run_new_calls"]):
         text = os.environ.get(setting.variables[0], "0")
         with suppress(ValueError):  # an invalid value is reported when the settings are loaded
             if setting.flag in original_arguments() or setting.read(text):

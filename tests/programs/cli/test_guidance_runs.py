@@ -14,13 +14,6 @@ from runs.masters import Workdir
 SMALL_PLAN = "--jobs=3", "--hosts=3", "--seeds=1", "--processes=1"
 
 
-def test_plan_and_simulate_without_a_program_give_the_same_plan():
-    planned = run_cli("plan", "--json", *SMALL_PLAN)
-    assert planned.exit_code == 0
-    assert "no program" not in planned.stderr
-    assert run_cli("simulate", "--json", *SMALL_PLAN).stdout == planned.stdout
-
-
 def test_status_tells_of_old_inputs_that_came_from_another_program(tmp_path):
     master = "import subprocess" + MASTER.format("subprocess.getoutput('echo $$')")
     workdir = Workdir(tmp_path, {"app_master.py": master, "app_slave.py": SLAVE})

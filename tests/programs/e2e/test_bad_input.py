@@ -177,7 +177,7 @@ def test_failed_job_reruns_after_slave_is_fixed(tmp_path: Path) -> None:
     (workdir / "app_slave.py").write_text(bad.replace("number == 2", "False"))
     rerun = workdir.run(command=[sys.executable, "-m", "pyboinc", "rerun", "--failed"])
     assert rerun.code == 0, rerun
-    assert_finishes(workdir, "--accept-changes")
+    assert_finishes(workdir, "--trust-old-results")
     assert workdir.select(good) == [(4,)]
 
 
@@ -597,7 +597,7 @@ def test_changed_slave_on_resume_lists_files_and_options(half_done: Workdir) -> 
     assert_stops(run, 4, "app_slave.py changed", "app_types.py changed")
     for choice in ("--trust-old-results", "--fresh", "put the files back"):
         assert choice in run.stderr
-    assert_finishes(half_done, "--accept-changes")
+    assert_finishes(half_done, "--trust-old-results")
     assert half_done.run().code == 0
 
 
@@ -628,7 +628,7 @@ def test_rejected_program_does_not_change_resume_command(workdir: Workdir) -> No
 def test_accepted_changes_survive_kill(half_done: Workdir) -> None:
     slave = half_done / "app_slave.py"
     slave.write_text(slave.read_text().replace("number ** 2", "number ** 2 + 0"))
-    first = half_done.run("--accept-changes", environ=crash("handle"))
+    first = half_done.run("--trust-old-results", environ=crash("handle"))
     assert first.killed, first
     half_done.wait_for_processes()
     assert_finishes(half_done)

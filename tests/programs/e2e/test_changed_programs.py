@@ -9,9 +9,9 @@ The steps used here are "make calls", "begin batch" and "make jobs", which start
 "load", "handle" and "handled", which each outcome passes in turn.  With ``number=4``, the kill
 comes at the step's fourth occurrence.
 
-The user's choices about a change are ``--accept-changes`` (go on with the recorded calls and
-results), ``--keep-results`` (make the new calls, and keep the old results for later) and
-``--fresh`` (start over).
+The user's choices about a change are ``--trust-old-results`` (keep the results of a changed slave),
+``--use-old-calls`` (go on with the recorded calls), ``--run-new-calls`` (make the new calls, and
+keep the old results for later) and ``--fresh`` (start over).
 """
 
 from __future__ import annotations
@@ -117,15 +117,15 @@ def test_changed_arguments_compute_only_new_calls(tmp_path: Path) -> None:
     assert "its arguments changed: 2 of 3 calls were made before" in stderr
 
 
-def test_keep_results_caches_alternating_input_sets(tmp_path: Path) -> None:
+def test_run_new_calls_caches_alternating_input_sets(tmp_path: Path) -> None:
     study = Study(tmp_path, "range(int(os.environ['FIRST']), int(os.environ['FIRST']) + 2)")
     assert study.run_and_collect(FIRST="1")[:2] == (squares([1, 2]), [1, 2])
     assert "--run-new-calls\n" in study.run_and_collect(FIRST="5")[2]
-    assert study.run_and_collect("--keep-results", FIRST="5")[:2] == (squares([5, 6]), [5, 6])
+    assert study.run_and_collect("--run-new-calls", FIRST="5")[:2] == (squares([5, 6]), [5, 6])
     assert study.run_and_collect(FIRST="1")[:2] == (squares([1, 2]), [])
     assert study.run_and_collect(FIRST="5")[:2] == (squares([5, 6]), [])
-    assert study.run_and_collect("--accept-changes", FIRST="8")[:2] == (squares([5, 6]), [])
-    assert study.run_and_collect("--keep-results", FIRST="8")[:2] == (squares([8, 9]), [8, 9])
+    assert study.run_and_collect("--use-old-calls", FIRST="8")[:2] == (squares([5, 6]), [])
+    assert study.run_and_collect("--run-new-calls", FIRST="8")[:2] == (squares([8, 9]), [8, 9])
 
 
 READS_EARLY = """
@@ -456,7 +456,10 @@ def test_random_inputs_are_kept_unless_generation_changes(tmp_path: Path) -> Non
     printed, computed, stderr = study.run_and_collect()
     assert (printed, computed) == ("", [])
     assert "none of the 3 calls that the program makes now matches an earlier result" in stderr
-    assert study.run_and_collect("--accept-changes")[:2] == (first.replace("squares", "label"), [])
+    assert study.run_and_collect("--use-old-calls")[:2] == (
+        first.replace("squares", "label"),
+        [],
+    )
     assert study.run_and_collect()[:2] == (first.replace("squares", "label"), [])
 
 
@@ -551,7 +554,7 @@ def test_changed_slave_requires_confirmation(tmp_path: Path) -> None:
     printed, computed, stderr = study.run_and_collect()
     assert (printed, computed) == ("", [])
     assert "app_slave.py changed" in stderr
-    assert study.run_and_collect("--accept-changes")[:2] == (squares(range(3)), [])
+    assert study.run_and_collect("--trust-old-results")[:2] == (squares(range(3)), [])
     assert study.run_and_collect()[:2] == (squares(range(3)), [])
     (tmp_path / "app_slave.py").write_text(study.slave + "# as it was")
     assert study.run_and_collect()[:2] == (squares(range(3)), [])
@@ -569,7 +572,7 @@ def test_results_stay_valid_after_classes_move(tmp_path: Path) -> None:
     (tmp_path / "app_types.py").write_text("from squares import *")
     (tmp_path / "old" / "1_1.out").unlink()
     study.write("range(4)")
-    assert study.run_and_collect("--accept-changes")[:2] == (squares(range(4)), [1, 3])
+    assert study.run_and_collect("--trust-old-results")[:2] == (squares(range(4)), [1, 3])
 
 
 def test_renamed_class_keeps_results_and_suggests_fix(tmp_path: Path) -> None:
@@ -578,12 +581,12 @@ def test_renamed_class_keeps_results_and_suggests_fix(tmp_path: Path) -> None:
     for name in ("app_types.py", "app_slave.py"):
         text = (tmp_path / name).read_text()
         (tmp_path / name).write_text(text.replace("Output", "Square"))
-    stderr = study.run_and_collect("--accept-changes")[2]
+    stderr = study.run_and_collect("--trust-old-results")[2]
     assert "the class app_types.Output, which is gone." in stderr
     assert "add this line to app_types.py: Output = NEW_NAME. " in stderr
     with open(tmp_path / "app_types.py", "a") as types:
         types.write("Output = Square\n")
-    assert study.run_and_collect("--accept-changes")[:2] == (first, [])
+    assert study.run_and_collect("--trust-old-results")[:2] == (first, [])
 
 
 def test_fixing_slave_without_results_needs_no_confirmation(tmp_path: Path) -> None:
@@ -657,7 +660,10 @@ def test_slave_replacement_applies_only_to_its_own_jobs(tmp_path: Path) -> None:
     (tmp_path / "app_master.py").write_text(TWO_PHASES)
     assert study.run(environ=crash("begin batch")).killed
     (tmp_path / "app_slave.py").write_text(study.slave.replace("** 2", "** 1"))
-    assert study.run_and_collect("--accept-changes")[:2] == ("first 2 3\nsecond 8 27", [2, 2, 3, 3])
+    assert study.run_and_collect("--trust-old-results")[:2] == (
+        "first 2 3\nsecond 8 27",
+        [2, 2, 3, 3],
+    )
 
 
 def test_changed_slave_of_later_phase_requires_confirmation(tmp_path: Path) -> None:
@@ -674,7 +680,7 @@ def test_changed_slave_of_later_phase_requires_confirmation(tmp_path: Path) -> N
     assert (computed, "slave_2.py changed" in prompted) == ([], True), prompted
     with closing(sqlite3.connect(tmp_path / ".pyboinc/local/project.sqlite")) as project:
         assert project.execute("select count(*) from workunit").fetchone() == (2,)
-    for flags in (["--accept-changes"], []):
+    for flags in (["--trust-old-results"], []):
         assert study.run_and_collect(*flags)[0] == "first 4 9\nsecond 4 27 64 125"
 
 
@@ -778,7 +784,7 @@ def test_pyboinc_flags_are_hidden_from_program_parser(tmp_path: Path) -> None:
     assert workdir.run("0", "--workers=1").stdout == "0 1 4\n"
     prompted = workdir.run("5", "--workers", "1")
     assert prompted.code == 4 and "python app_master.py 5 --use-old-calls" in prompted.stderr
-    accepted = workdir.run("5", "--accept-changes")
+    accepted = workdir.run("5", "--use-old-calls")
     assert accepted.stdout == "0 1 4\n"
     assert "its arguments changed: continuing with the recorded calls" in accepted.stderr
     assert workdir.run("--fresh", "5").stdout == "25 36 49\n"
@@ -1058,7 +1064,7 @@ def test_suggested_commands_work_for_replaced_slave(tmp_path: Path) -> None:
     (study / "app_master.py").write_text(text.format(inputs="range(3)", label="squares"))
     printed, computed, stderr = study.run_and_collect()
     assert (printed, computed) == ("", []) and "app_slave.py is gone" in stderr
-    assert study.run_and_collect("--accept-changes")[:2] == (first, [])
+    assert study.run_and_collect("--use-old-calls")[:2] == (first, [])
     assert study.run_and_collect("--fresh")[:2] == ("squares 0 1 8", [0, 1, 2])
 
 
@@ -1453,7 +1459,7 @@ def test_phase_depending_on_recomputed_results_remakes_calls(
     else:
         for report in (workdir / "old").glob("*.error"):
             report.unlink()
-    run = workdir.run("--accept-changes")
+    run = workdir.run("--trust-old-results")
     assert (run.code, run.stdout) == (0, answers[1]), run.stderr
     assert workdir.run().stdout == run.stdout
 

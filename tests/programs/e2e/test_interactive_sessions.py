@@ -119,7 +119,7 @@ def test_edited_slave_is_used_without_prompt(session: Session, tmp_path: Path) -
     outputs, stderr = session.run_master()
     assert (outputs, "3 of 3 calls were made before" in stderr) == ([1, 4, 9], True)
     slave.write_text(squares.replace("** 2", "** 4"))
-    outputs, stderr = session.run_master("inputs.append(4); settings['accept_changes'] = True")
+    outputs, stderr = session.run_master("inputs.append(4); settings['trust_old_results'] = True")
     assert (outputs, "3 of 4 calls were made before" in stderr) == ([1, 4, 9, 256], True)
 
 

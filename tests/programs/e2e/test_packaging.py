@@ -45,17 +45,6 @@ def test_plain_install_covers_imports_of_every_command() -> None:
     assert requirements("") == needed
 
 
-def test_former_extras_are_accepted() -> None:
-    """Extras that no longer install anything must stay declared.
-
-    Users may still ask for them, and pip's warning about an unknown extra looks like a failure.
-    """
-    known = importlib.metadata.metadata("pyboinc").get_all("Provides-Extra") or []
-    assert set(known) >= {"examples", "simulate", "boinc", "build", "compiled", "serve", "dev"}
-    for name in ("simulate", "boinc", "build", "serve", "compiled"):
-        assert requirements(name) == set()
-
-
 def test_messages_name_only_installable_packages() -> None:
     """No message or page may suggest installing ``pyboinc`` from PyPI: that is another project."""
     paths = [path for package in (PACKAGE, SIMULATOR) for path in package.rglob("*.py")]

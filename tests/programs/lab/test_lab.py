@@ -170,7 +170,7 @@ def test_hosts_keep_working_while_master_is_offline(shared_lab: LabSite, tmp_pat
             assert wait_briefly(lab.process)
     assert_finished(workdir, finish(start_master(workdir, ann)), ANSWER)
     assert sum(computer.done.values()) == 8
-    command = [sys.executable, "-m", "pyboinc", "simulate", "--like", ".", "--seeds", "1"]
+    command = [sys.executable, "-m", "pyboinc", "plan", "--like", ".", "--seeds", "1"]
     plan = finish(workdir.start(environ=ann, command=command))
     assert "on 1 host (as recorded)" in plan.stdout, plan
     assert "in the real run" in plan.stdout
@@ -271,7 +271,7 @@ def test_moved_lab_keeps_its_computers_and_masters(lab: LabSite, tmp_path: Path)
     lab.kill(signal.SIGTERM)
     lab.workdir = Workdir(lab.workdir.path.rename(tmp_path / "moved"))
     port = free_port()
-    lab.process = lab.start_command(f"--serve=127.0.0.1:{port}")
+    lab.process = lab.start_command("serve", f"--serve=127.0.0.1:{port}")
     while str(port) not in (lab.workdir / "url").read_text():
         assert wait_briefly(lab.process), lab.process.communicate()
     while wait_briefly(master):
@@ -388,19 +388,19 @@ def test_invalid_keys_are_reported_with_next_step(
     ann = {"XDG_CONFIG_HOME": str(tmp_path / "ann")}
     workdir = make_program(tmp_path / "job", 4)
     monkeypatch.setenv("XDG_CONFIG_HOME", ann["XDG_CONFIG_HOME"])
-    join = run_cli("lab", lab.workdir.path, "--invite", "ann").stdout.split("pyboinc ")[-1].split()
+    join = run_cli("lab", "invite", lab.workdir.path, "ann").stdout.split("pyboinc ")[-1].split()
     # BOINC needs a dot in a project's host name, but `pyboinc join` does not.
     join[1] = join[1].replace("127.0.0.1", "localhost")
     assert run_cli(*join).exit_code == 0
     stranger = finish(start_master(workdir, {"XDG_CONFIG_HOME": str(tmp_path)}))
     assert "you have not joined a lab yet: run the command" in stranger.stderr
     assert OfficeComputer(lab.address, "guess", 1).ask_lab().count("Wrong name or password") == 1
-    assert run_cli("lab", lab.workdir.path, "--withdraw", "ann").exit_code == 0
+    assert run_cli("lab", "withdraw", lab.workdir.path, "ann").exit_code == 0
     assert (
         "the lab does not know your key, or has withdrawn it"
         in finish(start_master(workdir, ann)).stderr
     )
-    assert run_cli("lab", lab.workdir.path, "--withdraw", "ann").exit_code == 2
+    assert run_cli("lab", "withdraw", lab.workdir.path, "ann").exit_code == 2
     lab.kill(signal.SIGTERM)
     offline_run = finish(start_master(workdir, ann))
     assert (offline_run.code, "can't be reached: Connection refused" in offline_run.stderr) == (
@@ -413,11 +413,10 @@ def test_invalid_keys_are_reported_with_next_step(
     ("arguments", "message"),
     [
         (["join", "lab", "KEY"], "URL: 'lab' is not a URL"),
-        (["lab", ".", "--public-url=http://lab:8080/"], "its name needs a dot"),
-        (["lab", ".", "--hours=night"], "--hours: 'night' is not a range of hours"),
-        (["lab", ".", "--with=numpy", "--hours=19-7"], "do not start the lab"),
-        (["lab", ".", f"--tls-key={__file__}"], "give that, too, with --tls-certificate"),
-        (["lab", ".", "--invite=ann"], "has no address yet"),
+        (["lab", "serve", ".", "--public-url=http://lab:8080/"], "its name needs a dot"),
+        (["lab", "serve", ".", "--hours=night"], "--hours: 'night' is not a range of hours"),
+        (["lab", "serve", ".", f"--tls-key={__file__}"], "give that, too, with --tls-certificate"),
+        (["lab", "invite", ".", "ann"], "has no address yet"),
     ],
 )
 def test_invalid_flags_are_rejected_and_create_nothing(

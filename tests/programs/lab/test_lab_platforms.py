@@ -77,6 +77,6 @@ def test_each_platform_gets_its_version(tmp_path: Path) -> None:
     # Adding a package must fail if one platform can't be rebuilt.  Otherwise Macs would keep a
     # version without the package, and fail every job that imports it.
     (lab.mirror / pythons.name_of(MAC)).unlink()
-    refused = finish(lab.start_command("--with", "numpy"))
+    refused = finish(lab.start_command("add-packages", "numpy"))
     assert (refused.code, pythons.name_of(MAC) in refused.stderr) == (2, True), refused
     assert built_versions(lab) == everything

@@ -9,11 +9,8 @@ from __future__ import annotations
 
 import re
 import sys
-import time
 from contextlib import closing
-from dataclasses import make_dataclass, replace
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 from zipfile import ZipFile
 
@@ -22,9 +19,7 @@ from fakes import scripted, scripted_program
 from fakes.scripted import Project, run, sorted_names
 
 from pyboinc import __version__, config, pyboinc_call
-from pyboinc.backends import Backend, finding, long_jobs
-from pyboinc.backends.finding import _open_third_party, backend_name, find_backend
-from pyboinc.cli.common.stored_master import StoredMaster
+from pyboinc.backends.finding import find_backend
 from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError
 from pyboinc.jobs.jobdir import JobDirectory, RunRecord, cleaning
 from pyboinc.master import batch_opening, master_faults
@@ -310,10 +305,10 @@ def test_changed_program_stops_master(project: Project, directory: Path) -> None
         "  or put the files back as they were, and run the same command"
     )
     project.log.clear()
-    run(directory, two_calls, ignore, accept_changes=True)
+    run(directory, two_calls, ignore, trust_old_results=True)
     run(directory, two_calls, ignore)
     # Each run has only told the project which archive to use; neither has made a new job.
-    assert project.log == [("use program", "app_slave.py")] * 2
+    assert project.log == [("use archives",)] * 2
 
 
 def test_upgraded_package_is_named_as_slave_change(project: Project, directory: Path) -> None:
@@ -342,7 +337,7 @@ def test_changed_data_file_restarts_unfinished_jobs(
     (entries / "entry").write_text(f"{data}\0old hash\0")
     reissued: list[int] = []
     monkeypatch.setattr(scripted.Backend, "reissue", lambda _, jobs: reissued.extend(jobs))
-    run(directory, two_calls, ignore, accept_changes=True)
+    run(directory, two_calls, ignore, trust_old_results=True)
     assert reissued == [1]
 
 
@@ -361,7 +356,7 @@ def test_missing_slave_is_reported(project: Project, directory: Path) -> None:
     with pytest.raises(CheckpointMismatch, match=r"app_slave.py is gone"):
         run(directory, two_calls, ignore)
     with pytest.raises(ConfigurationError, match=r"app_slave.py does not exist"):
-        run(directory, two_calls, ignore, accept_changes=True)
+        run(directory, two_calls, ignore, trust_old_results=True)
 
 
 def test_two_masters_in_directory_share_only_common_calls(
@@ -398,7 +393,7 @@ def test_two_masters_in_directory_share_only_common_calls(
     # With that flag, three.py would get the results of the calls that two.py has made.
     assert "--use-old-calls" not in message
     with pytest.raises(CheckpointMismatch, match="put three.py, and its slave"):
-        run(directory, lambda: pyboinc_call("app_slave.py", 9), ignore, accept_changes=True)
+        run(directory, lambda: pyboinc_call("app_slave.py", 9), ignore, trust_old_results=True)
     (directory / "two.py").unlink()
     with pytest.raises(CheckpointMismatch, match="  python three.py --use-old-calls\n"):
         run(directory, lambda: pyboinc_call("app_slave.py", 9), ignore)
@@ -510,7 +505,9 @@ def test_third_party_backend_is_loaded_from_entry_point(
     (metadata / "METADATA").write_text("Metadata-Version: 2.1\nName: theirs\nVersion: 1.0\n")
     (metadata / "entry_points.txt").write_text("[pyboinc.backends]\ntheirs = theirs:open_it\n")
     (tmp_path / "installed/theirs.py").write_text("""
-class Theirs:
+from pyboinc.backends import Backend
+
+class Theirs(Backend):
     def start(self):
         return "theirs"
 
@@ -524,100 +521,6 @@ def open_it(directory, settings):
         find_backend("their")
 
 
-def test_legacy_backend_subclass_gets_use_program_call(tmp_path: Path) -> None:
-    """``use_archives`` has replaced ``use_program`` in the backend interface.
-
-    A subclass that has only the older method must get that called, not the empty ``use_archives``
-    that it inherits.
-    """
-    calls = []
-
-    class Older(Backend):
-        def use_program(self, slave: str, digest: str) -> None:
-            calls.append((slave, digest))
-
-    directory: Any = SimpleNamespace(spool=SimpleNamespace(archives={"app_slave.py": ["old"]}))
-    backend = _open_third_party(lambda *_: Older(), directory, config.load(tmp_path))
-    backend.use_archives({"old": "new"})
-    assert calls == [("app_slave.py", "new")]
-
-
-@pytest.mark.parametrize("option", ["slots", "frozen"])
-def test_immutable_backend_gets_the_optional_features(tmp_path: Path, option: str) -> None:
-    """Optional methods and attributes get defaults, even if they can't be set on the object."""
-    calls: list[tuple[str, str]] = []
-    methods = {"use_program": lambda _self, *arguments: calls.append(arguments)}
-    options: dict[str, Any] = {option: True}
-    third_party = make_dataclass("Theirs", ["first_errors"], namespace=methods, **options)(["oops"])
-    directory: Any = SimpleNamespace(spool=SimpleNamespace(archives={"app_slave.py": ["old"]}))
-    backend = _open_third_party(lambda *_: third_party, directory, config.load(tmp_path))
-    backend.use_archives({"old": "new"})
-    assert calls == [("app_slave.py", "new")]
-    assert (backend.first_errors, backend.judged, backend.left_at_clients()) == (["oops"], False, 0)
-
-
-def test_third_party_backend_named_lab_coexists_with_the_lab(
-    tmp_path: Path, project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """``--backend lab`` selects the third-party backend, and ``--lab`` the built-in one."""
-    monkeypatch.setitem(finding._BUILT_IN, "lab", finding._BUILT_IN["scripted"])
-    run(directory, two_calls, ignore, backend="lab", lab=True)
-    assert load_record(directory).backend == "lab"
-
-    metadata = tmp_path / "installed/campus-1.0.dist-info"
-    metadata.mkdir(parents=True)
-    (metadata / "METADATA").write_text("Metadata-Version: 2.1\nName: campus\nVersion: 1.0\n")
-    (metadata / "entry_points.txt").write_text("[pyboinc.backends]\nlab = campus:Campus\n")
-    source = "class Campus:\n    name = 'campus'\n    def __init__(self, *_): pass\n"
-    (tmp_path / "installed/campus.py").write_text(source)
-    monkeypatch.syspath_prepend(tmp_path / "installed")
-    settings = config.load(directory, argv=["--backend=lab"])
-    third_party: Any = find_backend(backend_name(settings))(JobDirectory(directory), settings)
-    assert third_party.name == "campus"
-
-    run(directory, two_calls, ignore, backend="lab", lab=True)
-    stored = JobDirectory(directory, read_only=True)
-    stored.load()
-    assert find_backend(stored.run_record.backend) is finding._BUILT_IN["lab"]
-    assert " --lab" in StoredMaster(stored, edition=0).command
-
-
 def test_unknown_backend_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match=r"no backend 'xyz' \(there is: boinc, lab, local"):
         find_backend("xyz")
-
-
-@pytest.mark.parametrize(
-    ("age", "is_at_client", "partial", "expected"),
-    [
-        (20, False, 0.0, 0),
-        (300, False, 0.0, 1),
-        (300, False, 0.5, 0),
-        (300, True, 0.0, 0),
-        (900, True, 0.0, 1),
-    ],
-)
-def test_third_party_backends_long_job_is_reported_once(
-    project: Project,
-    directory: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
-    age: float,
-    is_at_client: bool,
-    partial: float,
-    expected: int,
-) -> None:
-    counts = scripted.Backend.counts
-    methods = {
-        "longest_running": lambda _self: (3, time.time() - age),
-        "is_at_client": lambda _self, _sequence: is_at_client,
-        "counts": lambda self: replace(counts(self), partial=partial),
-    }
-    for name, method in methods.items():
-        monkeypatch.setattr(scripted.Backend, name, method, raising=False)
-    monkeypatch.setattr(long_jobs, "_CHECK_SECONDS", 0.0)
-    project.at_once = 1
-    run(directory, lambda: [pyboinc_call("app_slave.py", n) for n in range(4)], ignore)
-    warning = r"job 1_3 has been on a host for \d+ minutes, and the longest of 1 finished job"
-    stderr = capsys.readouterr().err
-    assert len(re.findall(warning, stderr)) == stderr.count("has been on") == expected

@@ -140,7 +140,7 @@ def test_changed_slave_requires_confirmation(tmp_path: Path) -> None:
     )
     assert rerun.endswith(advice)
 
-    accepted = finish(workdir.start(command=command, environ={"PYBOINC_ACCEPT_CHANGES": "1"}))
+    accepted = finish(workdir.start(command=command, environ={"PYBOINC_TRUST_OLD_RESULTS": "1"}))
     assert (accepted.stdout, accepted.code) == ("The answer is 14\n", 0), accepted.stderr
 
 

@@ -110,7 +110,11 @@ LIST_SAVED_ANSWERS = "os.listdir('kept')"
 
 STEPS: dict[str, list[Step]] = {
     "slave in a notebook": [run_interactively, write_slave(CUBE), run_interactively],
-    "changed slave accepted": [run_program(FOUR), write_slave(CUBE), run_again("--accept-changes")],
+    "changed slave accepted": [
+        run_program(FOUR),
+        write_slave(CUBE),
+        run_again("--trust-old-results"),
+    ],
     "changed slave after failures": [
         write_slave(SQUARE.replace("** 2", "/ 0")),
         run_program("[1]"),
@@ -118,7 +122,7 @@ STEPS: dict[str, list[Step]] = {
         run_again(),
     ],
     "changed slave": [run_program(FOUR), write_slave(CUBE), run_again()],
-    "new calls are wanted": [run_program(FOUR), run_again("--keep-results")],
+    "new calls are wanted": [run_program(FOUR), run_again("--run-new-calls")],
     "not comparable": [
         run_program("map(int, subprocess.check_output(['echo', '3']).split())"),
         run_again(),
@@ -126,7 +130,7 @@ STEPS: dict[str, list[Step]] = {
     "recorded calls were accepted": [
         run_program("[1]"),
         run_program("[2]"),
-        run_again("--accept-changes"),
+        run_again("--use-old-calls"),
         run_again(),
     ],
     "nothing changed": [run_program(FOUR), run_again()],
@@ -150,9 +154,8 @@ STEPS: dict[str, list[Step]] = {
     "fewer calls": [run_program(FOUR), run_program("range(2)")],
     "some results fit, or none has to": [run_program(FOUR), run_program("range(5)")],
     "recorded calls are wanted": [
-        run_program("[1]"),
-        run_program("[2]"),
-        run_again("--accept-changes"),
+        run_program("[int(subprocess.check_output(['sh', '-c', 'echo $$']))]"),
+        run_again("--use-old-calls"),
     ],
     "no result fits": [run_program("[1]"), run_program("[2]")],
 }
@@ -196,11 +199,11 @@ def test_each_decision_row_is_reached_and_logged(tmp_path: Path, name: str) -> N
             assert fragment in last_run.stderr
 
 
-def test_keep_results_takes_new_calls_when_inputs_are_random(tmp_path: Path) -> None:
+def test_run_new_calls_takes_new_calls_when_inputs_are_random(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path, {"app_slave.py": SQUARE})
     draw, _ = STEPS["other inputs were drawn"]
     draw(workdir)
-    workdir.run("--keep-results")
+    workdir.run("--run-new-calls")
     assert (
         "some results fit, or none has to, so TAKE_NEW" in (tmp_path / ".pyboinc/log").read_text()
     )

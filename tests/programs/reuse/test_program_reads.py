@@ -298,7 +298,7 @@ def test_upgraded_slave_package_counts_as_slave_change(tmp_path: Path) -> None:
         stopped.code == 4
         and "computed: the package pendulum changed from 1.0 to 2.0" in stopped.stderr
     )
-    assert workdir.run("--accept-changes", environ=environ).stdout == "0 2 4\n"
+    assert workdir.run("--trust-old-results", environ=environ).stdout == "0 2 4\n"
     assert workdir.run(environ=environ).stdout == "0 2 4\n"
 
 
@@ -373,6 +373,6 @@ def test_removed_results_database_resubmits_calls(tmp_path: Path) -> None:
     """The program skips the numbers in its database, and creates an empty one if it is missing."""
     workdir = Workdir(tmp_path, {"app_master.py": SKIPS_ROWS, "app_slave.py": SQUARE})
     assert workdir.run("3").stdout == "5\n"
-    assert workdir.run("4", "--keep-results").stdout == "14\n"
+    assert workdir.run("4", "--run-new-calls").stdout == "14\n"
     (workdir / "results.db").unlink()
     assert [workdir.run("4").stdout, workdir.run("4").stdout] == ["14\n", "14\n"]

@@ -114,7 +114,7 @@ def test_changed_file_counts_as_slave_change(data: Path, slave: str, slave_input
 def test_accepted_change_is_remembered_but_next_one_prompts(data: Path) -> None:
     workdir = run_first_time(data, READS)
     data.write_text("5")
-    assert_keeps_results(workdir, "--accept-changes")
+    assert_keeps_results(workdir, "--trust-old-results")
     assert_keeps_results(workdir)
     data.unlink()
     assert_reports_change(workdir, f"{data} is gone")
@@ -188,7 +188,7 @@ def test_files_written_or_moved_by_program_are_not_changes(
     data: Path, program: dict[str, str]
 ) -> None:
     workdir = run_first_time(data, READS, **program)
-    assert_keeps_results(workdir, "--keep-results")
+    assert_keeps_results(workdir, "--run-new-calls")
     assert_keeps_results(workdir)
 
 
@@ -216,7 +216,7 @@ def test_new_file_where_a_slave_has_looked_is_a_change(data: Path, slave: str) -
     more.touch()
     assert_reports_change(workdir, f"{more} is new")
     assert_reports_change(workdir, f"{more} is new")
-    assert_keeps_results(workdir, "--accept-changes")
+    assert_keeps_results(workdir, "--trust-old-results")
     more.unlink()
     assert_keeps_results(workdir)
 

@@ -12,15 +12,14 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import pytest
 from source import SUPPORT
 
-from pyboinc import codec, pyboinc_call
+from pyboinc import backends, codec, pyboinc_call
 from pyboinc.backends import Attempt, Counts, Failure, failure_to_bytes, finding
 from pyboinc.config import Settings
 from pyboinc.jobs.jobdir import JobDirectory
@@ -58,7 +57,7 @@ class Project:
         return Backend(self, directory)
 
 
-class Backend:
+class Backend(backends.Backend):
     """A master's connection to a :class:`Project`.
 
     It asserts that the master uses it correctly.
@@ -136,9 +135,10 @@ class Backend:
         done -= set(sequences)
         undone |= set(sequences)
 
-    def use_program(self, slave: str, digest: str) -> None:
-        assert self.directory.bundle_path(digest).exists(), "the archive is there before its use"
-        self.project.log.append(("use program", slave))
+    def use_archives(self, archives: Mapping[str, str]) -> None:
+        for digest in archives.values():
+            assert self.directory.bundle_path(digest).exists(), "an archive is there before its use"
+        self.project.log.append(("use archives",))
 
     def cancel(self) -> int:
         self.project.log.append(("cancel",))
@@ -151,8 +151,7 @@ class Backend:
 
 def install(project: Project, monkeypatch: pytest.MonkeyPatch) -> Project:
     """Register *project* as the backend "scripted", and isolate masters from the test process."""
-    opener = partial(finding._open_third_party, project.open)
-    monkeypatch.setitem(finding._BUILT_IN, "scripted", opener)
+    monkeypatch.setitem(finding._BUILT_IN, "scripted", project.open)
     monkeypatch.setattr(sys, "argv", ["app_master.py"])
     monkeypatch.setattr(sys, "excepthook", sys.__excepthook__)
     monkeypatch.setattr(exits, "_earlier_hook", [])

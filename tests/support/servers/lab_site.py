@@ -163,7 +163,7 @@ class LabSite:
         """Start the lab, at the same address each time."""
         url = self.workdir / "url"
         url.unlink(missing_ok=True)
-        self.process = self.start_command("--serve", "127.0.0.1:0", *self.flags)
+        self.process = self.start_command("serve", "--serve", "127.0.0.1:0", *self.flags)
         while not url.exists():
             assert wait_briefly(self.process), self.process.communicate()
         self.address = Address(url.read_text().strip(), ())
@@ -172,10 +172,11 @@ class LabSite:
             re.search(f'"{name}": "(.*?)"', text)[1] for name in ("word", "key")
         )
 
-    def start_command(self, *words: str) -> Process:
-        """Start ``pyboinc lab`` with the arguments *words*."""
+    def start_command(self, action: str, *words: str) -> Process:
+        """Start ``pyboinc lab ACTION DIR`` with the arguments *words*."""
         environ = {"UV_PYTHON_INSTALL_MIRROR": str(self.mirror), **self.environ}
-        return self.workdir.start(".", *words, environ=environ, command=(self.python, *LAB[1:]))
+        command = self.python, *LAB[1:]
+        return self.workdir.start(action, ".", *words, environ=environ, command=command)
 
     def kill(self, number: int = signal.SIGKILL) -> Run:
         """End the lab; after an orderly stop, also the standby that it may leave behind."""

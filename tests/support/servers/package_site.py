@@ -101,7 +101,7 @@ class Site:
     def start_packages(self) -> None:
         """Begin with nothing in memory, as a restarted lab does."""
         channel = (self.path / "channel").as_uri()
-        command = "pyboinc lab DIR --with"
+        command = "pyboinc lab add-packages DIR"
         self.packages = ProgramPackages(self.bench.path, self.bench.project, command, channel)
 
     def build(self) -> None:

@@ -139,7 +139,7 @@ class ServedBench:
         return archive
 
     def change_slave(self) -> None:
-        """Have the jobs that are not done run another archive, as after ``--accept-changes``."""
+        """Have the jobs that are not done run another archive, as after ``--trust-old-results``."""
         changed = uncompressed_zip({"app_slave.py": b"changed = 1\n"})
         digest = sha256(changed).hexdigest()
         (self.path / f".pyboinc/bundles/{digest}.zip").write_bytes(changed)

@@ -48,5 +48,5 @@ def durations(group, jobs, seconds, scheduler="served", seeds=40, **fields):
     return [simulate(plan, seed).metrics["days"] * DAY for seed in range(seeds)]
 
 
-def run_simulate(*words: object) -> Result:
-    return CliRunner().invoke(cli.main, ["simulate", "--processes", "1", *map(str, words)])
+def run_plan(*words: object) -> Result:
+    return CliRunner().invoke(cli.main, ["plan", "--processes", "1", *map(str, words)])

@@ -65,7 +65,7 @@ CHANGES = {
     "inputs": Change(FOUR, _program("range(1, 6)", 100)),
     "handler": Change(FOUR, _program("range(4)", 101)),
     "random": Change(*(_program("random.sample(range(99), 4)", more) for more in (100, 200))),
-    "slave": Change(FOUR, FOUR, SLAVE.replace("** 2", "** 2 + 0"), ("--accept-changes",)),
+    "slave": Change(FOUR, FOUR, SLAVE.replace("** 2", "** 2 + 0"), ("--trust-old-results",)),
     "phases": Change(*(_program(f"range({n}, 4)", 100, TWO_PHASES) for n in (0, 1))),
 }
 """By name, what is tried."""

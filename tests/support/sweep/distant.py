@@ -12,7 +12,6 @@ import json
 import os
 import re
 from collections.abc import Sequence
-from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -20,7 +19,7 @@ from typing import Any
 from runs.masters import Run, Workdir
 
 from pyboinc import codec
-from pyboinc.backends import Attempt, Counts, finding
+from pyboinc.backends import Attempt, Backend, Counts, finding
 from pyboinc.config import Settings
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.utils.filesystem import disk
@@ -50,7 +49,7 @@ class Truth:
         os.rename(new, self._path)
 
 
-class Distant:
+class Distant(Backend):
     """The master's end of it; *at_once* outcomes come when a master waits.
 
     The output of a job is the square of its input.  The first output of jobs whose input is
@@ -117,9 +116,6 @@ class Distant:
                 self._truth.undone.append(name)
         self._truth.save()
 
-    def use_program(self, slave: str, digest: str) -> None:
-        """The program is the same for ever."""
-
     def cancel(self) -> int:
         before = len(self._truth.undone)
         self._truth.undone = [
@@ -182,4 +178,4 @@ class DistantPlace(Workdir):
         assert {name: inputs[name] for name in recorded} == recorded
 
 
-finding._BUILT_IN["distant"] = partial(finding._open_third_party, Distant)
+finding._BUILT_IN["distant"] = Distant

@@ -24,7 +24,7 @@ def with_table(document: str) -> str:
 def table() -> str:
     """Return the Markdown table, with one row for each setting."""
     head = "| Flag | Default | Description |\n| --- | --- | --- |\n"
-    return head + "".join(_row(setting) for setting in SETTINGS if not setting.is_superseded)
+    return head + "".join(_row(setting) for setting in SETTINGS)
 
 
 def _row(setting: Setting) -> str:

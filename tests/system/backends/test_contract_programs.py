@@ -149,7 +149,7 @@ def test_unhandled_failures_are_reported_once_and_can_be_rerun(program: Program)
     (program.workdir / "app_slave.py").write_text(fixed_slave)
     rerun = program.cli("rerun", "--failed")
     assert rerun.code == 0 and "1 job will be done again" in rerun.stdout, rerun
-    run = program.run(MASTER_WITHOUT_ERROR_HANDLER, "--accept-changes")
+    run = program.run(MASTER_WITHOUT_ERROR_HANDLER, "--trust-old-results")
     assert (run.stdout, run.code) == ("The answer is 182\n", 0), run
     assert program.cli("status").code == 0
 
@@ -194,7 +194,7 @@ def test_rerun_job_uses_new_limits(program: Program) -> None:
     )
     (program.workdir / "app_slave.py").write_text(SLAVE.replace("number == 13", "number == 14"))
     assert program.cli("rerun", "--failed").code == 0
-    flags = ("--accept-changes", "--memory=1GB", "--delay-bound=2h")
+    flags = ("--trust-old-results", "--memory=1GB", "--delay-bound=2h")
     run = program.run(MASTER_WITHOUT_ERROR_HANDLER.replace(", max_errors=1", ""), *flags)
     assert (run.stdout, run.code) == ("The answer is 182\n", 0), run
     memory = "memory" if program.world is None else "rsc_memory_bound"

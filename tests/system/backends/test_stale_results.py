@@ -196,7 +196,7 @@ def test_checkpoint_is_discarded_after_data_file_edit(tmp_path: Path, has_result
     master.send_signal(signal.SIGINT)
     finish(master)
     (tmp_path / "data.txt").write_text("new")
-    run = workdir.run("--workers=1", *["--accept-changes"] * has_result)
+    run = workdir.run("--workers=1", *["--trust-old-results"] * has_result)
     assert (run.stdout, run.code) == ("old+old " * has_result + "new+new\n", 0), run
 
 
@@ -328,11 +328,11 @@ def test_cancel_does_not_admit_stale_results(workdir: Workdir, world: World) -> 
 # A lab.
 
 
-@pytest.mark.parametrize("flags", [(), ("--accept-changes",)], ids=["edited", "accepted"])
+@pytest.mark.parametrize("flags", [(), ("--trust-old-results",)], ids=["edited", "accepted"])
 def test_stale_results_at_lab_are_used_only_on_request(
     tmp_path: Path, flags: tuple[str, ...]
 ) -> None:
-    """The lab computes the results while no master runs; ``--accept-changes`` keeps them."""
+    """The lab computes the results while no master runs; ``--trust-old-results`` keeps them."""
     lab = LabSite(tmp_path)
     workdir = Workdir(tmp_path / "job", FILES)
     try:
@@ -406,16 +406,16 @@ def test_stale_results_of_resubmitted_calls_are_not_used(tmp_path: Path, step: A
 
     Their old results must have been set aside by then, even if a master was killed before *step*.
 
-    ``--keep-results`` lets a program go on with different calls, and keeps the earlier results.
+    ``--run-new-calls`` lets a program go on with different calls, and keeps the earlier results.
     """
     workdir = Workdir(tmp_path / "job", FILES)
     assert workdir.run().stdout == "old old\n"
     (workdir / "numbers.txt").write_text("2\n3\n")
-    assert workdir.run("--keep-results", environ=crash("begin batch")).killed and workdir.crashed()
+    assert workdir.run("--run-new-calls", environ=crash("begin batch")).killed and workdir.crashed()
     (workdir / "app_slave.py").write_text(NEW_SLAVE)
     if step is not None:
         assert workdir.run(environ=crash(*step)).killed
     assert_all_new(workdir.start())
     (workdir / "numbers.txt").write_text("0\n1\n")
-    assert_all_new(workdir.start("--keep-results"))
+    assert_all_new(workdir.start("--run-new-calls"))
     assert len(list(workdir.path.glob(".pyboinc/previous/*/*.out"))) == 2

@@ -114,8 +114,8 @@ def test_real_project_gets_the_size_from_a_local_run(tmp_path: Path) -> None:
         with closing(World(project)) as world, world.at_work():
             workdir.run(command=[*command, "--fresh"])
         sizes = project.select("select rsc_fpops_est from workunit order by name")
-        simulate = [sys.executable, "-m", "pyboinc", "simulate", "--seeds", "1"]
-        plan = workdir.run(command=[*simulate, "--like", "."])
+        planning = [sys.executable, "-m", "pyboinc", "plan", "--seeds", "1"]
+        plan = workdir.run(command=[*planning, "--like", "."])
     assert "(as recorded)" in plan.stdout, plan
     assert "after pyboinc setup" in plan.stdout
     assert [size for (size,) in sizes] == [estimate_fpops(0.0, 100)] * 3 + [1e9]

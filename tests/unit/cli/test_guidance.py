@@ -1,4 +1,4 @@
-"""Tests that the command line does not mislead, and that its superseded spellings keep working."""
+"""Tests that the command line does not mislead."""
 
 import inspect
 
@@ -6,35 +6,30 @@ import pytest
 from runs.cli_apps import run_cli
 
 import pyboinc
-from pyboinc import cli, config
+from pyboinc import cli
 from pyboinc.cli.lab import actions as lab_actions
 
-SMALL_PLAN = "--jobs=3", "--hosts=3", "--seeds=1", "--processes=1"
+
+@pytest.mark.parametrize("flags", [(), ("--json",)])
+def test_simulate_without_a_program_asks_for_one(flags, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    result = run_cli("simulate", *flags)
+    assert (result.exit_code, "app_master.py" in result.stderr) == (2, True)
 
 
-def test_simulate_without_a_program_says_so_first_and_last():
-    first, *_, last = run_cli("simulate", *SMALL_PLAN).output.splitlines()
-    assert "no program is tested" in first
-    assert "no program was tested" in last
+def test_simulate_refers_an_option_of_plan_to_that_command():
+    result = run_cli("simulate", "--jobs=3")
+    assert (result.exit_code, "--jobs belongs to `pyboinc plan`" in result.stderr) == (2, True)
 
 
 def test_office_hours_are_explained_not_to_be_a_preset_of_hosts():
     assert 'availability = "office"' in run_cli("plan", "--hosts=office:20").stderr
 
 
-@pytest.mark.parametrize(
-    ("command", "superseded"),
-    [
-        ("simulate", "--jobs"),
-        ("run", "--accept-changes"),
-        ("run", "--keep-results"),
-        ("setup", "--no-compiler"),
-    ],
-)
-def test_help_has_everyday_options_first_and_no_superseded_ones(command, superseded):
+@pytest.mark.parametrize("command", ["simulate", "run", "setup"])
+def test_help_has_everyday_options_first(command):
     text = run_cli(command, "--help").stdout
     assert text.index("Everyday options:") < text.index("Other options:")
-    assert superseded not in text
 
 
 def test_serve_accepts_the_settings_that_its_help_leaves_out():
@@ -82,75 +77,22 @@ def test_help_lists_each_command_under_its_task():
         assert tuple(line.split()[0] for line in section.splitlines()[1:]) == names
 
 
-@pytest.fixture
-def actions(monkeypatch, tmp_path):
-    """Replace the actions of a lab, and return the list of those that are asked for."""
-    asked = []
-    for name in [
-        "serve",
-        "invite",
-        "perform",
-        "withdraw",
-        "manage_keys",
-        "back_up",
-        "write_systemd_unit",
-    ]:
-        monkeypatch.setattr(lab_actions, name, lambda *args, name=name: asked.append((name, args)))
+def test_installed_systemd_unit_without_a_subcommand_serves_the_lab(tmp_path, monkeypatch):
+    served = []
+    monkeypatch.setattr(lab_actions, "serve", lambda *arguments: served.append(arguments))
+    for words in (tmp_path,), ("serve", tmp_path):
+        assert run_cli("lab", *words, "--hours=19-7").exit_code == 0
+    assert served == [served[1]] * 2
+
+
+def test_mistyped_subcommand_of_a_lab_starts_no_server(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    return asked
-
-
-@pytest.mark.parametrize(
-    ("subcommand", "superseded"),
-    [
-        ("serve d --hours 19-7", "d --hours 19-7"),
-        ("serve --hours 19-7 d", "--hours 19-7 d"),
-        ("systemd d --while-in-use", "d --systemd --while-in-use"),
-        ("invite d ada", "d --invite ada"),
-        ("withdraw d ada", "d --withdraw ada"),
-        ("cancel d ada/fit", "d --cancel ada/fit"),
-        ("delete d ada/fit", "d --delete ada/fit"),
-        ("remove d pc1", "d --remove pc1"),
-        ("readmit d pc1", "d --readmit pc1"),
-        ("clean d --older-than 2", "d --clean --older-than 2"),
-        ("backup d copy", "d --backup copy"),
-        ("keys d", "d --show-keys"),
-        ("keys d --new-admin-key", "d --new-admin-key"),
-        ("invite backup ada", "backup --invite ada"),  # a lab in a directory named like a command
-    ],
-)
-def test_subcommand_of_a_lab_does_what_its_flag_does(actions, subcommand, superseded):
-    for words in (subcommand, superseded):
-        assert run_cli("lab", *words.split()).exit_code == 0
-    assert len(actions) == 2
-    assert actions[0] == actions[1]
-
-
-def test_subcommand_without_a_directory_is_pointed_out(actions):
-    assert "run: pyboinc lab status DIR" in run_cli("lab", "status").stderr
-
-
-def test_mistyped_subcommand_of_a_lab_gets_a_suggestion(actions):
-    result = run_cli("lab", "stauts", "d")
-    assert (result.exit_code, "Did you mean: pyboinc lab status" in result.stderr) == (2, True)
+    result = run_cli("lab", "stauts")
+    assert (result.exit_code, "No such command 'stauts'" in result.stderr) == (2, True)
 
 
 def test_subcommand_has_its_own_help():
-    assert "--invite" not in run_cli("lab", "some_directory", "--help").stdout
     assert "lab serve [OPTIONS] DIR" in run_cli("lab", "serve", "--help").stdout
-
-
-@pytest.mark.parametrize(
-    ("flag", "settings"),
-    [
-        ("--keep-results", {"wants_new_calls"}),
-        ("--accept-changes", {"wants_old_results", "wants_old_calls"}),
-    ],
-)
-def test_superseded_choice_switches_its_successors_on(tmp_path, flag, settings):
-    loaded = config.load(tmp_path, argv=[flag], environ={})
-    names = "wants_new_calls", "wants_old_results", "wants_old_calls"
-    assert {name for name in names if getattr(loaded, name)} == settings
 
 
 def test_call_with_several_inputs_is_told_to_combine_them():

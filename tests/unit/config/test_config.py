@@ -89,8 +89,6 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
     "run_new_calls": st.booleans(),
     "use_old_calls": st.booleans(),
     "trust_old_results": st.booleans(),
-    "keep_results": st.booleans(),
-    "accept_changes": st.booleans(),
     "accept_copy": st.booleans(),
     "quiet": st.booleans(),
     "no_progress": st.booleans(),
@@ -384,7 +382,7 @@ def test_the_help_names_every_flag() -> None:
     assert text.startswith("Usage: python app_master.py [FLAGS]")
     flags = [line.split()[0] for line in text.splitlines() if line.startswith("  --")]
     assert flags[0] == "--fresh", "the everyday flags come first"
-    assert sorted(flags) == sorted(each.flag for each in SETTINGS if not each.is_superseded)
+    assert sorted(flags) == sorted(each.flag for each in SETTINGS)
     assert "  --hosts N               How many hosts are emulated. Default: 20." in text
     assert max(map(len, text.splitlines())) <= 100
 

@@ -91,7 +91,7 @@ def test_make_calls_runs_once_per_job_directory(project: Project, directory: Pat
     run(directory, must_not_be_called, handled.append)
     assert sorted(handled) == [0, 1, 2]
     # The resumed master submits nothing.  It only tells the backend which archive the slave has.
-    assert project.log == [("use program", "app_slave.py")]
+    assert project.log == [("use archives",)]
 
 
 def test_results_are_replayed_in_the_recorded_order(project: Project, directory: Path) -> None:

@@ -63,7 +63,7 @@ def test_each_index_entry_finds_its_section() -> None:
 PAGES_WITHOUT_GUIDE = {
     *("api", "architecture", "changelog", "command_line", "configuration", "figures", "glossary"),
     *("job_directory", "pool_files", "pools_on_hosts", "safety", "scheduling", "simulated_hosts"),
-    *("data", "faults", "macos", "programs", "simulated_files", "troubleshooting", "upgrading"),
+    *("data", "faults", "macos", "programs", "simulated_files", "troubleshooting"),
 }
 """Every other page begins with a guide, so a new page is tested unless it is listed here."""
 

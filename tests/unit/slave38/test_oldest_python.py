@@ -86,7 +86,7 @@ def test_every_slave_side_module_is_importable(tmp_path: Path) -> None:
     other_system = "posix" if sys.platform == "win32" else "windows"
     names = [
         ".".join(["pyboinc", *path.relative_to(PACKAGE).with_suffix("").parts])
-        for pattern in ("moved_modules.py", "slave/[a-z]*.py", "codec/[a-z]*.py")
+        for pattern in ("slave/[a-z]*.py", "codec/[a-z]*.py")
         for path in PACKAGE.glob(pattern)
         if path.stem != other_system
     ]

@@ -666,7 +666,7 @@ def set_up_with_compiled_assimilator(project: Path) -> None:
 def test_compiled_assimilator_is_replaced_by_script(project: Path, no_jobs: None) -> None:
     before = snapshot_tree(protect_private_key(project))
     set_up_with_compiled_assimilator(project)
-    assert run_setup(project, "--no-compiler").exit_code == 0
+    assert run_setup(project).exit_code == 0
     assert read_daemons(project) == DAEMONS_AFTER_SETUP
     assert "There is nothing to do." in run_setup(project).output
     assert run_setup(project, "--remove").exit_code == 0

@@ -33,9 +33,9 @@ def _keep_log_handlers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log, "handlers", list(log.handlers))
 
 
-def administer(lab: LabSite, *flags: object) -> str:
-    """Run ``pyboinc lab DIR`` with these *flags*, and return its output."""
-    result = run_cli("lab", lab.workdir.path, *flags)
+def administer(lab: LabSite, action: str, *words: object) -> str:
+    """Run ``pyboinc lab ACTION DIR`` with these *words*, and return its output."""
+    result = run_cli("lab", action, lab.workdir.path, *words)
     assert result.exit_code == 0, result.output
     return result.output
 
@@ -64,10 +64,10 @@ def test_abandoned_programs_are_cancelled_by_form_and_by_command(tmp_path: Path)
             master = start_master(make_program(tmp_path / name, 2), person)
             OfficeComputer(lab.address, lab.password, number).client_with_tasks(master)
             kill(master)
-        ann, bob = re.findall("^[a-z]+/[0-9a-f]{8}", administer(lab, "--status"), re.MULTILINE)
+        ann, bob = re.findall("^[a-z]+/[0-9a-f]{8}", administer(lab, "status"), re.MULTILINE)
         (copy,) = (lab.workdir / "people/bob").iterdir()  # the lab's copy of his job directory
         assert run_cli("cancel", copy).output.endswith(f"lab cancel {lab.workdir.path} {bob}\n")
-        assert run_cli("lab", lab.workdir.path, "--remove", "nobody").exit_code == 2
+        assert run_cli("lab", "remove", lab.workdir.path, "nobody").exit_code == 2
 
         token = form_token(lab, keys["ann"], f"cancel={ann}")
         # Refused: no token, another person's token, another person's program, and an action that
@@ -89,12 +89,13 @@ def test_abandoned_programs_are_cancelled_by_form_and_by_command(tmp_path: Path)
     finally:
         lab.kill(signal.SIGTERM)
 
-    output = administer(lab, "--cancel", bob, "--delete", ann, "--remove", "office-1", "--status")
+    commands = ("cancel", bob), ("delete", ann), ("remove", "office-1"), ("status",)
+    output = "".join(administer(lab, *command) for command in commands)
     assert "The lab is stopped" in output and re.search(f"{bob} .* to be cancelled", output)
-    assert "Cleaned 0 finished programs" in administer(lab, "--clean", "--older-than", 0)
+    assert "Cleaned 0 finished programs" in administer(lab, "clean", "--older-than", 0)
     lab.start()
     try:
-        output = administer(lab, "--status")
+        output = administer(lab, "status")
     finally:
         lab.kill(signal.SIGTERM)
     assert re.search(f"{bob} .* 2 cancelled", output) and re.search("office-1#2 +removed", output)
@@ -117,7 +118,7 @@ def test_backup_of_running_lab_finishes_its_batch(tmp_path: Path) -> None:
         computer.client_with_tasks(master)
         computer.work()
         computer.work()
-        administer(lab, "--backup", tmp_path / "copy")
+        administer(lab, "backup", tmp_path / "copy")
         computer.work()
         lab.kill(signal.SIGTERM)
         lab.workdir = Workdir(tmp_path / "copy")
@@ -126,7 +127,7 @@ def test_backup_of_running_lab_finishes_its_batch(tmp_path: Path) -> None:
             computer.work()
             slow_computer.work()
         assert finish(master).stdout == "The answer is 328350\n"
-        assert re.search("finished +100 done\n", administer(lab, "--status"))
+        assert re.search("finished +100 done\n", administer(lab, "status"))
     finally:
         lab.kill(signal.SIGTERM)
 
@@ -136,7 +137,7 @@ def test_lab_of_an_earlier_version_is_not_opened_while_it_runs(tmp_path: Path) -
     (tmp_path / "keys").mkdir()
     (tmp_path / "url").touch()
     lock = locks.take_lock(tmp_path / "keys/lock")
-    result = run_cli("lab", tmp_path, "--status")
+    result = run_cli("lab", "status", tmp_path)
     locks.release(lock)
     assert (result.exit_code, "restart it" in result.output) == (3, True)
 
@@ -147,25 +148,16 @@ def test_systemd_unit_starts_the_lab_with_the_given_flags(
     """The directory's name has the characters that a unit file must escape."""
     monkeypatch.chdir(tmp_path)
     flags = ["--serve=0.0.0.0:8080", "--hours=19-7", "--while-in-use"]
-    assert (
-        "enable --now" in run_cli("lab", 'a "5%" $lab', "--systemd", "--project=.", *flags).output
-    )
+    result = run_cli("lab", "systemd", 'a "5%" $lab', "--project=.", *flags)
+    assert "enable --now" in result.output
     (unit,) = tmp_path.glob("*/pyboinc-lab.service")
     command = shlex.split(re.search("^ExecStart=(.*)", unit.read_text(), re.MULTILINE)[1])
     assert command[3:6] == ["lab", "serve", f'{tmp_path}/a "5%%" $$lab']
     assert set(command[6:]) == {*flags, f"--project={tmp_path}"}
 
 
-@pytest.mark.parametrize(
-    ("flags", "message"),
-    [
-        (["--status"], "has no address yet"),
-        (["--backup=copy"], "has no address yet"),
-        (["--older-than=3"], "no effect without --clean"),
-        (["--systemd", "--clean"], "do not start the lab"),
-    ],
-)
-def test_invalid_command_creates_nothing(flags: list[str], message: str, tmp_path: Path) -> None:
-    result = run_cli("lab", tmp_path / "lab", *flags)
-    assert (result.exit_code, message in result.output) == (2, True), result.output
+@pytest.mark.parametrize(("action", "words"), [("status", []), ("backup", ["copy"])])
+def test_invalid_command_creates_nothing(action: str, words: list[str], tmp_path: Path) -> None:
+    result = run_cli("lab", action, tmp_path / "lab", *words)
+    assert (result.exit_code, "has no address yet" in result.output) == (2, True), result.output
     assert not list(tmp_path.iterdir())

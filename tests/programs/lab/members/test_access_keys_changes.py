@@ -60,28 +60,28 @@ def test_simultaneous_commands_lose_no_change(tmp_path: Path) -> None:
         ]
 
 
-@pytest.mark.parametrize("flag", ["--invite", "--withdraw"])
-def test_command_says_that_jobs_are_not_isolated(flag: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("action", ["invite", "withdraw"])
+def test_command_says_that_jobs_are_not_isolated(action: str, tmp_path: Path) -> None:
     """All members' jobs run under one account on a computer, so they can read each other's work."""
     (tmp_path / "url").write_text("http://127.0.0.1:8080/\n")
     AccessKeys(tmp_path).invite("ann")
-    result = run_cli("lab", tmp_path, flag, "ann")
-    stream = result.stderr if flag == "--invite" else result.stdout
+    result = run_cli("lab", action, tmp_path, "ann")
+    stream = result.stderr if action == "invite" else result.stdout
     assert (result.exit_code, "run as one user" in stream) == (0, True), result.output
     # Users' scripts take the `pyboinc join` command from the second or the last line of stdout.  So
     # that must have exactly two lines, and the warning must go to stderr.
-    if flag == "--invite":
+    if action == "invite":
         _, command = result.stdout.splitlines()
         assert AccessKeys(tmp_path).owner_of(command.split()[-1]) == KeyOwner("ann")
     else:
         assert result.stdout.endswith(f"pyboinc lab keys {tmp_path} --new-office-password\n")
 
 
-@pytest.mark.parametrize("flag", ["--invite", "--withdraw", "--cancel", "--delete", "--remove"])
+@pytest.mark.parametrize("action", ["invite", "withdraw", "cancel", "delete", "remove"])
 def test_empty_name_is_refused_and_starts_no_lab(
-    flag: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    action: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pyboinc.lab.lab_server.Lab", lambda *_: pytest.fail("a lab is started"))
     (tmp_path / "url").write_text("http://127.0.0.1:8080/\n")
-    result = run_cli("lab", tmp_path, flag, "")
+    result = run_cli("lab", action, tmp_path, "")
     assert (result.exit_code, "''" in result.stderr) == (2, True), result.output

@@ -88,14 +88,14 @@ def batch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> HalfFinishedBatch:
 def test_changed_slave_ignores_old_checkpoint(batch: HalfFinishedBatch) -> None:
     batch.stop()
     batch.write_slave("new")
-    printed = batch.run_to_end("--accept-changes")
+    printed = batch.run_to_end("--trust-old-results")
     assert printed == "old nothing, old nothing, new nothing, new nothing"
 
 
 def test_reverted_slave_runs_remaining_jobs(batch: HalfFinishedBatch) -> None:
     batch.stop()
     batch.write_slave("other")
-    batch.stop("--accept-changes")
+    batch.stop("--trust-old-results")
     batch.write_slave("old")
     assert batch.run_to_end() == "old nothing, old nothing, old nothing, old nothing"
 
@@ -117,7 +117,7 @@ def test_running_server_switches_slave_before_make_calls(batch: HalfFinishedBatc
     text = MASTER.replace("make_calls():\n", f"make_calls():\n{blocking_line}")
     (batch / "app_master.py").write_text(f"from pathlib import Path\n{text}")
     os.mkfifo(batch.marker_directory / "is made")
-    master = batch.start("--accept-changes", command=MASTER_COMMAND)
+    master = batch.start("--trust-old-results", command=MASTER_COMMAND)
     with open(batch.marker_directory / "is made", "w"):
         while not batch.select("select * from replaced"):
             assert wait_briefly(master)
@@ -137,7 +137,7 @@ def test_changed_slave_reads_data_of_each_phase(batch: HalfFinishedBatch) -> Non
     batch.write_slave("old", WITH_CENTRE)
     batch.stop()
     batch.write_slave("new", WITH_CENTRE)
-    printed = batch.run_to_end("--accept-changes")
+    printed = batch.run_to_end("--trust-old-results")
     assert printed == "old a, old a, old a, old a\nold b, old b, new b, new b"
 
 
@@ -159,7 +159,7 @@ pyboinc_return_output(pyboinc_get_input() ** 2)
 """
 
 
-def test_accept_changes_uses_new_data_and_reports_kept_results(tmp_path: Path) -> None:
+def test_trust_old_results_uses_new_data_and_reports_kept_results(tmp_path: Path) -> None:
     files = {
         "app_master.py": MASTER_READING_NUMBERS,
         "app_slave.py": SQUARING_SLAVE,
@@ -205,7 +205,7 @@ def test_later_phase_job_reruns_with_current_slave(tmp_path: Path) -> None:
     (workdir / "app_slave.py").write_text(MULTIPLYING_SLAVE.replace("FACTOR", "1000"))
     rerun = workdir.run(command=(sys.executable, "-m", "pyboinc", "rerun", "1"))
     assert "--trust-old-results" in rerun.stdout, rerun
-    assert workdir.run("--accept-changes").stdout == "[10, 11000]\n"
+    assert workdir.run("--trust-old-results").stdout == "[10, 11000]\n"
     assert workdir.run().stdout == "[10, 11000]\n"
 
 
@@ -240,6 +240,6 @@ def test_new_input_field_with_default_keeps_results(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path / "job", programs)
     assert workdir.run().stdout == "reached 8\n"
     (workdir / "app_types.py").write_text(f"{point}    rate: float = 0.5\n")
-    again = workdir.run("--accept-changes")
+    again = workdir.run("--trust-old-results")
     assert again.stdout == "reached 8\n", again.stderr
     assert len(workdir.workunits("1")) == 3

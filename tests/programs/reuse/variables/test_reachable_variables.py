@@ -540,7 +540,7 @@ def test_accepted_change_keeps_variables_of_recorded_calls(tmp_path: Path) -> No
     (workdir / "app_master.py").write_text(text.replace("range(3)", "range(1 + 2)"))
     stopped = workdir.run()
     assert (stopped.code, "--use-old-calls" in stopped.stderr) == (4, True), stopped
-    for flags in (["--accept-changes"], []):
+    for flags in (["--use-old-calls"], []):
         again = workdir.run(*flags)
         assert (again.code, again.stdout) == (0, first.stdout), again
 

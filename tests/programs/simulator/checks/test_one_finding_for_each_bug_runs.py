@@ -80,11 +80,10 @@ def test_answer_that_falls_by_the_failed_jobs_share_is_a_warning(tmp_path, divis
     assert [finding["severity"] for finding in findings] == severities
 
 
-def test_program_is_tested_unless_a_plan_is_requested(tmp_path, monkeypatch):
+def test_app_master_is_tested_if_no_program_is_named(tmp_path, monkeypatch):
     monkeypatch.chdir(write_program(tmp_path, make_program("output = 1 / 0")).parent)
     assert run_cli("simulate", "--seed=1").exit_code == 1
-    assert "no program is tested" in run_cli("simulate", "--jobs=3", "--hosts=3").stderr
-    assert "findings" not in json.loads(run_cli("simulate", "--json", "--hosts=3").stdout)
+    assert json.loads(run_cli("simulate", "--json", "--select=baseline").stdout)["findings"]
 
 
 def test_pass_has_one_line_for_each_check_unless_it_is_verbose(tmp_path):

@@ -1,4 +1,4 @@
-"""``pyboinc simulate --like`` simulates a batch with the jobs and hosts of a recorded run.
+"""``pyboinc plan --like`` simulates a batch with the jobs and hosts of a recorded run.
 
 A *plan* is the batch and hosts being simulated.  In the output of ``--json``, each of the "points"
 is one plan, each of its "runs" simulates it with one seed, and "least_days" is the lower bound on
@@ -41,9 +41,9 @@ pyboinc_return_output(pyboinc_get_input())
 """
 
 
-def run_simulate(*words: object) -> Result:
-    """Run ``pyboinc simulate`` with one seed and the arguments *words*."""
-    common = ["simulate", "--processes", "1", "--seeds", "1"]
+def run_plan(*words: object) -> Result:
+    """Run ``pyboinc plan`` with one seed and the arguments *words*."""
+    common = ["plan", "--processes", "1", "--seeds", "1"]
     return CliRunner().invoke(cli.main, [*common, *map(str, words)])
 
 
@@ -79,7 +79,7 @@ def served_run(local_run: Path, tmp_path: Path) -> Path:
 
 
 def test_plan_has_the_jobs_of_a_local_run(local_run: Path) -> None:
-    result = run_simulate("--like", local_run)
+    result = run_plan("--like", local_run)
     assert "8 of 8 jobs timed: median 4 min 30 s, from 1 min 0 s to 8 min 0 s" in result.stderr
     assert result.stdout.startswith("8 jobs of ")
     assert "(mean) on 200 hosts" in result.stdout
@@ -92,7 +92,7 @@ def test_plan_has_the_limits_that_most_calls_were_given(tmp_path: Path) -> None:
     (tmp_path / "app_slave.py").write_text(SLAVE)
     command = [sys.executable, "app_master.py"]
     subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
-    result = run_simulate("--like", tmp_path)
+    result = run_plan("--like", tmp_path)
     assert "quorum 2, delay bound 3 h" in result.stdout
     assert "with the values that 7 of 8 have" in result.stderr
 
@@ -109,7 +109,7 @@ def test_plan_has_the_cores_and_the_files_of_calls(
         (tmp_path / f"{name}.dat").write_bytes(bytes(size))
     subprocess.run([sys.executable, "app_master.py"], cwd=tmp_path, check=True, capture_output=True)
     edit_database(tmp_path, "update result set elapsed = 60")
-    result = run_simulate("--like", tmp_path)
+    result = run_plan("--like", tmp_path)
     assert result.stdout.startswith("2 jobs of 600 GFLOP with 2 cores each")
     assert "an input has 200 bytes" in result.stdout
     assert "each host downloads 5,000 bytes of large files once, in no time" in result.stdout
@@ -136,26 +136,25 @@ def test_run_with_more_jobs_than_cores_is_pointed_out(
     edit_database(
         path, f"update result set elapsed = 60, received_time = 100 + workunit % {rounds} * 90"
     )
-    stderr = run_simulate("--like", path).stderr
+    stderr = run_plan("--like", path).stderr
     assert ("jobs ran at once" in stderr) == is_warned
     assert ("up to 4.0 times smaller" in stderr) == is_warned
 
 
 def test_plan_for_recorded_hosts_shows_the_measured_time(served_run: Path) -> None:
-    output = run_simulate("--like", served_run).stdout
+    output = run_plan("--like", served_run).stdout
     assert "on 1 host (as recorded)" in output
     assert "measured    40 min 0 s in the real run" in output
-    (point,) = json.loads(run_simulate("--like", served_run, "--json").stdout)["points"]
+    (point,) = json.loads(run_plan("--like", served_run, "--json").stdout)["points"]
     assert point["runs"][0]["least_days"] == pytest.approx(point["measured_days"], rel=0.01)
     assert (
-        "the real run: 40 min 0 s"
-        in run_simulate("--like", served_run, "--sweep", "jobs=8,9").stdout
+        "the real run: 40 min 0 s" in run_plan("--like", served_run, "--sweep", "jobs=8,9").stdout
     )
 
 
 @pytest.mark.parametrize("flags", [("--hosts", 5), ("--jobs", 20)])
 def test_other_batch_is_not_compared_with_the_run(served_run: Path, flags: tuple[str, int]) -> None:
-    assert "measured" not in run_simulate("--like", served_run, *flags).stdout
+    assert "measured" not in run_plan("--like", served_run, *flags).stdout
 
 
 @pytest.mark.parametrize(("elapsed", "cpu_seconds", "alone"), [(3, 0.5, "4.0 s"), (10, 1, "48 s")])
@@ -166,7 +165,7 @@ def test_time_on_this_computer_leaves_out_a_clients_overhead(
     measurements = json.dumps({"cpu_seconds": cpu_seconds})
     edit_database(served_run, f"update result set elapsed={elapsed}, measurements='{measurements}'")
     expected = f"; {alone} on this computer's 1 core, or longer if jobs sleep or wait"
-    assert expected in run_simulate("--like", served_run).stdout
+    assert expected in run_plan("--like", served_run).stdout
 
 
 @pytest.mark.parametrize(
@@ -179,7 +178,7 @@ def test_plan_of_a_run_over_ssh_names_no_lab(scheduler: str, words: str) -> None
 
 def test_partial_run_plans_all_jobs(served_run: Path) -> None:
     next((served_run / "old").glob("*.out")).unlink()
-    result = run_simulate("--like", served_run)
+    result = run_plan("--like", served_run)
     assert "7 of 8 jobs timed" in result.stderr
     assert result.stdout.startswith("8 jobs of ")
     assert "measured" not in result.stdout
@@ -188,7 +187,7 @@ def test_partial_run_plans_all_jobs(served_run: Path) -> None:
 def test_run_without_times_is_refused(served_run: Path, tmp_path: Path) -> None:
     edit_database(served_run, "update result set elapsed = 0")
     for path, message in (served_run, "no time of a finished job"), (tmp_path, "there is no batch"):
-        result = run_simulate("--like", path)
+        result = run_plan("--like", path)
         assert (result.exit_code, result.stdout) == (2, "")
         assert message in result.stderr
 
@@ -197,8 +196,8 @@ def test_simulating_in_a_job_directory_suggests_the_like_flag(
     local_run: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(local_run)
-    assert "add --like ." in run_simulate("--hosts", 2, "--days", 0.01).stderr
-    assert "--like" not in run_simulate("--hosts", 2, "--jobs", 1).stderr
+    assert "add --like ." in run_plan("--hosts", 2, "--days", 0.01).stderr
+    assert "--like" not in run_plan("--hosts", 2, "--jobs", 1).stderr
 
 
 def test_hosts_have_their_recorded_speeds_and_joining_and_leaving_times() -> None:
@@ -230,16 +229,14 @@ def test_hosts_have_their_recorded_speeds_and_joining_and_leaving_times() -> Non
 
 def test_max_backups_limits_a_plans_backups() -> None:
     def backups(*flags: object) -> float:
-        result = run_simulate("--jobs", 20, "--hosts", 40, "--json", *flags)
+        result = run_plan("--jobs", 20, "--hosts", 40, "--json", *flags)
         return float(json.loads(result.stdout)["points"][0]["runs"][0]["backups"])
 
     assert backups("--max-backups", 0) == 0 < backups()
 
 
 def test_title_counts_one_job_and_one_host() -> None:
-    assert run_simulate("--jobs", 1, "--hosts", 1).stdout.startswith(
-        "1 job of 3,600 GFLOP on 1 host ("
-    )
+    assert run_plan("--jobs", 1, "--hosts", 1).stdout.startswith("1 job of 3,600 GFLOP on 1 host (")
 
 
 def test_report_shows_the_median_run() -> None:

@@ -17,7 +17,7 @@ from pyboinc_simulator.plan.metrics import METRICS, WASTE_CAUSES, Summary
 from pyboinc_simulator.plan.plan import Plan, days_text
 from pyboinc_simulator.plan.report import render_report
 from pyboinc_simulator.plan.simulation import simulate
-from simulations.plans import run_simulate
+from simulations.plans import run_plan
 from source import ROOT
 
 from pyboinc import cli
@@ -34,7 +34,7 @@ def summary() -> Summary:
 
 @pytest.fixture(scope="module")
 def page(summary: Summary) -> str:
-    return render_report("60 jobs", "pyboinc simulate --jobs 60", [summary], [PLAN])
+    return render_report("60 jobs", "pyboinc plan --jobs 60", [summary], [PLAN])
 
 
 # ---------------------------------------------------------------- the page
@@ -44,7 +44,7 @@ def test_page_shows_every_figure(page: str, summary: Summary) -> None:
     for section in SECTIONS:
         assert f"<h2>{section}</h2>" in page
     assert days_text(summary.percentile("days", 90)) in page
-    assert "<code>pyboinc simulate --jobs 60</code>" in page
+    assert "<code>pyboinc plan --jobs 60</code>" in page
     for name, explanation in {**METRICS, **WASTE_CAUSES}.items():
         assert f"<b>{name}</b>: {escape(explanation)}" in page
     for number in summary.median_run.host_activities:
@@ -81,7 +81,7 @@ def test_unfinished_batch_gets_page_without_finish_chart() -> None:
 
 
 def test_command_prints_short_summary() -> None:
-    result = run_simulate("--jobs", 60, "--hosts", "seti-2016-all:20", "--quorum", 2, "--seeds", 2)
+    result = run_plan("--jobs", 60, "--hosts", "seti-2016-all:20", "--quorum", 2, "--seeds", 2)
     assert result.exit_code == 0, result.output
     lines = result.stdout.splitlines()
     assert lines[0].endswith(
@@ -102,7 +102,7 @@ def test_command_prints_short_summary() -> None:
 
 def test_plan_states_its_assumptions_and_gives_a_range() -> None:
     words = "--jobs", 20, "--hosts", "seti-2016-all/office:20", "--start", "sat 12:00"
-    *_, hosts, start, jobs, clients, network, _, last = run_simulate(*words).stdout.splitlines()
+    *_, hosts, start, jobs, clients, network, _, last = run_plan(*words).stdout.splitlines()
     assert re.fullmatch(
         r"assumes +the mean host has 2.[567] cores .* 1[678] % of the hosts .*", hosts
     )
@@ -110,7 +110,7 @@ def test_plan_states_its_assumptions_and_gives_a_range() -> None:
     assert "5 % of the instances fail" in jobs
     assert "asks every 60 s" in clients
     assert "no files are transferred" in network
-    (point,) = json.loads(run_simulate(*words, "--json").stdout)["points"]
+    (point,) = json.loads(run_plan(*words, "--json").stdout)["points"]
     low, high = point["range_days"]
     assert low < point["days"]["p50"] < high
     assert last.startswith(f"{days_text(low)} to {days_text(high)} on 20 volunteers; ")
@@ -118,17 +118,17 @@ def test_plan_states_its_assumptions_and_gives_a_range() -> None:
 
 
 def test_percentage_without_its_sign_gets_a_note() -> None:
-    result = run_simulate("--jobs", 2, "--seeds", 1, "--fail-if", "wasted>10")
+    result = run_plan("--jobs", 2, "--seeds", 1, "--fail-if", "wasted>10")
     assert "for a percentage, write 10%" in result.stderr
 
 
 def test_job_minutes_beside_a_sweep_of_sizes_gets_a_note() -> None:
     words = "--jobs", 2, "--seeds", 1, "--job-minutes", 5, "--sweep", "job_gflop=1,2"
-    assert "--job-minutes has no effect" in run_simulate(*words).stderr
+    assert "--job-minutes has no effect" in run_plan(*words).stderr
 
 
 def test_sweep_over_hosts_names_the_scheduler_of_each_row() -> None:
-    printed = run_simulate("--jobs", 5, "--seeds", 1, "--sweep", "hosts=reference:2,2").stdout
+    printed = run_plan("--jobs", 5, "--seeds", 1, "--sweep", "hosts=reference:2,2").stdout
     assert "project" not in printed.splitlines()[0]
     assert "hosts=reference:2 scheduler=served " in printed
     assert "hosts=2 scheduler=project " in printed
@@ -138,11 +138,11 @@ def test_last_line_compares_with_local_time(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr("pyboinc_simulator.plan.this_computer.measure_gflops", lambda: 5.0)
     monkeypatch.setattr("pyboinc_simulator.plan.this_computer.count_cores", lambda: 2)
     words = ("--jobs", 480, "--hosts", "reference:1", "--seeds", 1)
-    last = run_simulate(*words).stdout.splitlines()[-1]
+    last = run_plan(*words).stdout.splitlines()[-1]
     assert re.fullmatch(r"4\.\d+ days on 1 computer; 2 days on this computer's 2 cores", last)
-    last = run_simulate(*words, "--days", 1).stdout.splitlines()[-1]
+    last = run_plan(*words, "--days", 1).stdout.splitlines()[-1]
     assert last == "more than 1 day on 1 computer; 2 days on this computer's 2 cores"
-    last = run_simulate(*words, "--sweep", "jobs=1,480").stdout.splitlines()[-1]
+    last = run_plan(*words, "--sweep", "jobs=1,480").stdout.splitlines()[-1]
     assert last == "the same jobs: 12 min 0 s to 2 days on this computer's 2 cores"
 
 
@@ -180,7 +180,7 @@ def test_every_flag_has_its_effect(tmp_path: Path) -> None:
         "input-bytes=0,1e6",
         "--json",
     ]
-    result = run_simulate(*words)
+    result = run_plan(*words)
     assert result.exit_code == 0, result.output
     data = json.loads(result.stdout)
     # The sweep has two plans.  Only the second has inputs to download from the data server.
@@ -198,30 +198,30 @@ def test_every_flag_has_its_effect(tmp_path: Path) -> None:
 
 def test_exit_code_is_1_if_a_fail_if_condition_holds() -> None:
     words = ["--jobs", 10, "--hosts", "reference:5", "--seeds", 2]
-    bad = run_simulate(*words, "--fail-if", "p95_days>0.001", "--fail-if", "wrong>0")
+    bad = run_plan(*words, "--fail-if", "p95_days>0.001", "--fail-if", "wrong>0")
     assert bad.exit_code == 1
     assert re.search(r"failed: p95_days>0.001: it is 0\.\d+\n", bad.stderr)
     assert "wrong>0" not in bad.stderr
-    assert run_simulate(*words, "--fail-if", "p95_days>7").exit_code == 0
+    assert run_plan(*words, "--fail-if", "p95_days>7").exit_code == 0
 
 
 def test_a_page_is_written(tmp_path: Path) -> None:
     file = tmp_path / "out.html"
-    result = run_simulate("--jobs", 10, "--hosts", 5, "--seeds", 2, "--report", file)
+    result = run_plan("--jobs", 10, "--hosts", 5, "--seeds", 2, "--report", file)
     assert result.exit_code == 0
     assert "<h2>Some hosts</h2>" in file.read_text("utf-8")
 
 
 def test_job_minutes_derives_size_from_local_speed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyboinc.cli.plan.planning.measure_gflops", lambda: 4.5)
-    result = run_simulate("--jobs", 2, "--seeds", 1, "--job-minutes", "1.5h")
+    result = run_plan("--jobs", 2, "--seeds", 1, "--job-minutes", "1.5h")
     assert result.stdout.startswith("2 jobs of 24,300 GFLOP on 200 hosts")
     assert "does about 4.5 GFLOPS" in result.stderr
     assert "--job-gflop 24300 plans the same on any computer" in result.stderr
 
 
 def test_slow_hosts_are_noted() -> None:
-    result = run_simulate("--hosts", 40, "--job-gflop", 1e6, "--jobs", 2, "--seeds", 1)
+    result = run_plan("--hosts", 40, "--job-gflop", 1e6, "--jobs", 2, "--seeds", 1)
     assert "pyboinc: note:" in result.stderr
     assert result.exit_code == 0
 

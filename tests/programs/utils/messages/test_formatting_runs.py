@@ -53,7 +53,7 @@ def test_report_accepts_non_utf8_file_name(tmp_path: Path) -> None:
     hosts.write_text("[[hosts]]\ncount = 5\n")
     page = tmp_path / "report.html"
 
-    words = ["simulate", "--jobs=5", "--seeds=1", f"--hosts={hosts}", f"--report={page}"]
+    words = ["plan", "--jobs=5", "--seeds=1", f"--hosts={hosts}", f"--report={page}"]
     run = CliRunner().invoke(main, words)
 
     assert run.exit_code == 0, run.output

@@ -1206,7 +1206,7 @@ def test_kept_outputs_are_delivered_once(create_harness: CreateHarness) -> None:
 # Edited slaves, cancelling, and signing.
 
 
-def test_accept_changes_recreates_unfinished_jobs(create_harness: CreateHarness) -> None:
+def test_trust_old_results_recreates_unfinished_jobs(create_harness: CreateHarness) -> None:
     harness = create_harness(2, 3)
     harness.open()
     harness.backend.submit(0, 1)

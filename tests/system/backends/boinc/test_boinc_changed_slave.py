@@ -61,7 +61,7 @@ def test_fixed_slave_is_signed_and_run(workdir: WorkdirWithoutKey) -> None:
     (workdir / "app_slave.py").write_text(SLAVE.replace("number == 2", "False"))
     assert "Later changes are not signed (app_slave.py changed)" in workdir.sign()
 
-    assert workdir.run("--accept-changes").code == 1  # the failed job is not rerun automatically
+    assert workdir.run("--trust-old-results").code == 1  # the failed job is not rerun automatically
     assert "Signed:" in workdir.sign()
     workdir.cli("rerun", "--failed")
     run = workdir.run()
@@ -132,7 +132,7 @@ def test_changed_slave_finishes_later_phase_with_its_data(
     killed.kill()
     killed.communicate()
     (workdir / "app_slave.py").write_text(WITH_CENTRE.format(version="new"))
-    master = workdir.start("--accept-changes", environ=key_environment)
+    master = workdir.start("--trust-old-results", environ=key_environment)
     # Wait until the master has cancelled the old slave's jobs.
     until(lambda: workdir.select("select id from workunit where error_mask != 0"))
     (workdir.project.root / "go on").touch()

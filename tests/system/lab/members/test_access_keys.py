@@ -70,7 +70,7 @@ def test_secrets_are_printed_once_or_on_request(lab: LabSite) -> None:
     first = stop(lab)
     lab.start()
     second = stop(lab)
-    requested = run_cli("lab", lab.workdir.path, "--show-keys").stdout
+    requested = run_cli("lab", "keys", lab.workdir.path).stdout
     for secret in (lab.password, lab.key):
         assert len(secret) == 32
         assert [secret in text for text in (first, second, requested)] == [True, False, True]
@@ -93,14 +93,14 @@ def test_lab_with_a_short_password_opens_and_warns(tmp_path: Path) -> None:
 def test_replaced_secrets_take_effect_in_a_running_lab(lab: LabSite, tmp_path: Path) -> None:
     client = client_with_tasks(lab, tmp_path, "ann")
     keys = AccessKeys(lab.workdir.path)
-    printed = run_cli("lab", lab.workdir.path, "--new-admin-key").stdout
+    printed = run_cli("lab", "keys", lab.workdir.path, "--new-admin-key").stdout
     assert keys.administrator_key in printed and keys.office_password == lab.password
     assert [is_administrator(lab, key) for key in (lab.key, keys.administrator_key)] == [
         False,
         True,
     ]
 
-    printed = run_cli("lab", lab.workdir.path, "--new-office-password").stdout
+    printed = run_cli("lab", "keys", lab.workdir.path, "--new-office-password").stdout
     assert keys.office_password in printed and keys.administrator_key not in printed
     assert "attach this computer again" in OfficeComputer(lab.address, lab.password, 1).ask_lab()
     assert is_office_password(lab, keys.office_password)
@@ -162,9 +162,7 @@ def test_withdraw_cancels_only_that_persons_jobs(lab: LabSite, tmp_path: Path) -
     anns_client, bobs_client = (
         client_with_tasks(lab, tmp_path, person) for person in ("ann", "bob")
     )
-    assert (
-        "jobs of ann are cancelled" in run_cli("lab", lab.workdir.path, "--withdraw", "ann").stdout
-    )
+    assert "jobs of ann are cancelled" in run_cli("lab", "withdraw", lab.workdir.path, "ann").stdout
     assert_cancelled(anns_client)
     assert "<result_abort>" not in bobs_client.ask()
 
@@ -177,7 +175,7 @@ def test_withdraw_cancels_jobs_when_a_stopped_lab_starts(lab: LabSite, tmp_path:
     """
     clients = [client_with_tasks(lab, tmp_path, person) for person in ("ann", "bob")]
     stop(lab)
-    assert "The lab is stopped" in run_cli("lab", lab.workdir.path, "--withdraw", "ann").stdout
+    assert "The lab is stopped" in run_cli("lab", "withdraw", lab.workdir.path, "ann").stdout
     keys = AccessKeys(lab.workdir.path)
     keys.invite("ann")
     keys.withdraw("bob")
@@ -200,7 +198,7 @@ def test_withdraw_cancels_jobs_at_a_real_project(tmp_path: Path, is_running: boo
             kill(master)
             if not is_running:
                 stop(lab)
-            result = run_cli("lab", lab.workdir.path, "--withdraw", "ann")
+            result = run_cli("lab", "withdraw", lab.workdir.path, "ann")
             masks = [mask for (mask,) in project.select("select error_mask from workunit")]
             assert masks == [ErrorMask.CANCELLED] * 4, result.output
             if not is_running:

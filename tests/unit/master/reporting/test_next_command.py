@@ -48,8 +48,8 @@ def test_advice_suggests_highest_limit_and_existing_files(tmp_path: Path) -> Non
     ]
     settings = suggested_settings(failures, JobDirectory(tmp_path))
     assert settings == {"memory": "20GB", "disk": "2GB", "include": ["b.csv"]}
-    command = with_settings("python m.py", {"include": ["a b", "c"], "accept_changes": True})
-    assert command == "python m.py --include 'a b' --include c --accept-changes"
+    command = with_settings("python m.py", {"include": ["a b", "c"], "trust_old_results": True})
+    assert command == "python m.py --include 'a b' --include c --trust-old-results"
     assert (
         with_settings(RUN_CELL_AGAIN, {"memory": "1GB"}) == f"{RUN_CELL_AGAIN}, with memory='1GB'"
     )

@@ -60,7 +60,7 @@ def test_host_queues_jobs_with_several_cores_only_if_they_fill_it(
 
 
 def test_plan_is_refused_if_no_host_has_the_cores() -> None:
-    result = run_cli("simulate", "--hosts=reference:3", "--cores=4")
+    result = run_cli("plan", "--hosts=reference:3", "--cores=4")
     assert result.exit_code == 2
     assert "none of 3 hosts can run a job with 4 cores" in result.stderr
 
@@ -74,7 +74,7 @@ def test_run_whose_hosts_happen_to_be_too_small_ends_and_says_so(scheduler: str)
 
 def test_cores_can_be_swept() -> None:
     flags = "--jobs=20", "--hosts=einstein-2016:10", "--seeds=1", "--processes=1"
-    result = run_cli("simulate", *flags, "--sweep=cores=1,2")
+    result = run_cli("plan", *flags, "--sweep=cores=1,2")
     assert result.exit_code == 0
     assert "\ncores=2 " in result.stdout
 
@@ -83,7 +83,7 @@ def test_minutes_of_a_job_count_the_cores_that_it_has_here(monkeypatch: pytest.M
     monkeypatch.setattr("pyboinc.cli.plan.planning.count_cores", lambda: 2)
     monkeypatch.setattr("pyboinc.cli.plan.planning.measure_gflops", lambda: 5.0)
     flags = "--jobs=2", "--hosts=lhc-2024:5", "--seeds=1", "--processes=1"
-    result = run_cli("simulate", *flags, "--job-minutes=1", "--cores=4")
+    result = run_cli("plan", *flags, "--job-minutes=1", "--cores=4")
     assert result.stdout.startswith("2 jobs of 600 GFLOP with 4 cores each")
     assert "use 4 cores fully" in result.stdout
 

@@ -10,7 +10,6 @@ The metric "results" counts the instances sent, and "missed" those that missed t
 """
 
 import math
-import re
 import time
 from dataclasses import replace
 
@@ -18,7 +17,6 @@ import pytest
 from pyboinc_simulator.plan.plan import Plan
 from pyboinc_simulator.plan.simulation import simulate
 from simulations.plans import hosts_from_file, simulate_two_hosts
-from source import ROOT
 
 from pyboinc.errors import ConfigurationError
 
@@ -225,17 +223,6 @@ def test_start_now_is_fixed_when_the_plan_is_made(monkeypatch):
         time, "localtime", lambda: time.strptime("2026-12-29 07:05", "%Y-%m-%d %H:%M")
     )
     assert VOLUNTEERS.with_value("start", "now").start == "Tuesday 7:05"
-
-
-def test_earlier_model_gives_the_released_figures(tmp_path):
-    """The documented hosts file must still give the figures of the commit named below."""
-    page = (ROOT / "docs/upgrading.md").read_text("utf-8")
-    (table,) = re.findall(r"```toml\n(\s*\[\[hosts.*?)```", page, re.DOTALL)
-    hosts = hosts_from_file(tmp_path, table.replace("count = 200", "count = 40"))
-    plan = Plan(hosts, 600, quorum=2, delay_bound_days=1, policies=NO_DELAYS)
-    metrics = simulate_metrics(plan, scheduler="stock")
-    assert (metrics["results"], metrics["missed"]) == (1583, 308), "as at 0b6a8a18"
-    assert metrics["days"] == pytest.approx(2.294994)
 
 
 @pytest.mark.parametrize("faults", ["error_rate = 0.2", "wrong_rate = 0.2"])

@@ -29,7 +29,7 @@ from pyboinc_simulator.plan.simulation import Progress, simulate
 from pyboinc_simulator.plan.this_computer import measure_gflops
 from pyboinc_simulator.volunteers import presets
 from pyboinc_simulator.world.policies import Policies
-from simulations.plans import run_simulate
+from simulations.plans import run_plan
 from source import ROOT
 
 from pyboinc.cli.common import progress_bar
@@ -48,7 +48,7 @@ def summary() -> Summary:
 
 @pytest.fixture(scope="module")
 def page(summary: Summary) -> str:
-    return render_report("60 jobs", "pyboinc simulate --jobs 60", [summary], [PLAN])
+    return render_report("60 jobs", "pyboinc plan --jobs 60", [summary], [PLAN])
 
 
 # ---------------------------------------------------------------- the page
@@ -165,7 +165,7 @@ def test_assumptions_are_those_of_the_very_hosts(tmp_path: Path) -> None:
     )
     words = "--jobs", 3, "--seeds", 1, "--hosts", tmp_path / "hosts.toml", "--start", "Sun 8:00"
     sizes = "--policy", "input_bytes=1000", "--policy", "output_bytes=5"
-    printed = run_simulate(*words, *sizes).output
+    printed = run_plan(*words, *sizes).output
     assert "75 % of the hosts are on" in printed
     assert "a trace repeats after 2 h 30 min" in printed
     assert "45 % of the instances fail" in printed
@@ -177,7 +177,7 @@ def test_assumptions_name_hosts_that_join_or_leave(tmp_path: Path) -> None:
     table = '[[hosts]]\npreset = "reference"\ncount = 1\n'
     keys = "joining_days = '1s'", "joining_days = 1", "lifetime_days = 2", "wrong_rate = 0.4"
     (tmp_path / "hosts.toml").write_text("".join(f"{table}{key}\n" for key in keys))
-    printed = run_simulate("--jobs", 2, "--seeds", 1, "--hosts", tmp_path / "hosts.toml").stdout
+    printed = run_plan("--jobs", 2, "--seeds", 1, "--hosts", tmp_path / "hosts.toml").stdout
     assert "75 % of the hosts are on when the batch starts; 25 % join later" in printed
     assert "25 % leave within 365 days" in printed
     assert "10 % of the rest are wrong" in printed
@@ -185,13 +185,13 @@ def test_assumptions_name_hosts_that_join_or_leave(tmp_path: Path) -> None:
 
 def test_condition_may_name_the_median() -> None:
     words = "--jobs", 2, "--seeds", 3, "--hosts", "reference:2", "--fail-if"
-    codes = [run_simulate(*words, f"median_days>{limit}").exit_code for limit in ("1min", "1h")]
+    codes = [run_plan(*words, f"median_days>{limit}").exit_code for limit in ("1min", "1h")]
     assert codes == [1, 0]
 
 
 def test_sweep_states_only_the_assumptions_that_all_plans_share() -> None:
     words = "--jobs", 5, "--seeds", 1, "--sweep", "hosts=reference:2,lhc-2016:2"
-    printed = run_simulate(*words, "--policy", "scheduler=lab").stdout
+    printed = run_plan(*words, "--policy", "scheduler=lab").stdout
     assert "the mean host" not in printed
     assert "assumes     no files are transferred" in printed
     assert "what differs between the rows is not shown" in printed
@@ -199,20 +199,20 @@ def test_sweep_states_only_the_assumptions_that_all_plans_share() -> None:
 
 def test_rates_below_one_have_decimals() -> None:
     words = ("--jobs", 1, "--job-gflop", 864_000, "--hosts", "reference:1", "--seeds", 1)
-    result = run_simulate(*words, "--sweep", "quorum=1")
+    result = run_plan(*words, "--sweep", "quorum=1")
     assert "quorum 1, delay bound 7 days" in result.stdout
     assert re.search(r"throughput  0\.5 jobs a day", result.stdout)
 
 
 def test_infinite_days_are_null_in_json() -> None:
-    result = run_simulate("--jobs", 500, "--hosts", 5, "--days", 0.1, "--seeds", 1, "--json")
+    result = run_plan("--jobs", 500, "--hosts", 5, "--days", 0.1, "--seeds", 1, "--json")
     data = json.loads(result.stdout, parse_constant=lambda name: pytest.fail(f"{name} in JSON"))
     assert data["points"][0]["days"] == {"p50": None, "p90": None, "p99": None}
 
 
 @pytest.mark.linux  # /dev/full
 def test_unwritable_page_is_reported() -> None:
-    result = run_simulate("--jobs", 3, "--hosts", 5, "--seeds", 1, "--report", "/dev/full")
+    result = run_plan("--jobs", 3, "--hosts", 5, "--seeds", 1, "--report", "/dev/full")
     assert result.exit_code == 2
     assert "--report /dev/full cannot be written: No space left" in result.stderr
 
@@ -244,7 +244,7 @@ def test_unwritable_page_is_reported() -> None:
     ],
 )
 def test_bad_input_is_refused_before_anything_is_simulated(words: list[str], message: str) -> None:
-    result = run_simulate(*words)
+    result = run_plan(*words)
     assert (result.exit_code, result.stdout) == (2, "")
     assert message in result.stderr
     assert "Traceback" not in result.stderr
@@ -254,13 +254,6 @@ def test_local_speed_is_plausible_and_rounded() -> None:
     speed = measure_gflops()
     assert 0.05 < speed < 50
     assert float(f"{speed:.2g}") == speed
-
-
-def test_a_missing_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyboinc.cli.common.simulator_options.find_spec", lambda name: None)
-    result = run_simulate("--hosts", 5)
-    assert result.exit_code == 2
-    assert "python -m pip install numpy" in result.stderr
 
 
 class Terminal(io.StringIO):

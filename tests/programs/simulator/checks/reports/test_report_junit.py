@@ -257,5 +257,5 @@ def test_report_is_a_plan_only_with_a_flag_for_plans(
 ) -> None:
     """Otherwise app_master.py is checked, and the fixture's Ctrl-C gives exit code 130."""
     monkeypatch.setattr("pyboinc.cli.plan.planning.plan_batch", lambda flags: True)
-    assert run_cli("simulate", "--report=plan.html", "--jobs=3").exit_code == 0
+    assert run_cli("plan", "--report=plan.html", "--jobs=3").exit_code == 0
     assert run_cli("simulate", "--report=plan.html").exit_code == 130
