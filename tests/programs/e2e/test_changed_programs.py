@@ -1064,7 +1064,7 @@ def test_suggested_commands_work_for_replaced_slave(tmp_path: Path) -> None:
     (study / "app_master.py").write_text(text.format(inputs="range(3)", label="squares"))
     printed, computed, stderr = study.run_and_collect()
     assert (printed, computed) == ("", []) and "app_slave.py is gone" in stderr
-    assert study.run_and_collect("--use-old-calls")[:2] == (first, [])
+    assert study.run_and_collect("--trust-old-results", "--use-old-calls")[:2] == (first, [])
     assert study.run_and_collect("--fresh")[:2] == ("squares 0 1 8", [0, 1, 2])
 
 
