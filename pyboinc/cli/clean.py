@@ -109,7 +109,7 @@ def _describe_files(job_directory: JobDirectory) -> None:
     echo(f"  pyboinc_checkpoint, and {len(outcomes)} outcomes in new/ and old/, {size}")
     echo(f"  .pyboinc, {disk.size_of(job_directory.state):,} bytes")
     if disk.listing_if_any(job_directory.paths.quarantine):
-        echo("    with the refused files in .pyboinc/quarantine")
+        echo("    with the refused files in .pyboinc/quarantine, unless they may be your own")
     if disk.listing_if_any(job_directory.paths.previous):
         echo("    with what --fresh and rerun have set aside in .pyboinc/previous")
     if disk.listing_if_any(job_directory.paths.replaced_files):

@@ -43,7 +43,7 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc.errors import DirectoryDamaged, JobDirectoryError, RejectedResult
-from pyboinc.jobs.jobdir import ownership, previous
+from pyboinc.jobs.jobdir import ownership, previous, privacy
 from pyboinc.jobs.jobdir.archive_store import ArchiveStore, check_archive
 from pyboinc.jobs.jobdir.compact import KINDS, CallJobMap, JobSet
 from pyboinc.jobs.jobdir.invocation import Invocation, read_invocation, write_invocation
@@ -206,7 +206,23 @@ class JobDirectory(OutcomeDirectories):
             disk.remove_temporaries(self.new, f"{batch}_*")
 
     def load(self) -> None:
-        """Read what an earlier run recorded; :attr:`record` stays None if there was none."""
+        """Read what an earlier run recorded; :attr:`record` stays None if there was none.
+
+        If the lock is held, also make private what other users can still read.
+        """
+        self._read_records()
+        if self.master_lock.is_held and not self.read_only:
+            privacy.protect_state(self.paths, self._has_daemons)
+            disk.make_private(self.checkpoint)
+            if not self._has_daemons:
+                privacy.protect_outcomes(self.paths, self.batches)
+
+    @property
+    def _has_daemons(self) -> bool:
+        """Whether the batch is on a BOINC project, whose daemons may run as another user."""
+        return self.record is not None and self.record.backend == "boinc"
+
+    def _read_records(self) -> None:
         job_count = _job_count_in(self.checkpoint)
         if job_count is not None:
             self.jobs_made = job_count
@@ -258,8 +274,8 @@ class JobDirectory(OutcomeDirectories):
         # The record has digests of values that may contain a password, and a weak password can be
         # guessed from its digest.  So only the owner may read it, except on a BOINC project, whose
         # validator runs as another user and needs it.
-        is_private = record.backend != "boinc"
-        disk.publish(self.paths.record, record.to_json().encode(), private=is_private)
+        disk.publish(self.paths.record, record.to_json().encode(), private=not self._has_daemons)
+        privacy.protect_state(self.paths, self._has_daemons)
 
     def _make_arguments_private(self, record: RunRecord) -> None:
         """Move the command-line arguments of a pool's program from *record* to ``invocation``.
@@ -285,7 +301,7 @@ class JobDirectory(OutcomeDirectories):
             f"seed: {record.seed}",
             f"program: {printable(record.program)}",
         ]
-        disk.publish(self.checkpoint, ("\n".join(lines) + "\n").encode())
+        disk.publish(self.checkpoint, ("\n".join(lines) + "\n").encode(), private=True)
 
     def abandon(self) -> None:
         """Mark this batch as abandoned by --fresh, before it is cancelled and moved.
@@ -332,6 +348,7 @@ class JobDirectory(OutcomeDirectories):
                 # This includes outcomes of jobs missing from the spool, whose sequences the next
                 # calls will reuse.  collect_arrivals() quarantines those.
                 to_handle.append(outcome)
+        self.quarantined.found_in_old.update(outcome.file for outcome in to_handle)
         self.move_to_new(to_handle)
         arrivals = self.collect_arrivals()
         # A crash after the journal has recorded an outcome as handled, but before its file was
@@ -361,7 +378,8 @@ class JobDirectory(OutcomeDirectories):
         outcomes = [file for file in self.of_this_batch(names) if file.sequence < job_count]
         if foreign := {*names}.difference(outcome.file for outcome in outcomes):
             reason = "no job of this batch has an outcome of this name"
-            self.quarantine(reason, *sorted(foreign))
+            files = [self.new / name for name in sorted(foreign)]
+            self.quarantined.add(files, reason, may_be_from_host=False)
         return sorted(outcomes, key=lambda outcome: (outcome.sequence, outcome.kind))
 
     def bundle_path(self, digest: str) -> Path:

@@ -6,20 +6,15 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from pyboinc.errors import PyboincError
-from pyboinc.jobs.jobdir import JobDirectory, ownership
-from pyboinc.jobs.jobdir.paths import JobPaths
+from pyboinc.jobs.jobdir import JobDirectory, ownership, quarantine
+from pyboinc.jobs.jobdir.own_outcomes import OwnOutcomes
+from pyboinc.jobs.jobdir.paths import RELATIVE_PATHS
 from pyboinc.utils.filesystem import disk
-
-_ORIGINAL_DIRECTORY = {"quarantine": "new", "new": "new", "old": "old"}
-"""The directories below ``.pyboinc`` into which files were moved, each with where they came from.
-
-quarantine/ holds rejected outcomes, each with a ``.reason`` file.  The others hold the outcomes of
-earlier batches.
-"""
 
 
 def remove_all(directory: JobDirectory) -> list[Path]:
@@ -31,8 +26,9 @@ def remove_all(directory: JobDirectory) -> list[Path]:
     which outcomes to remove.
     """
     _restore_users_files(directory.path)
+    outcomes = outcome_paths(directory)
     disk.remove(directory.paths.record)
-    for path in outcome_paths(directory):
+    for path in outcomes:
         disk.remove(path)
     owned = ownership.owned_directories(directory.path) or set()
     subdirectories = [path for path in (directory.new, directory.old) if path.is_dir()]
@@ -60,40 +56,53 @@ def remove_if_unused(directory: JobDirectory) -> None:
 
 
 def size_on_disk(directory: JobDirectory) -> int:
-    """Return how many bytes :func:`remove_all` would free."""
-    return sum(map(disk.size_of, [directory.state, *outcome_paths(directory)]))
+    """Return about how many bytes :func:`remove_all` would free."""
+    return sum(map(disk.size_of, [directory.state, *_named_like_outcomes(directory)]))
 
 
 def outcome_paths(directory: JobDirectory) -> list[Path]:
     """Return the outcomes of the current batch and of all earlier ones."""
+    own_outcomes = OwnOutcomes(directory.path)
+    return [path for path in _named_like_outcomes(directory) if path in own_outcomes]
+
+
+def _named_like_outcomes(directory: JobDirectory) -> list[Path]:
     paths = [
         parent / name
         for parent in (directory.new, directory.old)
         for name in ownership.names_of_outcomes(parent, directory.batches)
     ]
-    return list(filter(_is_plain_file, paths))
+    return list(filter(disk.is_plain_file, paths))
 
 
 def _restore_users_files(job_directory: Path) -> None:
-    """Move the user's own files from ``.pyboinc`` back to new/ and old/, so that they survive.
+    """Move all that may be the user's from ``.pyboinc`` back to new/ and old/, so that it survives.
 
-    Older versions of PyBOINC moved such files there along with the outcomes.
+    Files are set aside by their names alone, and older versions of PyBOINC moved all of them.
     """
-    batches = ownership.known_batches(job_directory)
-    for parent in (JobPaths(job_directory).state, *ownership.set_aside_directories(job_directory)):
-        for source, target in _ORIGINAL_DIRECTORY.items():
-            for name in sorted(disk.listing_if_any(parent / source)):
-                file = parent / source / name
-                match = ownership.OUTCOME_NAME.match(name)
-                is_outcome = match is not None and match[1] in batches
-                if not (_is_plain_file(file) and (is_outcome or file.suffix == ".reason")):
-                    disk.make_directory(job_directory / target)
-                    disk.move("restore", file, _unused_path(job_directory / target / name))
+    own_outcomes = OwnOutcomes(job_directory)
+    for file, origin in _moved_files(job_directory):
+        if file not in own_outcomes:
+            disk.make_directory(job_directory / origin)
+            disk.move("restore", file, _unused_path(job_directory / origin / file.name))
 
 
-def _is_plain_file(path: Path) -> bool:
-    """Return False for links and directories, which PyBOINC never creates as outcomes."""
-    return path.is_file() and not path.is_symlink()
+def _moved_files(job_directory: Path) -> Iterator[tuple[Path, str]]:
+    """Yield each file that was moved into ``.pyboinc``, with its origin: ``new`` or ``old``."""
+    for _, parent in ownership.places_of_batches(job_directory):
+        for file in _entries(parent / RELATIVE_PATHS.quarantine.name):
+            if not (file.suffix == ".reason" and disk.is_plain_file(file)):
+                yield file, quarantine.original_directory(file)
+        for origin in ownership.OUTCOME_DIRECTORIES:
+            for file in _entries(parent / origin):
+                yield file, origin
+        for file in _entries(parent):
+            if ownership.OUTCOME_NAME.fullmatch(file.name):  # set aside by `pyboinc rerun`
+                yield file, "old"
+
+
+def _entries(directory: Path) -> list[Path]:
+    return [directory / name for name in sorted(disk.listing_if_any(directory))]
 
 
 def _unused_path(path: Path) -> Path:

@@ -64,13 +64,22 @@ def known_batches(job_directory: Path) -> set[str]:
     An ID is both in the master's checkpoint file, ``pyboinc_checkpoint``, and in ``run.json``.  So
     it is found even if one of them is damaged.
     """
-    earlier = set_aside_directories(job_directory)
-    checkpoints = [parent / CHECKPOINT_FILE for parent in (job_directory, *earlier)]
-    records = [parent / "run.json" for parent in (JobPaths(job_directory).state, *earlier)]
-    batches = [_read_text(checkpoint).partition("\n")[0] for checkpoint in checkpoints]
-    for record in records:
-        with suppress(ValueError, KeyError, TypeError):
-            batches.append(str(json.loads(_read_text(record))["batch"] or ""))
+    places = places_of_batches(job_directory)
+    return {batch for checkpoint, state in places for batch in batches_named_in(checkpoint, state)}
+
+
+def places_of_batches(job_directory: Path) -> list[tuple[Path, Path]]:
+    """Return each batch's checkpoint file, and the directory with its other records."""
+    paths = JobPaths(job_directory)
+    earlier = [(path / CHECKPOINT_FILE, path) for path in set_aside_directories(job_directory)]
+    return [(paths.checkpoint, paths.state), *earlier]
+
+
+def batches_named_in(checkpoint: Path, state: Path) -> set[str]:
+    """Return the batch IDs in the file *checkpoint*, and in the run record in *state*."""
+    batches = [read_text(checkpoint).partition("\n")[0]]
+    with suppress(ValueError, KeyError, TypeError):
+        batches.append(str(json.loads(read_text(state / "run.json"))["batch"] or ""))
     return {batch for batch in batches if re.fullmatch(_BATCH_ID, batch)}
 
 
@@ -80,7 +89,8 @@ def set_aside_directories(job_directory: Path) -> list[Path]:
     return [parent / name for name in disk.listing_if_any(parent) if name.isdecimal()]
 
 
-def _read_text(path: Path) -> str:
+def read_text(path: Path) -> str:
+    """Return the text of one of PyBOINC's records, or "" if there is no such file."""
     # read_bounded() raises RejectedResult for a file that is too large, or is not a regular file.
     with suppress(FileNotFoundError, NotADirectoryError, RejectedResult):
         return disk.read_bounded(path, MAX_RECORD_BYTES).decode("utf-8", "replace")
@@ -110,7 +120,7 @@ def owned_directories(job_directory: Path) -> set[str] | None:
     """Return which of ``new`` and ``old`` PyBOINC created, or None if it never ran here."""
     state_directory = JobPaths(job_directory).state
     if os.path.lexists(state_directory / "made"):
-        return set(_read_text(state_directory / "made").split())
+        return set(read_text(state_directory / "made").split())
     if any(os.path.lexists(state_directory / name) for name in ("run.json", "journal", "previous")):
         return set(OUTCOME_DIRECTORIES)  # an older version ran here
     return None

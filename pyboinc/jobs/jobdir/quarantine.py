@@ -4,7 +4,8 @@ A file that is named like an outcome but is not a valid one moves unchanged to
 ``.pyboinc/quarantine/``, next to a file ``NAME.reason`` that says why.  A host could send junk for
 a job forever, so :data:`MAX_FILES_OF_ONE_NAME` and :data:`MAX_BYTES_KEPT` cap what is kept.
 Beyond these caps, regular files that are named like outcomes are deleted, and only counted.
-Anything else, such as a directory or a link, is always kept.
+What no host can have sent may be the user's, and is always kept: a directory, a link, a file that
+was found in old/, or one that belongs to no job.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from pyboinc.errors import JobDirectoryError
-from pyboinc.jobs.jobdir.ownership import OUTCOME_NAME
+from pyboinc.jobs.jobdir.ownership import OUTCOME_NAME, read_text
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.log import say
 
@@ -25,6 +26,7 @@ MAX_BYTES_KEPT = 1 << 30
 _BYTES_PER_BLOCK = 512  # the unit of st_blocks
 _MAX_NAME_BYTES = 200
 _MAX_FILES_SHOWN = 10
+_FOUND_IN_OLD = "found in old/\n"  # the second line of such a file's reason
 
 
 class Quarantine:
@@ -36,18 +38,32 @@ class Quarantine:
         self._bytes_kept = 0
         self._has_read_earlier_files = False
         self._times_removed: Counter[str] = Counter()
+        #: the names of the files that this process has moved from old/ to new/, unexamined
+        self.found_in_old: set[str] = set()
 
-    def add(self, files: Sequence[Path], reason: str, is_routine: bool = False) -> None:
+    def add(
+        self,
+        files: Sequence[Path],
+        reason: str,
+        is_routine: bool = False,
+        may_be_from_host: bool = True,
+    ) -> None:
         """Move *files* into quarantine, all with the same *reason*, and say so unless routine."""
         disk.make_directory(self._path)
         self._read_earlier_files()
-        kept = [path for path in files if self._reserve_space(path)]
+        from_old = set(filter(self._is_from_old, files))
+        self.found_in_old.difference_update(path.name for path in files)
+        exempt = from_old if may_be_from_host else set(files)
+        kept = [path for path in files if path in exempt or self._reserve_space(path)]
         for path in set(files).difference(kept):
             self._delete(path, reason)
         targets = {path: self._reserve_name(path.name) for path in kept}
         # Write the reasons first, so that a crash leaves no file without one.
-        explanation = f"{reason!a}\n".encode()
-        disk.publish_all({_path_of_reason(target): explanation for target in targets.values()})
+        explanations = {}
+        for path, target in targets.items():
+            origin = _FOUND_IN_OLD if path in from_old else ""
+            explanations[_path_of_reason(target)] = f"{reason!a}\n{origin}".encode()
+        disk.publish_all(explanations)
         moved = [path for path, target in targets.items() if _try_move(path, target)]
         if moved:
             disk.sync_directory(self._path)
@@ -57,6 +73,9 @@ class Quarantine:
             say(f"pyboinc: set {path.name!a} aside in {self._path}: {reason!a}")
         if len(moved) > _MAX_FILES_SHOWN:
             say(f"pyboinc: and {len(moved) - _MAX_FILES_SHOWN} more: {reason!a}")
+
+    def _is_from_old(self, path: Path) -> bool:
+        return path.parent.name == "old" or path.name in self.found_in_old
 
     def _read_earlier_files(self) -> None:
         """On first use, load the names and sizes of the files left by earlier runs."""
@@ -104,6 +123,11 @@ class Quarantine:
             candidate = f"{base}.{number}"
         self._taken_names.add(candidate)
         return self._path / candidate
+
+
+def original_directory(quarantined_file: Path) -> str:
+    """Return where a file in a quarantine was found: ``new`` or ``old``."""
+    return "old" if read_text(_path_of_reason(quarantined_file)).endswith(_FOUND_IN_OLD) else "new"
 
 
 def _try_move(path: Path, target: Path) -> bool:

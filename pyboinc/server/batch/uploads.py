@@ -53,7 +53,7 @@ class Uploads:
             os.chmod(slot, 0o700)
             mode = _move_plain_file(f"{slot}/out", path)
         if mode & _SPECIAL_MODE_BITS or not mode & stat.S_IRUSR:
-            os.chmod(path, 0o644)
+            os.chmod(path, 0o600)
         self._unsynced_paths.add(path)
 
     def take_file(self, source: str, name: str) -> None:
@@ -128,6 +128,7 @@ class Uploads:
     def deliver(self, deliveries: Iterable[tuple[str, str]]) -> None:
         """Move each (upload name, delivered name) into new/, skipping those already moved."""
         for name, delivered_name in deliveries:
+            disk.make_private(self.path(name))  # other users may be able to enter new/
             with suppress(FileNotFoundError):
                 disk.move("deliver", self.path(name), f"{self._new_directory}/{delivered_name}")
 

@@ -39,6 +39,9 @@ def _ignore_step(step: str, subject: str) -> None:
 before_step: Callable[[str, str], None] = _ignore_step
 """Called at each crash point with the name of the step and its subject: a path, or a job's name."""
 
+GROUP_AND_OTHERS = stat.S_IRWXG | stat.S_IRWXO
+"""The permission bits that a private file lacks."""
+
 _MIN_FREE_BYTES = 1 << 20
 """A disk with less free space than this counts as full."""
 
@@ -94,7 +97,8 @@ def make_directory(path: Path) -> None:
         if path.is_dir():
             return
         crash_point("make directory", path)
-        path.mkdir(parents=True, exist_ok=True)
+        mode = 0o700 if path.parent.name == ".pyboinc" else 0o777
+        path.mkdir(mode, parents=True, exist_ok=True)
         sync_directory(path.parent)
 
 
@@ -106,9 +110,28 @@ def make_private_directory(path: Path) -> None:
     make_directory(path)
     with wrap_os_errors("protect", path):
         status = path.stat()
-        group_and_others = stat.S_IRWXG | stat.S_IRWXO
-        if status.st_mode & group_and_others and status.st_uid == os.geteuid():
-            path.chmod(stat.S_IMODE(status.st_mode) & ~group_and_others)
+        if status.st_mode & GROUP_AND_OTHERS and status.st_uid == os.geteuid():
+            path.chmod(stat.S_IMODE(status.st_mode) & ~GROUP_AND_OTHERS)
+
+
+def is_open_to_others(path: Path | str) -> bool:
+    """Return whether *path* grants other users any permission; False if it is a link or missing."""
+    with suppress(OSError):
+        mode = os.lstat(path).st_mode
+        return bool(mode & GROUP_AND_OTHERS) and not stat.S_ISLNK(mode)
+    return False
+
+
+def make_private(path: Path | str) -> None:
+    """Remove the permissions of other users from *path*, if its owner and file system allow it."""
+    if is_open_to_others(path):
+        with suppress(OSError):
+            os.chmod(path, stat.S_IMODE(os.lstat(path).st_mode) & ~GROUP_AND_OTHERS)
+
+
+def is_plain_file(path: Path) -> bool:
+    """Return whether *path* is a regular file, and not a link to one."""
+    return path.is_file() and not path.is_symlink()
 
 
 def private_opener(path: str, flags: int) -> int:
@@ -215,12 +238,14 @@ def _temporary_for(path: Path) -> Path:
 
 
 def _mode_for_new_file(path: Path) -> int:
-    """Return the mode of a new file: files in ``.pyboinc`` are private, as inputs may be secret.
+    """Return the mode of a new file: outcomes and the files in ``.pyboinc`` are private.
 
     ``run.json`` is an exception, because the validator of a BOINC project runs as another user and
     must read it.  For other backends, its writer passes ``private=True`` to :func:`publish`.
     """
-    return 0o600 if ".pyboinc" in path.parts[:-1] and path.name != "run.json" else 0o666
+    is_state = ".pyboinc" in path.parts[:-1] and path.name != "run.json"
+    is_outcome = path.parent.name in ("new", "old") and path.suffix in (".out", ".error")
+    return 0o600 if is_state or is_outcome else 0o666
 
 
 def _write_temporary(
@@ -359,6 +384,8 @@ def _rename(source: Path | str, target: Path | str) -> None:
         import shutil  # rarely needed, and slow to import
 
         temporary = _temporary_for(Path(target))
+        if stat.S_ISREG(mode):
+            temporary.touch(0o600)  # copy2() sets the mode only after it has written the content
         shutil.copy2(source, temporary, follow_symlinks=False)
         if stat.S_ISREG(mode):
             with open(temporary, "rb") as copied:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+import pickle
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from hashlib import sha256
@@ -29,7 +30,7 @@ from pyboinc.utils.filesystem import disk
 JOB = "/Users/ada/Study"
 DISK_BYTES = 1 << 30
 INPUTS = [b"first", b"second"]
-OUTPUTS = [b"FIRST", b"SECOND"]
+OUTPUTS = [pickle.dumps(b"FIRST"), pickle.dumps(b"SECOND")]
 ARCHIVE = b"the slave's archive"
 DIGEST = sha256(ARCHIVE).hexdigest()
 
@@ -137,7 +138,8 @@ def run(path: Path) -> None:
         for call in directory.spool.calls(0, len(directory.spool)):
             outcome = directory.outcome(call.sequence, OUTPUT)
             if outcome not in delivered:
-                disk.publish(directory.new / outcome.file, directory.spool.data(call).upper())
+                output = pickle.dumps(directory.spool.data(call).upper())
+                disk.publish(directory.new / outcome.file, output)
         for outcome in directory.collect_arrivals():
             directory.journal.add_handled(outcome.sequence, outcome.kind, len(INPUTS))
             directory.journal.sync()

@@ -7,12 +7,13 @@ import shutil
 import stat
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from runs.masters import MASTER, Run, Workdir, crash
 
-from pyboinc.jobs.jobdir import JobDirectory, cleaning
+from pyboinc.jobs.jobdir import JobDirectory, cleaning, quarantine
 from pyboinc.jobs.jobdir.ownership import known_batches, owned_directories, set_aside_directories
 
 ANSWER = "The answer is 14\n"
@@ -169,6 +170,44 @@ def test_clean_restores_files_moved_by_earlier_versions(finished: Workdir) -> No
     assert left == {"new/notes.txt": "newer", "new/notes.txt.2": "mine"}
     assert workdir.names("old") == {"folder"}
     assert (workdir / "old/folder/table.csv").read_text() == "mine"
+
+
+@pytest.mark.parametrize("flags", [None, [], ["--fresh"]], ids=["no run", "resume", "fresh"])
+def test_clean_keeps_user_files_named_like_outcomes(
+    finished: Workdir, flags: list[str] | None
+) -> None:
+    """The batch has jobs 0 to 3, so even a valid output of job 6 is not PyBOINC's."""
+    workdir = finished
+    files = {
+        "old/1_5.out": b"mine",
+        "old/1_6.out": (workdir / "old/1_0.out").read_bytes(),
+        "new/1_2.error": b"mine",
+        "new/1_1.out": b"mine",
+        "new/1_7.out": b"",
+    }
+    for name, content in files.items():
+        (workdir / name).write_bytes(content)
+        (workdir / name).chmod(0o664)
+    if flags is not None:
+        assert workdir.run("--accept-copy", *flags).stdout == ANSWER
+    assert cli(workdir, "clean", "--yes").code == 0
+    left = [*workdir.path.glob("new/*"), *workdir.path.glob("old/*")]
+    assert {str(path.relative_to(workdir.path)): path.read_bytes() for path in left} == files
+    assert {stat.S_IMODE(path.stat().st_mode) for path in left} == {0o664}
+
+
+def test_full_quarantine_deletes_no_user_file(
+    finished: Workdir, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(quarantine, "MAX_BYTES_KEPT", 0)
+    for name in ("old/1_5.out", "old/1_2.error", "new/1_6.out"):
+        (finished / name).write_text("mine")
+    with closing(JobDirectory(finished.path)) as directory:
+        directory.lock()
+        directory.load()
+        directory.reconcile_outcomes()
+        directory.quarantine("not a report", "1_2.error")
+    assert set(finished.quarantined()) == {"1_5.out", "1_2.error", "1_6.out"}
 
 
 def test_results_follow_symlinked_directory(on_disk: Path) -> None:

@@ -337,7 +337,7 @@ def test_non_regular_output_file_is_rejected(public_directory: Path, kind: str) 
         bench.jobs.uploads.sync()
         if output is not None:
             mode = (public_directory / "upload" / name).stat().st_mode
-            assert stat.S_IMODE(mode) == 0o644 or kind == "closed slot"
+            assert stat.S_IMODE(mode) == 0o600 or kind == "closed slot"
         bench.jobs.store.close()
 
     run_unprivileged(check)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 import os
+import pickle
 import re
 import zlib
 from contextlib import closing
@@ -80,7 +81,7 @@ def test_run_record_is_private_unless_a_validator_reads_it(
     path = directory.state / "run.json"
     path.chmod(0o644)  # the mode that earlier releases gave it
     directory.save(make_record(batch="1", backend=backend))
-    mode = directory.checkpoint.stat().st_mode & 0o777 if backend == "boinc" else 0o600
+    mode = (directory.new.stat().st_mode & 0o666) if backend == "boinc" else 0o600
     assert path.stat().st_mode & 0o777 == mode
 
 
@@ -532,6 +533,8 @@ def test_retiring_and_restoring_outcomes_is_idempotent(directory: JobDirectory) 
         directory.reconcile_outcomes()
         assert names(directory.new) == {"1_0.out", "1_2.out"}
         assert names(directory.old) == {"mine.txt"}
+    for name in ("1_0.out", "1_2.out"):
+        (directory.new / name).write_bytes(pickle.dumps(0))
     (directory.new / "1_77.out").symlink_to(directory.checkpoint)  # PyBOINC makes no links
     assert sorted(cleaning.outcome_paths(directory)) == [
         directory.new / n for n in ("1_0.out", "1_2.out")
@@ -697,8 +700,9 @@ def test_spool_header_with_invalid_json_is_damage(tmp_path: Path) -> None:
 def test_clean_restores_quarantined_files_of_user(directory: JobDirectory) -> None:
     (directory.state / "quarantine").mkdir()
     create_files(directory.state / "quarantine", "1_0.out", "2024_1.out", "notes.txt")
+    (directory.state / "quarantine/1_1.out").write_bytes(pickle.dumps(0))
     cleaning.remove_all(directory)
-    assert names(directory.new) == {"2024_1.out", "notes.txt"}
+    assert names(directory.new) == {"1_0.out", "2024_1.out", "notes.txt"}
 
 
 @pytest.mark.parametrize(
