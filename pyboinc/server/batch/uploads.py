@@ -129,6 +129,7 @@ class Uploads:
         """Move each (upload name, delivered name) into new/, skipping those already moved."""
         for name, delivered_name in deliveries:
             disk.make_private(self.path(name))  # other users may be able to enter new/
+            disk.give_to_owner_of(self._new_directory, self.path(name))
             with suppress(FileNotFoundError):
                 disk.move("deliver", self.path(name), f"{self._new_directory}/{delivered_name}")
 

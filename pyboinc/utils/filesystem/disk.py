@@ -129,6 +129,16 @@ def make_private(path: Path | str) -> None:
             os.chmod(path, stat.S_IMODE(os.lstat(path).st_mode) & ~GROUP_AND_OTHERS)
 
 
+def give_to_owner_of(directory: Path | str, path: Path | str) -> None:
+    """As root, give *path* to the owner of *directory*, who could not read a private file of root.
+
+    For example, a master reads the failure reports that ``sudo pyboinc cancel`` writes.
+    """
+    if os.geteuid() == 0:
+        with suppress(OSError):
+            os.chown(path, os.stat(directory).st_uid, -1, follow_symlinks=False)
+
+
 def is_plain_file(path: Path) -> bool:
     """Return whether *path* is a regular file, and not a link to one."""
     return path.is_file() and not path.is_symlink()
@@ -244,8 +254,11 @@ def _mode_for_new_file(path: Path) -> int:
     must read it.  For other backends, its writer passes ``private=True`` to :func:`publish`.
     """
     is_state = ".pyboinc" in path.parts[:-1] and path.name != "run.json"
-    is_outcome = path.parent.name in ("new", "old") and path.suffix in (".out", ".error")
-    return 0o600 if is_state or is_outcome else 0o666
+    return 0o600 if is_state or _is_outcome(path) else 0o666
+
+
+def _is_outcome(path: Path) -> bool:
+    return path.parent.name in ("new", "old") and path.suffix in (".out", ".error")
 
 
 def _write_temporary(
@@ -257,6 +270,8 @@ def _write_temporary(
     try:
         for chunk in chunks_of(data):
             _write_all(descriptor, chunk)
+        if _is_outcome(path):
+            give_to_owner_of(path.parent, temporary)
         if set_access:
             set_access(temporary)
         if sync:

@@ -14,6 +14,7 @@ SENDS_TRICKLE.
 from __future__ import annotations
 
 import json
+import os
 import re
 import time
 from collections.abc import Callable, Iterator
@@ -313,16 +314,18 @@ def test_first_command_of_a_new_backend_is_not_taken_for_a_repetition(
 
 
 @except_on("simulated")  # all files of a simulation are private
-def test_failure_reports_follow_the_umask(create_harness: CreateHarness) -> None:
+def test_failure_reports_are_private_to_the_directorys_owner(create_harness: CreateHarness) -> None:
     """The master must be able to read the reports that `sudo pyboinc cancel` writes."""
     harness = create_harness(HANGS)
     harness.open()
     harness.submit()
+    if os.geteuid() == 0:
+        os.chown(harness.directory.new, 65_534, -1)
     harness.backend.cancel()
     harness.wait_for_outcomes(1)
     (report,) = harness.directory.new.glob("*.error")
-    (harness.path / "ordinary").touch()
-    assert report.stat().st_mode == (harness.path / "ordinary").stat().st_mode
+    assert report.stat().st_mode & 0o777 == 0o600
+    assert report.stat().st_uid == harness.directory.new.stat().st_uid
 
 
 def test_batch_resumes_after_close(create_harness: CreateHarness) -> None:
