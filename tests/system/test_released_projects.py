@@ -223,6 +223,7 @@ def test_released_daemon_scripts_still_work(commit: str, tmp_path: Path) -> None
     # "every_name" is a recorded job directory with a finished batch; it supplies valid outputs.
     jobs = unpack(commit, "every_name", tmp_path)
     (project / "pyboinc/batches/1").write_text(f"{jobs}/new\n")
+    (project / "tmp_server").mkdir(exist_ok=True)  # a project that has never run lacks it
 
     def upload(number: int, output: bytes) -> str:
         name = f"../upload/pyb_1_{number}_0_r1_0"
