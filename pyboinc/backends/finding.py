@@ -32,6 +32,18 @@ def _open_local(directory: JobDirectory, settings: Settings) -> Backend:
     return _open_class(name, directory, settings)
 
 
+def _open_installed(
+    name: str, opener: Opener, directory: JobDirectory, settings: Settings
+) -> Backend:
+    backend = opener(directory, settings)
+    if Backend not in type(backend).__mro__:  # isinstance() refuses a protocol
+        raise ConfigurationError(
+            f"the backend {name!r} does not inherit from pyboinc.backends.Backend; upgrade its "
+            f"package, or add that base class to {type(backend).__name__}"
+        )
+    return backend
+
+
 _BUILT_IN: dict[str, Opener] = {
     "boinc": partial(_open_class, "boinc.backend:BoincBackend"),
     "lab": partial(_open_class, "lab:LabBackend"),
@@ -50,8 +62,7 @@ def find_backend(name: str) -> Opener:
 
     installed = entry_points(group="pyboinc.backends")
     if name in installed.names:
-        opener: Opener = installed[name].load()
-        return opener
+        return partial(_open_installed, name, installed[name].load())
     names = sorted({*_BUILT_IN, *installed.names})
     similar_name = nearest(name, names)
     hint = f"; did you mean {similar_name!r}?" if similar_name else ""

@@ -66,9 +66,7 @@ class AttemptListing:
 
     def _ask_backend(self, jobs: range, backend: Backend) -> list[AttemptRow]:
         if self._backend_has_rows:
-            # A third party's backend need not inherit the optional methods.
-            query = getattr(backend, "attempt_rows", None)
-            rows: list[AttemptRow] | None = query(jobs.start, jobs.stop) if query else None
+            rows = backend.attempt_rows(jobs.start, jobs.stop)
             if rows is not None:
                 return rows
             self._backend_has_rows = False

@@ -19,6 +19,7 @@ from pyboinc.cli.common.server_command import ServerCommand
 from pyboinc.cli.lab import actions
 from pyboinc.cli.lab.options import directory_argument, older_than_option, server_options
 from pyboinc.cli.lab.versions import update_versions
+from pyboinc.utils.messages.formatting import shell_quote
 
 _SERVER_SECTIONS = {EVERYDAY: ("serve", "hours", "while_in_use")}
 
@@ -32,6 +33,9 @@ class _LabGroup(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if os.path.isabs(args[0]) and os.path.isdir(args[0]):
             args = ["serve", *args]  # installed systemd units have `pyboinc lab DIR`
+        elif args[0] not in self.commands and os.path.isdir(args[0]) and not ctx.resilient_parsing:
+            example = shell_quote("pyboinc", "lab", "serve", args[0])
+            ctx.fail(f"the action comes before the directory, as in `{example}`")
         return super().resolve_command(ctx, args)
 
 

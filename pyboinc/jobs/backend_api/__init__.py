@@ -15,8 +15,8 @@ this::
 
 Third parties add a backend through the entry-point group ``pyboinc.backends``.  The entry names a
 callable that takes a :class:`~pyboinc.jobs.jobdir.JobDirectory` and
-:class:`~pyboinc.config.Settings`, and returns a :class:`Backend`.  Inherit from :class:`Backend`
-to get defaults for the optional methods.
+:class:`~pyboinc.config.Settings`, and returns a :class:`Backend`.  Its class must inherit from
+:class:`Backend`, which has defaults for the optional methods.
 """
 
 from __future__ import annotations

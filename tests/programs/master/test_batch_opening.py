@@ -503,7 +503,9 @@ def test_third_party_backend_is_loaded_from_entry_point(
     metadata = tmp_path / "installed/theirs-1.0.dist-info"
     metadata.mkdir(parents=True)
     (metadata / "METADATA").write_text("Metadata-Version: 2.1\nName: theirs\nVersion: 1.0\n")
-    (metadata / "entry_points.txt").write_text("[pyboinc.backends]\ntheirs = theirs:open_it\n")
+    (metadata / "entry_points.txt").write_text(
+        "[pyboinc.backends]\ntheirs = theirs:open_it\nbaseless = theirs:Baseless\n"
+    )
     (tmp_path / "installed/theirs.py").write_text("""
 from pyboinc.backends import Backend
 
@@ -513,12 +515,18 @@ class Theirs(Backend):
 
 def open_it(directory, settings):
     return Theirs()
+
+class Baseless:
+    def __init__(self, directory, settings):
+        pass
 """)
     monkeypatch.syspath_prepend(tmp_path / "installed")
     backend: Any = find_backend("theirs")(JobDirectory(directory), config.load(directory))
     assert (backend.start(), backend.left_at_clients()) == ("theirs", 0)
     with pytest.raises(ConfigurationError, match=r"no backend 'their'; did you mean 'theirs'"):
         find_backend("their")
+    with pytest.raises(ConfigurationError, match=r"backends\.Backend; .* base class to Baseless"):
+        find_backend("baseless")(JobDirectory(directory), config.load(directory))
 
 
 def test_unknown_backend_is_rejected() -> None:

@@ -64,6 +64,16 @@ def test_lab_says_how_to_give_an_address(action, tmp_path):
     assert "no option --port; give the address as --serve HOST:PORT" in result.stderr
 
 
+def test_lab_says_that_the_action_comes_before_the_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "lab1").mkdir()
+    (tmp_path / "status").mkdir()
+    result = run_cli("lab", "lab1", "--invite", "ann")
+    assert result.exit_code == 2
+    assert "before the directory, as in `pyboinc lab serve lab1`" in result.stderr
+    assert run_cli("lab", "status", "--help").exit_code == 0
+
+
 @pytest.mark.parametrize("command", [(), ("init",)])
 def test_help_says_what_init_creates_with_and_without_pool(command):
     text = " ".join(run_cli(*command, "--help").stdout.split())
