@@ -6,7 +6,7 @@ There are two workloads, and each run has a process of its own:
 
 * *steady*: hosts that ask for one job at a time and never run out of work, about 43 results a
   host-day.  It is the workload of ComBoS (see ``combos.py``).
-* *planned*: the whole command ``pyboinc simulate``, for a batch of 30 jobs a host with quorum 2,
+* *planned*: the whole command ``pyboinc plan``, for a batch of 30 jobs a host with quorum 2,
   whose clients keep BOINC's buffers.
 
 All commits run at once on one core, so that they take turns every few milliseconds: the speed of a
@@ -93,7 +93,7 @@ class Contestant:
 
     def measure_planned(self, hosts: int) -> None:
         flags = f"--jobs {30 * hosts} --hosts {hosts} --quorum 2 --seeds 1 --json"
-        printed, seconds = self._run_python(f"-m pyboinc simulate {flags}")
+        printed, seconds = self._run_python(f"-m pyboinc plan {flags}")
         self.planned_days = printed["points"][0]["days"]["p50"]
         self.planned_seconds.append(seconds)
 

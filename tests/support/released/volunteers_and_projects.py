@@ -37,8 +37,8 @@ from boinc_project import project_directory
 place = Path(sys.argv[2])
 project_directory.make_project(place)
 from pyboinc.cli import main
-# Without a compiler: the scripts alone are the same on every computer.
-main(["setup", str(place), "--yes", "--no-compiler", "--validator", "script", *sys.argv[3:]])
+# The scripts are the same on every computer.
+main(["setup", str(place), "--yes", "--validator", "script", *sys.argv[3:]])
 """
 
 

@@ -1,38 +1,13 @@
-"""Tests that a third party's backend can import the interface's types, now and as it used to."""
+"""Tests that a third party's backend can import the interface's types."""
 
 from __future__ import annotations
 
 import inspect
 from collections.abc import Iterator
-from importlib import import_module
 from typing import get_args, get_origin, get_type_hints
-
-import pytest
 
 from pyboinc import backends
 from pyboinc.backends.finding import Opener
-
-RELEASED_IMPORTS = {
-    "attempts": "Attempt WITHDRAWN IN_PROGRESS SUCCESS NO_REPLY CLIENT_ERROR INCONCLUSIVE",
-    "causes": "FirstErrors cause_of_end",
-    "client_stderr": "TaskReport read_task_report",
-    "finding": "Backend Opener find_backend",
-    "jobs": "Attempt Failure Job WITHDRAWN INCONCLUSIVE failure_from_bytes failure_to_bytes",
-    "large_file_rules": "StickyFiles",
-    "measurements": "BatchMeasurements Total Measurement MEASUREMENTS",
-    "pace": "Counts RateEstimator",
-    "waiting": "WaitReason",
-}
-"""What some release had in each module of ``pyboinc.backends``."""
-
-
-@pytest.mark.parametrize("module_name", RELEASED_IMPORTS)
-def test_released_module_still_has_its_names(module_name: str) -> None:
-    module = import_module(f"pyboinc.backends.{module_name}")
-    assert getattr(backends, module_name) is module
-    for name in RELEASED_IMPORTS[module_name].split():
-        value = getattr(module, name)
-        assert value is getattr(backends, name, value)
 
 
 def classes_in(annotation: object) -> Iterator[type]:

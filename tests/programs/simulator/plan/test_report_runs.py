@@ -1,4 +1,4 @@
-"""The pages and summaries that ``pyboinc simulate`` makes of a plan, and the effect of its flags.
+"""The pages and summaries that ``pyboinc plan`` makes, and the effect of its flags.
 
 The quick tests are in ``test_report.py``.
 """

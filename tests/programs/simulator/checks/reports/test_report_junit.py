@@ -249,13 +249,3 @@ def test_bad_path_fails_before_the_checks(
     assert f"{flag} {name} " in result.stderr
     assert message in result.stderr
     assert (workdir / "app_slave.py").read_text() == slave
-
-
-@pytest.mark.usefixtures("interrupted")
-def test_report_is_a_plan_only_with_a_flag_for_plans(
-    workdir: Workdir, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Otherwise app_master.py is checked, and the fixture's Ctrl-C gives exit code 130."""
-    monkeypatch.setattr("pyboinc.cli.plan.planning.plan_batch", lambda flags: True)
-    assert run_cli("plan", "--report=plan.html", "--jobs=3").exit_code == 0
-    assert run_cli("simulate", "--report=plan.html").exit_code == 130
