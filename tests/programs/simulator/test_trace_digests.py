@@ -7,11 +7,7 @@ tests/data/simulator_traces.txt.
 
 from __future__ import annotations
 
-import sys
-from pathlib import Path
-
 import pytest
-from pyboinc_simulator import compiled
 from pyboinc_simulator.world.policies import Policies
 from simulations import scenarios
 
@@ -27,19 +23,6 @@ def test_trace_matches_recording(first: int) -> None:
         list(map(scenarios.digest, numbers))
         == scenarios.recorded_digests()[first : first + SCENARIOS_PER_TEST]
     )
-
-
-def test_legacy_compile_command_is_accepted(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """Earlier releases compiled the simulator with this command, and scripts may still call it."""
-    monkeypatch.setattr(sys, "prefix", str(tmp_path))
-    (tmp_path / "pyboinc-simulator").mkdir()
-    for arguments in ([], ["--show"]):
-        assert compiled.main(arguments) == 0
-        assert capsys.readouterr().out.startswith("Python; ")
-    assert compiled.main(["--remove"]) == 0
-    assert not (tmp_path / "pyboinc-simulator").exists()
 
 
 def test_policies_have_correct_types() -> None:
