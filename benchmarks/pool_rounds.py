@@ -4,9 +4,9 @@
 
 Rounds of 40 calls that take no time, as a sampler makes thousands of them, show what a pool costs
 by itself; calls of 10 ms, 100 ms and 1 s what it adds to work, and calls that each write a file
-what it costs to track files.  Both pools start from nothing, in a fresh directory; the results of
-PyBOINC's are durable.  The last rows show the cost of a new ``Pool`` in a running program, and of
-one ``Pool.map`` over many tiny calls.
+what it costs to log their writes.  Both pools start from nothing, in a fresh directory; the
+results of PyBOINC's are durable.  The last rows show the cost of a new ``Pool`` in a running
+program, and of one ``Pool.map`` over many tiny calls.
 """
 
 from __future__ import annotations

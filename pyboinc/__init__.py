@@ -75,7 +75,6 @@ if TYPE_CHECKING:
     from pyboinc.jobs.backend_api import Job as Job
     from pyboinc.master.functions import pyboinc_call as pyboinc_call
     from pyboinc.master.functions import pyboinc_master as pyboinc_master
-    from pyboinc.master.stored_results import load_results as load_results
     from pyboinc.slave import pyboinc_cores as pyboinc_cores
     from pyboinc.slave import pyboinc_fraction_done as pyboinc_fraction_done
     from pyboinc.slave import pyboinc_get_input as pyboinc_get_input
@@ -83,5 +82,6 @@ if TYPE_CHECKING:
     from pyboinc.slave import pyboinc_return_output as pyboinc_return_output
     from pyboinc.slave import pyboinc_save_checkpoint as pyboinc_save_checkpoint
     from pyboinc.slave import pyboinc_send_trickle_up as pyboinc_send_trickle_up
+    from pyboinc.stored_results import load_results as load_results
 else:  # a type checker that saw __getattr__ would accept any misspelt name
     from pyboinc.public_names import __getattr__ as __getattr__

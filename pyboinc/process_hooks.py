@@ -11,6 +11,7 @@ In the program, and in its forks:
     this module           ``os.stat`` and ``os.readlink``, once their events have a subscriber
     ``os_hooks``          ``os.environ._data``, and the read methods of stdin's raw file
     ``stdlib_shadowing``  ``sys.meta_path``, ``sys.excepthook``
+    ``numpy_seed``        ``sys.meta_path``, until ``numpy.random`` is imported
     ``exits``             ``sys.excepthook``; the handler of SIGINT while a master runs
     ``command_line``      ``sys.argv``, if it has one of PyBOINC's flags
     ``ctrl_c``            the wakeup descriptor of signals

@@ -24,7 +24,7 @@ __version__ = "0.1.0"
 
 _MASTER_MODULES = (
     "master.functions",
-    "master.stored_results",
+    "stored_results",
     "executor.executor",
     "executor.pool",
 )
@@ -54,7 +54,7 @@ MODULE_BY_NAME = {
     "SlaveError": "errors",
     "bitwise": "codec.agreement",
     "close_to": "codec.agreement",
-    "load_results": "master.stored_results",
+    "load_results": "stored_results",
     "pyboinc_call": "master.functions",
     "pyboinc_cores": "slave",
     "pyboinc_fraction_done": "slave",
@@ -149,7 +149,7 @@ def _is_master() -> bool:
 if _is_master():
     try:
         _explain_shadowing_errors()
-        import_module("pyboinc.reuse.program_reads").start_recording()
+        import_module("pyboinc.reuse.program_files").start_recording()
     except ModuleNotFoundError:
         pass  # this part of the package is not sent to hosts
     except KeyboardInterrupt as interrupt:

@@ -38,7 +38,7 @@ from sweep.shared import memory
 from tooling import measuring
 
 from pyboinc.reuse.listener import LISTENER
-from pyboinc.reuse.program_reads import start_recording
+from pyboinc.reuse.program_files import start_recording
 
 CI = os.environ.get("CI", "").lower() not in ("", "0", "false")
 
@@ -256,7 +256,7 @@ def seed(request: pytest.FixtureRequest) -> int:
 
 @pytest.fixture
 def trusted_cache(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let pools reuse results unverified, so that they recompute only after a tracked change."""
+    """Let pools reuse the results of finished runs, if the function and the data are unchanged."""
     monkeypatch.setenv("PYBOINC_REUSE", "trust")
 
 

@@ -9,11 +9,27 @@ import click
 
 from pyboinc.cli.common.options import confirm, directory_argument, echo
 from pyboinc.cli.common.stored_batch import StoredBatch
-from pyboinc.errors import CheckpointMismatch, ConfigurationError, DirectoryDamaged, PyboincError
-from pyboinc.executor.cache.outdated_results import find_outdated
-from pyboinc.jobs.jobdir import JobDirectory, cleaning, copies
+from pyboinc.errors import (
+    CheckpointMismatch,
+    ConfigurationError,
+    DirectoryBusy,
+    DirectoryDamaged,
+    PyboincError,
+)
+from pyboinc.executor.cache.result_history import ResultHistory
+from pyboinc.jobs.jobdir import ERROR, OUTPUT, JobDirectory, cleaning, copies
+from pyboinc.jobs.jobdir.compact import as_ranges, jobs_in
+from pyboinc.master.outdated_results import (
+    NO_RESULTS,
+    OutdatedResults,
+    find_outdated,
+    find_unused,
+    removal_report,
+)
 from pyboinc.master.reporting.next_command import directory_suffix
+from pyboinc.master.stored_runs import StoredRun, StoredRuns
 from pyboinc.server.serve.server_discovery import ServerDiscovery
+from pyboinc.shipping.archive.job_kind import JobKind
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import format_size, pluralize
 
@@ -21,13 +37,19 @@ from pyboinc.utils.messages.formatting import format_size, pluralize
 @click.command(short_help="Remove a batch, but none of your own files.")
 @directory_argument
 @click.option("--yes", is_flag=True, help="Do not ask.")
-@click.option("--outdated", is_flag=True, help="Remove only a pool's outdated results.")
-def command(directory: Path, yes: bool, outdated: bool) -> None:
+@click.option("--outdated", is_flag=True, help="Remove only results that no last run uses.")
+@click.option("--run", "number", type=int, metavar="N", help="Remove only the run N.")
+def command(directory: Path, yes: bool, outdated: bool, number: int | None) -> None:
     """Remove the batch in DIR: its jobs and its results.
 
     The programs, pyboinc.toml and every other file of your own stay.  The copies of files that a
     pool has replaced, in .pyboinc/replaced, are removed.
+
+    --outdated keeps all that the last run of each program has made or used.  --run removes the
+    record of one run, and those of its results that no other run uses.
     """
+    if outdated and number is not None:
+        raise click.UsageError("give either --outdated or --run")
     job_directory = JobDirectory(directory.absolute())
     if not job_directory.state.is_dir() and not job_directory.checkpoint.exists():
         echo(f"There is nothing of PyBOINC's in {job_directory.path}.")
@@ -36,8 +58,12 @@ def command(directory: Path, yes: bool, outdated: bool) -> None:
         job_directory.lock(create_new_and_old=False)
         suffix = directory_suffix(job_directory.path)
         ServerDiscovery(job_directory.path).refuse_if_served(f"run pyboinc clean{suffix} again")
-        if outdated:
-            _remove_outdated(job_directory, yes)
+        if outdated or number is not None:
+            with closing(StoredRuns(job_directory.path)) as runs:
+                if number is None:
+                    _remove_outdated(job_directory, runs, yes)
+                else:
+                    _remove_run(job_directory, runs, runs.find(number), yes)
             return
         batch = _load_batch(job_directory)
         echo(f"In {job_directory.path} this will be removed:")
@@ -57,24 +83,79 @@ def command(directory: Path, yes: bool, outdated: bool) -> None:
     echo("Removed, but its unfinished jobs may still run." if may_still_run else "Removed.")
 
 
-def _remove_outdated(job_directory: JobDirectory, yes: bool) -> None:
-    job_directory.load()
-    outdated = None if job_directory.record is None else find_outdated(job_directory)
-    if outdated is None or not outdated.outputs:
-        echo(f"There are no outdated results in {job_directory.path}.")
+def _remove_outdated(job_directory: JobDirectory, runs: StoredRuns, yes: bool) -> None:
+    outdated = find_outdated(runs)
+    if not outdated.size:
+        echo(f"There are no outdated results in {runs.path}.")
         return
-    echo(f"In {job_directory.path} this will be removed:")
-    jobs = pluralize(len(outdated.outputs), "job")
-    echo(f"  the outdated results of {jobs}, {format_size(outdated.size)}")
+    _announce(runs.path, f"the outdated results of {_describe(outdated)}", "--outdated", yes)
+    _remove_results(job_directory, outdated)
+    echo("Removed.")
+
+
+def _remove_run(job_directory: JobDirectory, runs: StoredRuns, run: StoredRun, yes: bool) -> None:
+    batch = run.batch
+    if run is runs[-1] and not batch.is_set_aside:
+        raise ConfigurationError(
+            f"run {run.number} is the last one, on which the next run builds; remove it after that "
+            f"run, or remove all runs: pyboinc clean{directory_suffix(runs.path)}"
+        )
+    files = batch.history.files_of(run.number)
+    if run.record and files.is_alive():
+        raise DirectoryBusy(f"run {run.number} is still running; remove it when it has ended")
+    others = [other for other in runs if other is not run]
+    unused = find_unused(runs, {batch: run.all_jobs()}, kept=others)
+    name = f"the record of {run.record.label}, and " if run.record else ""
+    description = f"{name}the results of {_describe(unused)}"
+    used = (job for other in others if other.batch is batch for job in other.jobs)
+    if run.record and any(batch.history.maker_of(job) is run.record for job in used):
+        description += "\nOther runs use results of this one, whose origin will then be unknown."
+    _announce(runs.path, description, f"--run {run.number}", yes)
+    _remove_results(job_directory, unused)
+    if run.record:
+        files.remove()
+    echo("Removed.")
+
+
+def _describe(results: OutdatedResults) -> str:
+    count = sum(map(len, results.jobs.values()))
+    count += sum(file.suffix == f".{OUTPUT}" for file in results.files)
+    return f"{pluralize(count, 'job')}, {format_size(results.size)}"
+
+
+def _announce(path: Path, description: str, flag: str, yes: bool) -> None:
+    echo(f"In {path} this will be removed:\n  {description}")
     if not yes:
-        suffix = directory_suffix(job_directory.path)
         confirm(
             "Remove it?",
             message_after_no="Nothing was removed.",
-            advice_for_scripts=f"to remove it: pyboinc clean --outdated --yes{suffix}",
+            advice_for_scripts=f"to remove it: pyboinc clean {flag} --yes{directory_suffix(path)}",
         )
-    outdated.remove(job_directory)
-    echo("Removed.")
+
+
+def _remove_results(job_directory: JobDirectory, results: OutdatedResults) -> None:
+    """Remove *results* from the locked *job_directory*, so that later runs compute them again.
+
+    The jobs are marked first, so that a kill cannot leave a job that seems to have a result.
+    """
+    job_directory.load()
+    for batch, jobs in results.jobs.items():
+        of_pools = {job for job in jobs if JobKind.of(batch.spool.call(job).slave).is_pool}
+        of_masters = jobs - of_pools
+        if jobs and not batch.is_set_aside:
+            ResultHistory(job_directory).reject(of_pools)
+            # A master reissues a withdrawn job when it calls it again.
+            record = job_directory.run_record
+            record.withdrawn = as_ranges(sorted(of_masters.union(jobs_in(record.withdrawn))))
+            job_directory.save(record)
+        outputs = batch.outputs
+        replacements = {outputs[job]: NO_RESULTS for job in of_pools & outputs.keys()}
+        for job in of_masters:
+            disk.remove(outputs[job])
+            replacements[outputs[job].with_suffix(f".{ERROR}")] = removal_report(batch, job)
+        disk.publish_all(replacements)
+    for path in results.files:
+        disk.remove_tree(path)
 
 
 def _load_batch(job_directory: JobDirectory) -> StoredBatch | None:

@@ -14,9 +14,10 @@ import click
 from pyboinc.cli.common.options import JOB_DIRECTORY, echo
 from pyboinc.cli.common.raised_calls import find_raised_calls
 from pyboinc.cli.common.stored_batch import StoredBatch, open_to_change
-from pyboinc.executor.cache.run_history import RunHistory
+from pyboinc.executor.cache.result_history import ResultHistory
 from pyboinc.jobs.jobdir import ERROR, OUTPUT, OutcomeFile, previous
 from pyboinc.jobs.jobdir.paths import JobPaths
+from pyboinc.reuse.runs.history import RunHistory
 from pyboinc.shipping.archive.job_kind import JobKind
 from pyboinc.utils.messages.formatting import pluralize
 
@@ -115,6 +116,15 @@ def _mark_for_rerun(
     batch.directory.save(record)
     done = (batch.directory.spool.call(file.sequence) for file in outcomes if file.kind == OUTPUT)
     if of_pools := [job.sequence for job in done if JobKind.of(job.slave).is_pool]:
-        RunHistory(batch.directory).record_rerun(of_pools)
+        ResultHistory(batch.directory).record_rerun(of_pools)
+    _reopen_last_run(batch)
     batch.directory.journal.forget(jobs)
     previous.move_outcomes(batch.directory.path, outcomes)
+
+
+def _reopen_last_run(batch: StoredBatch) -> None:
+    """Let the next process resume the last run, which now has open jobs again."""
+    history = RunHistory(batch.directory.state)
+    if (run := history.latest) is not None:
+        run.has_finished = False
+        history.save(run)

@@ -9,12 +9,14 @@ import os
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 import click
 
+from pyboinc.cli.common import run_listing
 from pyboinc.cli.common.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.common.raised_calls import find_raised_calls
 from pyboinc.cli.common.replaced_jobs import find_replaced_jobs
@@ -33,7 +35,7 @@ from pyboinc.jobs.jobdir import cleaning, locks, old_calls
 from pyboinc.jobs.jobdir.run_record import EXECUTOR_ORIGIN
 from pyboinc.jobs.jobdir.wrong_outputs import WRONG_OUTPUTS_ALERT, has_wrong_outputs
 from pyboinc.master.reporting.progress import Display
-from pyboinc.reuse.fingerprint import Fingerprint
+from pyboinc.master.stored_runs import StoredRuns
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import excerpt_line, format_size, pluralize, span_text
 
@@ -183,9 +185,9 @@ def _has_run_failed(batch: StoredBatch) -> bool:
     if EXECUTOR_ORIGIN not in batch.record.origins:
         return False
     # Imported late: the pools' modules are slow to import, and most batches do not need them.
-    from pyboinc.executor.cache.run_history import RunHistory
+    from pyboinc.executor.cache.result_history import ResultHistory
 
-    return RunHistory(batch.directory).has_failed
+    return ResultHistory(batch.directory).has_failed
 
 
 def _modification_time(path: Path) -> float:
@@ -195,8 +197,8 @@ def _modification_time(path: Path) -> float:
         return 0.0
 
 
-def describe(status: BatchStatus, batch: StoredBatch, now: float) -> str:
-    """Format *status* as of the time *now*, ending with advice on what to do next."""
+def describe(status: BatchStatus, batch: StoredBatch, now: float, runs: Sequence[str] = ()) -> str:
+    """Format *status* at the time *now* and the lines about *runs*, ending with what to do next."""
     master = "not running"
     if status.pid is not None:
         activity = "running" if status.running else "idle"
@@ -220,7 +222,7 @@ def describe(status: BatchStatus, batch: StoredBatch, now: float) -> str:
             lines.append(f"  {status.replaced_jobs} of those done were cancelled or replaced")
         if status.has_run_failed and not status.running:
             lines.append("  the program's last run has ended with an exception")
-        lines.append(f"  {_describe_cache(batch)}")
+        lines.append(f"  the cache takes {format_size(cleaning.size_on_disk(batch.directory))}")
     if _uses_old_calls(batch):
         lines.append(
             "  these jobs have inputs that the program no longer makes; to run the current ones, "
@@ -235,7 +237,7 @@ def describe(status: BatchStatus, batch: StoredBatch, now: float) -> str:
     if status.quarantined:
         files = pluralize(status.quarantined, "file was", "files were")
         lines.append(f"  {files} refused: see .pyboinc/quarantine")
-    return "\n".join(lines + [f"  {advice}" for advice in _advice(status, batch)])
+    return "\n".join(lines + [f"  {line}" for line in (*runs, *_advice(status, batch))])
 
 
 def _memory_limit(batch: StoredBatch) -> float | None:
@@ -251,23 +253,7 @@ def _describe_memory_limit(batch: StoredBatch) -> str:
 
 
 def _uses_old_calls(batch: StoredBatch) -> bool:
-    if old_calls.are_marked(batch.directory.paths, batch.record.token, batch.journal.edition):
-        return True
-    stored = batch.record.origins.get(str(batch.journal.edition))
-    return stored is not None and Fingerprint.from_json(stored).is_accepted
-
-
-def _describe_cache(batch: StoredBatch) -> str:
-    # Imported late: the pools' modules are slow to import, and most batches do not need them.
-    from pyboinc.executor.cache.outdated_results import find_outdated
-
-    text = f"the cache takes {format_size(cleaning.size_on_disk(batch.directory))}"
-    # While the program is running, it may yet ask for any result.
-    is_idle = locks.lock_holder(batch.directory.paths.lock) is None
-    if is_idle and (size := find_outdated(batch.directory).size):
-        command = f"pyboinc clean --outdated{batch.directory_suffix}"
-        text += f"; to remove {format_size(size)} of outdated results: {command}"
-    return text
+    return old_calls.are_marked(batch.directory.paths, batch.record.token, batch.journal.edition)
 
 
 def _progress_lines(status: BatchStatus, batch: StoredBatch, now: float) -> list[str]:
@@ -314,19 +300,33 @@ def _advice(status: BatchStatus, batch: StoredBatch) -> list[str]:
 @directory_argument
 @json_flag
 @click.option("--watch", is_flag=True, help="Keep updating until all jobs are handled.")
-def command(directory: Path, as_json: bool, watch: bool) -> None:
-    """Show the progress of the batch in DIR.
+@click.option("--runs", "lists_all", is_flag=True, help="List all runs, not only the last few.")
+@click.option("--diff", type=(int, int), metavar="A B", help="Only say how two runs differ.")
+def command(
+    directory: Path, as_json: bool, watch: bool, lists_all: bool, diff: tuple[int, int] | None
+) -> None:
+    """Show the progress of the batch in DIR, and its runs.
 
     Exits with 0 if all jobs are handled, 1 if all are and some of them failed or an
     exception ended a pool's program, 3 if not all are handled yet.
     """
+    if diff:
+        with open_to_read(directory) as batch, closing(StoredRuns(batch.path)) as runs:
+            old, new = map(runs.find, diff)
+            if as_json:
+                echo_json(run_listing.differences(old, new))
+            else:
+                echo(run_listing.describe_differences(old, new))
+        return
     status = _watch_until_finished(directory, as_json) if watch else None
-    with open_to_read(directory) as batch:
+    with open_to_read(directory) as batch, closing(StoredRuns(batch.path)) as runs:
         status = status or status_of(batch, time.time())
         if as_json:
-            echo_json(status.as_data(batch), indent=None if watch else 1)
+            data = status.as_data(batch) | run_listing.as_data(runs)
+            echo_json(data, indent=None if watch else 1)
         else:
-            echo(describe(status, batch, time.time()))
+            lines = run_listing.describe(runs, lists_all, status.running)
+            echo(describe(status, batch, time.time(), lines))
     sys.exit(status.exit_code)
 
 

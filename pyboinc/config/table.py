@@ -448,9 +448,10 @@ SETTINGS: tuple[Setting, ...] = (
     # What to do with the jobs of earlier runs.
     Setting(
         "reuse",
-        readers.choice("verify", "trust", "resume"),
-        default="verify",
-        help="how a pool treats a finished run's results: verify, trust, or resume (reuse none)",
+        readers.choice("resume", "trust"),
+        default="resume",
+        help="which results a pool reuses: resume (those of an interrupted run), or trust (also "
+        "those of finished runs, if the function and the data are unchanged)",
         metavar="HOW",
         yields_to_program=True,
     ),
@@ -467,7 +468,7 @@ SETTINGS: tuple[Setting, ...] = (
     ),
     _switch(
         "trust_old_results",
-        "keep using the cached results although the slave has changed",
+        "in this run, use stored results although the code or the data has changed",
         in_file=False,
     ),
     _switch(

@@ -1,7 +1,6 @@
 """Stores and checks the dependencies of a pool's call: what it has read, and the files it wrote.
 
-A call's dependencies are stored as the same ``Record`` as those of masters and slaves.  In memory
-the record is flat, which makes it easy to filter and to merge:
+They are stored by kind.  In memory the record is flat, which makes it easy to filter and to merge:
 
 >>> reads = {Dependency(ReadKind.PATH, "a.csv"): "9f86", Dependency(ReadKind.PROGRAM, "gmx"): "b3"}
 >>> as_record(reads)
@@ -11,19 +10,6 @@ True
 
 Paths in the job directory are relative to it.  A state such as ``"9f86|6030"`` accepts either of
 two contents, as for a private file that the call has read and then changed.
-
-These dependencies are not recorded.  Their change is noticed only by a spot check:
-
-* An unnamed file that only C code or a subprocess uses, if it is outside the job and working
-  directories, or in a hidden or linked directory.
-* A listing or a missing file that only such code looks at, and an environment variable that only C
-  code reads.
-* A file that another program adds to a directory which the call both makes and lists.
-* A variable that only a string names, as in ``eval(formula)``, and a library's settings.
-* A module that failed to import, or that a changed ``sys.path`` finds elsewhere.
-* The results of ``os.access``, ``os.lstat`` and ``os.path.lexists``.
-* An edit that keeps the size and date of a file over 1 MiB, if C code reads it or a call wrote it.
-* The clock, and the date of a file whose directory the call has not listed.
 """
 
 from __future__ import annotations
@@ -50,15 +36,12 @@ Reads = dict[Dependency, str]
 
 ARGUMENTS = Dependency(ReadKind.ARGUMENTS)
 WORKING_DIRECTORY = Dependency(ReadKind.WORKING_DIRECTORY)
-EARLIER_READS = Dependency(ReadKind.EARLIER_READS)
-"""Stands for all that the call's worker had read before.  The cache checks it separately."""
 UNWATCHED = Dependency(ReadKind.UNKNOWN)
 """Stands for any file that C code has opened, when the directories could not be watched."""
 
 # States that are not digests.
 MISSING = "missing"
 EXAMINED = "examined"  # in a local test run, the call has read only the file's existence or status
-ANY_STATE = "overwritten"  # a later call overwrote this scratch file, so any content is accepted
 SERVER_REPLY = "?"  # marks the use of a socket in the results of earlier releases
 UNKNOWN = "changed while the call may have read it"  # never counts as unchanged
 APPENDED_MARK = "+ "  # starts the state of a file that the call appended to
@@ -106,15 +89,6 @@ def reads_in(record: Mapping[str, Any]) -> Reads:
     return reads
 
 
-def key_name_of_file(name: str) -> str:
-    """Return a file's *name* in the flat format of earlier releases, which cache keys still use.
-
-    A name that starts like one of that format's prefixes gets "./" in front.
-    """
-    is_ambiguous = name.startswith(tuple(filter(None, _RELEASED_PREFIXES)))
-    return f"./{name}" if is_ambiguous else name
-
-
 def of_kind(reads: Reads, *kinds: ReadKind) -> dict[str, str]:
     """Return the states of the *reads* of these *kinds*, by name."""
     return {name: state for (kind, name), state in reads.items() if kind in kinds}
@@ -130,7 +104,7 @@ def with_kind(kind: ReadKind, states: Mapping[str, str]) -> Reads:
 
 
 def state_of(dependency: Dependency, job_directory: str) -> str:
-    return StateReader(job_directory or os.sep, {}).state(*dependency) or MISSING
+    return StateReader(job_directory or os.sep).state(*dependency) or MISSING
 
 
 def appended_state(path: str, old_size: int, was_read: bool = False) -> str:
@@ -178,7 +152,7 @@ def first_change(reads: Reads, job_directory: str, known: Reads) -> Dependency |
         return known[dependency]
 
     def is_unchanged(dependency: Dependency, state: str) -> bool:
-        if dependency == EARLIER_READS or state in (SERVER_REPLY, ANY_STATE):
+        if state == SERVER_REPLY:
             return True
         # More may have been appended since, so only check the file up to its size at that time.
         if state.startswith(APPENDED_MARK):

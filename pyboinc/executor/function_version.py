@@ -9,6 +9,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+BOUND_ARGUMENTS = "its bound arguments"
+"""Names the hash of a partial's arguments, a method's object and the initializer's arguments."""
+
 
 class VersionHeader(NamedTuple):
     """The first line of a version.

@@ -20,14 +20,11 @@ from typing import Any, NamedTuple
 
 from pyboinc.codec.output_files import MAX_FILES, check_names
 from pyboinc.errors import EncodeError, RejectedResult
-from pyboinc.executor import effects
-from pyboinc.executor.call_reads import APPENDED_MARK, SERVER_REPLY
 from pyboinc.executor.exceptions import SlaveTraceback, decode_exception, is_encoded_exception
 from pyboinc.executor.own_files import Change
 from pyboinc.executor.pickles import loads, unseal
 from pyboinc.executor.program_calls import CallRecord
 from pyboinc.jobs.jobdir import JobDirectory
-from pyboinc.reuse.keys.object_keys import key_of
 from pyboinc.reuse.record import EXISTS
 from pyboinc.slave import MAX_OUTPUT
 from pyboinc.slave.call_format import (
@@ -73,27 +70,6 @@ class JobOutput(NamedTuple):
         error = self.exceptions.get(position)
         return self.results[position] if error is None else repr(error)
 
-    def file_digests(self, position: int) -> dict[str, bytes]:
-        """Return hashes of the files that the call at *position* wrote.
-
-        If the call returned None and wrote no files, hash what it printed and logged instead,
-        because that is its only output.
-        """
-        result = self.result_or_error(position)
-        files = self.private_writes(position)
-        digests = {f"file {file.name}": key_of(file.content_or_digest()) for file in files}
-        for _, name, content in self.returned_files.get(position, ()):
-            digests[f"file {name}"] = key_of(content)
-        for name, state in self.real_writes(position).items():
-            # If the call appended to the file, use only the last word of the state, which is the
-            # hash of the part that it added.
-            own_part = state.rpartition(" ")[2] if state.startswith(APPENDED_MARK) else state
-            digests[f"written {name}"] = own_part.encode()
-        if result is None and not digests and self.records:
-            record = self.records[position]
-            digests["printed"] = key_of([record.printed, record.logged])
-        return digests
-
     def private_writes(self, position: int) -> list[Change]:
         """Return a call's changes to its private files.
 
@@ -101,33 +77,6 @@ class JobOutput(NamedTuple):
         """
         is_last = position == len(self.results) - 1
         return [change for change in self.file_changes if is_last and change.kind != "folder"]
-
-    def effects_of(self, position: int) -> frozenset[str]:
-        """Return the side effects of a local call that a cached result would not reproduce."""
-        found = set()
-        if self.records:
-            record = self.records[position]
-            found.add(record.effect)
-            if record.has_changed_variables:
-                found.add(effects.CHANGED_VARIABLES)
-            if SERVER_REPLY in record.dependencies.values():
-                found.add(effects.SOCKET)
-        has_result = self.results[position] is not None or position in self.exceptions
-        if not (has_result or self.real_writes(position) or self.private_writes(position)):
-            found.add(effects.UNSEEN)
-        return frozenset(found - {""})
-
-    def can_be_verified(self, position: int) -> bool:
-        """Whether a local call may be repeated to test the cache.
-
-        It must have a result to compare, and must write no real file.  The private files of a
-        repeated call are discarded, so they do not count as writes.
-        """
-        if self.records and self.records[position].has_initializer_written:
-            return False
-        shares_file = any(change.kind == "shared" for change in self.private_writes(position))
-        has_result = self.results[position] is not None  # it is None if the call raised
-        return has_result and not shares_file and not self.real_writes(position)
 
     def real_writes(self, position: int) -> dict[str, str]:
         """Return the files that a call wrote directly, not as private files, with their states.

@@ -78,8 +78,10 @@ class PoolCall:
     of each getting a duplicate.  In Python's pools, the calls of one chunk of ``map`` do so."""
     is_reused: bool = False
     """Whether the call is waiting for the result of an earlier run's job."""
-    is_spot_check: bool = False
-    """Whether the call only repeats a cached call, to test that cached results are still valid."""
+    identity: bytes = b""
+    """What the arguments have added to ``key``.  It is kept until the call has been looked up."""
+    named_paths: Sequence[str] = ()
+    """The absolute form of each text in the arguments that may be a path."""
     was_refused_lock: bool = False
     """Whether the call is being retried because it failed on another job's lock file."""
     has_raised_before: bool = False
@@ -165,17 +167,17 @@ class CallRecord(NamedTuple):
     value: Any
     """A plain value, a pickled result, or a pickled exception with the text of its traceback."""
     dependencies: Mapping[str, Any] = {}
-    """The stored record of the files and other things that the call depends on."""
+    """What the call has read and written, if it had private files or was meant for hosts."""
     seeds_drawn: Mapping[str, str] = {}
-    """The seed of each random generator that the call used; empty for an unseeded generator."""
+    """The digest of each random generator that the call used."""
     printed: tuple[str, str] = ("", "")
     """The call's stdout and stderr.  Bytes that are not UTF-8 are escaped as surrogates."""
     logged: LogWrites = {}  # noqa: RUF012  # never mutated
     """What the call wrote to files that the program has open."""
     effect: str = ""
-    """A side effect that a cached result cannot reproduce; see ``effects.py``."""
     has_initializer_written: bool = False
-    """Whether the pool's initializer wrote a file in the call's worker process."""
+    """Only earlier releases set these two, ``uncertain_writes`` and ``has_changed_variables``.
+    Stored records are tuples, so the fields stay."""
     unhandled_lock: str = ""
     """The path of a lock file, if the call raised because another job had created that too."""
     lock_warning: str = ""
@@ -183,10 +185,10 @@ class CallRecord(NamedTuple):
     warnings: tuple[str, ...] = ()
     """Warnings about how a spawned worker differs from a fork of the program."""
     uncertain_writes: tuple[str, ...] = ()
-    """Files that C code wrote while the call ran, which may really be another call's."""
     has_changed_variables: bool = False
-    """Whether the call changed its worker's variables.  Earlier releases put this in *effect*."""
     on_host: HostDetails | None = None
+    seconds: float = 0.0
+    """How long the call took, rounded to 0.01 so that quick calls can still return bare values."""
 
     @property
     def reads(self) -> Reads:

@@ -22,12 +22,8 @@ on_trial_run: Callable[[], None] | None = None
 on_slow_trial: Callable[[int, float], None] | None = None
 """Called for a slow trial, with the number of calls and the seconds that the first has taken."""
 
-draw_salt: Callable[[int], bytes] | None = None
-"""Replaces ``secrets.token_bytes`` as the source of a pool's *salt*.
-
-The salt is random bytes, from which the pool derives seeds for the random generators that the
-program has not seeded.
-"""
+around_call: Callable[[], None] | None = None
+"""Called in a local worker before and after each call."""
 
 kept_trials: Path | None = None
 """A directory in which the simulated runs of the program share the results of their trials."""

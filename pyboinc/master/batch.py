@@ -48,6 +48,8 @@ from pyboinc.master.resuming.changed_slaves import update_slaves
 from pyboinc.master.resuming.uncalled import UncalledJobs
 from pyboinc.master.size_estimate import SizeEstimator
 from pyboinc.master.submitter import Submitter
+from pyboinc.reuse.runs.current import CurrentRun
+from pyboinc.reuse.runs.history import Run
 from pyboinc.shipping.archive import large_files
 from pyboinc.shipping.archive.credential_guard import CredentialGuard
 from pyboinc.utils.filesystem.disk import crash_point
@@ -109,7 +111,8 @@ class MasterBatch:
     """
 
     interrupts: Interrupts  # set by next_phase()
-    uncalled: UncalledJobs  # this and the next two are set by open()
+    run: CurrentRun  # this and the next three are set by open()
+    uncalled: UncalledJobs
     outcomes: OutcomeLoader
     _submitter: Submitter
 
@@ -217,9 +220,9 @@ class MasterBatch:
         run = self.caller.run_token
         fresh = settings.fresh and _runs_with_fresh.get(directory.path) is not run
         opener = BatchOpener(
-            directory, settings, self.calls, self.display, self.caller.program, self._is_pool
+            directory, settings, self.calls, self.display, self.caller, self._is_pool
         )
-        self._backend = opener.resume_or_start(fresh)
+        self._backend, self.run = opener.resume_or_start(fresh)
         if fresh:
             _runs_with_fresh[directory.path] = run
         self._warn_of_wrong_outputs()
@@ -232,6 +235,27 @@ class MasterBatch:
         )
         self.outcomes = OutcomeLoader(self._submitter, self.calls.classes, self.show_notes)
         self.outcomes.forget_removed_failures()
+
+    @property
+    def trusts_old_results(self) -> bool:
+        return self.calls.trusts_old_results
+
+    def take_turn(self, resumes: bool) -> Run:
+        """Begin, resume or continue the run, before it commits jobs; return its record."""
+        record = self.run.take_turn(resumes, inherits=not self._is_pool)
+        trusts = record.trusts_old_results or self.trusts_old_results
+        has_master = record.has_master or not self._is_pool
+        has_local_pool = record.has_local_pool or (self._is_pool and self.is_emulated())
+        facts = trusts, has_master, has_local_pool
+        if facts != (record.trusts_old_results, record.has_master, record.has_local_pool):
+            record.trusts_old_results, record.has_master, record.has_local_pool = facts
+            self.run.save()
+        self._record_named_paths()
+        return record
+
+    def _record_named_paths(self) -> None:
+        self.run.add_named(self.calls.named_paths)
+        self.calls.named_paths.clear()
 
     def _warn_of_wrong_outputs(self) -> None:
         """Warn of results that a fault has altered: once, however many pools the run has."""
@@ -251,7 +275,7 @@ class MasterBatch:
         directory.master_lock.resume()
         if self.phase in directory.journal.phases:
             self.calls.continue_at(self.phase, directory.journal.phases[self.phase])
-            accept = self.settings.trust_old_results
+            accept = self.trusts_old_results
             program = self.caller.program
             update_slaves(directory, self.calls.archives, accept, program, self.phase)
             save_record_and_switch_archives(directory, self.backend)
@@ -404,6 +428,7 @@ class MasterBatch:
         directory = self.directory
         if not self.calls.archives.are_saved():
             self.calls.archives.save_to_run_record()
+        self._record_named_paths()
         directory.spool.sync()
         directory.journal.sync()
         self._submitter.submit_new()

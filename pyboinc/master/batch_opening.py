@@ -19,9 +19,9 @@ from pyboinc.config.readers import format_value
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged, PyboincError
 from pyboinc.jobs.backend_api import Backend, Hosts
 from pyboinc.jobs.jobdir import JobDirectory, copies, locks
-from pyboinc.jobs.jobdir.paths import JobPaths
+from pyboinc.jobs.jobdir.paths import CALL_LOGS_DIRECTORY, JobPaths
 from pyboinc.jobs.jobdir.run_record import RunRecord
-from pyboinc.master.caller import relative_program_name
+from pyboinc.master.caller import Caller, arguments_if_running, relative_program_name
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.master.reporting.next_command import (
     LENDING_SETTINGS,
@@ -29,16 +29,24 @@ from pyboinc.master.reporting.next_command import (
     command_for_new_batch,
     directory_suffix,
     initial_directory,
+    list_choices,
     master_command,
     save_invocation,
+    setting_to_add,
     settings_to_repeat,
+    with_setting,
     with_settings,
 )
 from pyboinc.master.reporting.progress import Display
-from pyboinc.master.resuming.changed_slaves import update_slaves
+from pyboinc.master.resuming.changed_slaves import join_changes, update_slaves
 from pyboinc.master.resuming.remembered_settings import inherited_limits, merge_settings
+from pyboinc.master.resuming.uncalled import jobs_on_hosts
 from pyboinc.reuse.read_by_slaves import SlaveReads
+from pyboinc.reuse.runs.current import CurrentRun, current_run
+from pyboinc.reuse.runs.history import RunHistory
+from pyboinc.reuse.runs.start import ProgramStart
 from pyboinc.shipping.analysis.include_patterns import IncludedFiles
+from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import Alert, shell_quote
 from pyboinc.utils.messages.log import say
 
@@ -47,7 +55,7 @@ from pyboinc.utils.messages.log import say
 class BatchOpener:
     """Locks *directory*, and starts or resumes its batch.
 
-    *program* is the master's file, or None in a notebook.  *is_pool* is true if the batch is
+    *caller* is the user's program.  *is_pool* is true if the batch is
     opened for a pool, such as an ``Executor``.  A pool packs its functions and checks them for
     changes itself, and it reports progress in calls rather than jobs.
     """
@@ -56,14 +64,18 @@ class BatchOpener:
     settings: Settings
     calls: CallRegistrar
     display: Display
-    program: Path | None
+    caller: Caller
     is_pool: bool
 
-    def resume_or_start(self, fresh: bool) -> Backend:
-        """Lock the directory, start or resume its batch, and return the backend.
+    @property
+    def program(self) -> Path | None:
+        return self.caller.program
+
+    def resume_or_start(self, fresh: bool) -> tuple[Backend, CurrentRun]:
+        """Lock the directory, start or resume its batch, and return the backend and the run.
 
         If *fresh* is true, the existing batch is abandoned.  Raises :class:`CheckpointMismatch` if
-        the existing results came from a different slave or project.
+        the existing results came from a different slave, project or data.
         """
         directory = self.directory
         settings = self.settings
@@ -93,27 +105,76 @@ class BatchOpener:
             if has_jobs:
                 self._refuse_other_backend_or_copy()
                 self._warn_if_quorum_is_raised()
+                run = self._find_run()
                 self._update_record_and_slaves()
+                self._ask_about_changed_data(run, backend)
             else:
                 self._start_batch()
+                run = self._find_run()
                 # Slaves of earlier batches may have left a list of the files that they looked for.
                 # Record the current state of these files.  A new batch has no results that could be
                 # stale, so all changes are accepted.
-                SlaveReads(directory).update(accept=True)
+                SlaveReads(directory).update(keeps_results=False)
             # Save the program's arguments, for the command that `pyboinc status` suggests.  A
             # master that resumes a batch may yet refuse to go on because its arguments have
             # changed, so it saves them later, after that check.
             if self.is_pool or not has_jobs:
                 save_invocation(directory, self.program)
             if not settings.quiet:
-                say(self._banner(backend))
+                say(self._banner(backend, run))
             with suppress(OSError):  # the working directory is gone, or is another user's
                 self._warn_of_unused_server()
             if has_jobs:
                 self._warn_if_faults_have_no_effect()
                 save_record_and_switch_archives(directory, backend)
             on_error.pop_all()
-        return backend
+        return backend, run
+
+    def _find_run(self) -> CurrentRun:
+        directory = self.directory
+        settings = self.settings
+        name = relative_program_name(self.program, directory.path)
+        start = ProgramStart(directory.path, name, arguments_if_running(name))
+        run = current_run(directory, self.caller.run_token, start, settings.include)
+        if settings.fresh or settings.run_new_calls:
+            run.resumable = None
+        continued = run.record or run.resumable
+        has_trusted = continued is not None and continued.trusts_old_results
+        is_trusting = settings.trust_old_results or has_trusted
+        self.calls.trusts_old_results = is_trusting and not settings.fresh
+        return run
+
+    def _ask_about_changed_data(self, run: CurrentRun, backend: Backend) -> None:
+        """Raise if the data of the interrupted run has changed, and the user has yet to choose."""
+        directory = self.directory
+        settings = self.settings
+        interrupted = run.resumable
+        if run.record or interrupted is None or not run.changed_data:
+            return
+        run.resumable = None
+        call_logs = disk.listing_if_any(directory.state / CALL_LOGS_DIRECTORY)
+        has_work = call_logs or directory.outcomes() or jobs_on_hosts(directory, backend)
+        if settings.trust_old_results or settings.use_old_calls or not has_work:
+            return
+        command = master_command(directory, self.program)
+        if self.is_pool:
+            choices = {
+                with_setting(
+                    command, "trust_old_results"
+                ): "keep its results, and compute the rest",
+                with_setting(command, "fresh"): "compute everything again",
+            }
+        else:
+            choices = {
+                with_setting(command, "run_new_calls"): "make the calls again; a job with the "
+                "same input and slave keeps its result",
+                with_setting(command, "use_old_calls"): "continue with the recorded calls",
+                command_for_new_batch(command, directory.run_record): "set all results aside",
+            }
+        raise CheckpointMismatch(
+            f"{interrupted.label} was interrupted, and its data has changed since: "
+            f"{join_changes(run.changed_data)}. Choose:\n{list_choices(choices)}"
+        )
 
     def _warn_of_settings_for_pools(self) -> None:
         reasons = {
@@ -186,12 +247,20 @@ class BatchOpener:
         try:
             self.directory.load()
             # There are no phases if the earlier run died before it committed any call.
-            return bool(self.directory.journal.phases)
+            return bool(self.directory.journal.phases) and not self._must_keep_batch()
         except (DirectoryDamaged, CheckpointMismatch) as damage:
             if self.directory.record is None:
                 cause = str(damage).partition("; ")[0]  # errors read "cause; advice"
                 say(f"pyboinc: the unfinished jobs of the earlier batch are not cancelled: {cause}")
             return True
+
+    def _must_keep_batch(self) -> bool:
+        """Whether a pool starts afresh beside another program, whose results stay in place."""
+        directory = self.directory
+        name = relative_program_name(self.program, directory.path)
+        is_shared = any(run.program != name for run in RunHistory(directory.state).runs.values())
+        is_usable = directory.run_record.backend == self.settings.backend
+        return self.is_pool and is_shared and is_usable and not copies.original_of(directory)
 
     def _check_settings(self) -> None:
         """Raise if a new batch could not start, so that the old one is not set aside in vain."""
@@ -288,7 +357,7 @@ class BatchOpener:
         archives.programs = tuple(record.programs)
         self.calls.classes.add(record.modules)
         if not self.is_pool:
-            accept = settings.trust_old_results
+            accept = self.calls.trusts_old_results
             if note := update_slaves(directory, archives, accept, self.program, phase=1):
                 self.display.note(note)
         if record.directory != str(directory.path):
@@ -323,7 +392,7 @@ class BatchOpener:
                 flags[name] = os.path.abspath(value) if is_path else format_value(value)
         return flags
 
-    def _banner(self, backend: Backend) -> str:
+    def _banner(self, backend: Backend, run: CurrentRun) -> str:
         """Return the first line that a master prints: version, hosts, seed and progress."""
         record = self.directory.run_record
         hosts = backend.offline_label() or backend.describe_hosts().label
@@ -333,17 +402,23 @@ class BatchOpener:
             hosts += f" ({self.settings.origin('backend')})"
         uses_seed = self.settings.given(["seed", "failure_rate", "fault", "latency"])
         seed = f"  seed={record.seed}" if uses_seed else ""
-        return f"pyboinc {__version__}  computed by {hosts}{seed}  {self._progress()}".rstrip()
+        return f"pyboinc {__version__}  computed by {hosts}{seed}  {self._progress(run)}".rstrip()
 
-    def _progress(self) -> str:
+    def _progress(self, run: CurrentRun) -> str:
         directory = self.directory
         total = len(directory.program)
         handled = directory.journal.handled
         if not total:
             return "a new batch"
-        if self.is_pool:  # it says later which calls it reuses
+        if run.record:  # another pool or master of this run has said it
             return ""
-        state = f"resume: {len(handled):,} of {total:,} handled"
+        if run.resumable is None:
+            return "a new run"
+        fresh = setting_to_add("fresh", self.program)
+        state = f"resuming {run.resumable.label} (to start over: {fresh})"
+        if self.is_pool or run.resumable is not run.history.latest:
+            return state
+        state += f": {len(handled):,} of {total:,} handled"
         if handled.failures:
             rerun = f"pyboinc rerun --failed{directory_suffix(directory.path)}"
             state += f", {handled.failures} of them failed (to try these again: {rerun})"

@@ -19,11 +19,11 @@ from pyboinc.errors import RejectedResult, ReplayMismatch
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.master.slave_archives import SlaveArchives
 from pyboinc.reuse.known_jobs import KnownJobs
-from pyboinc.reuse.recorder import Recorder
 from pyboinc.shipping.archive.credential_guard import CredentialGuard, CredentialSearch
 from pyboinc.shipping.archive.job_kind import JobKind
 from pyboinc.shipping.archive.packing import PackedArchive
 from pyboinc.shipping.validation.user_classes import UserClasses
+from pyboinc.utils.introspection.paths_in_values import find_paths
 
 _receivers: list[CallRegistrar] = []
 """A stack of registrars.  The one on top receives the program's calls."""
@@ -63,6 +63,9 @@ class CallRegistrar:
 
         If a call with this index is recorded already, the next call must be equal to it.
         """
+        self.trusts_old_results = False
+        self.named_paths: set[str] = set()
+        """The paths in the inputs so far, which the owner takes for the run's record."""
         self._phase = 1
         self._show_count: Callable[[int], object] | None = None
         self._known_jobs: KnownJobs | None = None
@@ -96,16 +99,15 @@ class CallRegistrar:
         value: Any,
         limits: Mapping[str, Any],
         include: object = None,
-        recorder: Recorder | None = None,
     ) -> int:
         """Record a call, or check it if it repeats a recorded one; return its index.
 
-        *include* names the files that only this call needs; *recorder* is told about them.
+        *include* names the files that only this call needs.
         """
         if include is None:
             archive = self.archives.pack(slave)
         else:
-            archive = self.archives.pack_for_call(slave, include, recorder)
+            archive = self.archives.pack_for_call(slave, include)
         limits = read_limits(limits) if limits else limits
         if self._show_count is not None:
             self._show_count(self.position)
@@ -114,6 +116,7 @@ class CallRegistrar:
             self._search.forget_objects()  # the program may have changed them since the last call
             place = f"the input of call {self.position}"
             self.guard.check(self._search.in_value("input", place, value))
+        self.named_paths.update(find_paths(value))
         # If the input needs numpy or pandas, have the fork servers import that in advance.
         self.archives.preload_for_input(data)
         spool = self._directory.spool
@@ -153,7 +156,9 @@ class CallRegistrar:
         if self._known_jobs is None:
             slaves = self._directory.spool.archives
             renamed = [slave for slave in slaves if _may_be_renamed(slave, self._directory)]
-            self._known_jobs = KnownJobs(self._directory, self.classes, renamed)
+            self._known_jobs = KnownJobs(
+                self._directory, self.classes, renamed, self.trusts_old_results
+            )
         return self._known_jobs
 
     def commit(self, replace: bool = False) -> None:

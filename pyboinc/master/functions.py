@@ -1,7 +1,7 @@
 """Defines the two functions that a master program calls: pyboinc_call and pyboinc_master.
 
-Importing this module starts recording what the program reads, and removes PyBOINC's flags from
-``sys.argv``.
+Importing this module starts recording which files the program writes, gives a resumed run its
+random numbers again, and removes PyBOINC's flags from ``sys.argv``.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ from pyboinc.master.exits import (
 from pyboinc.master.master import Master
 from pyboinc.master.outcome_handling import Handler, check_functions
 from pyboinc.reuse.listener import LISTENER
-from pyboinc.reuse.program_reads import PROGRAM_READS, start_recording
-from pyboinc.reuse.variables.random_states import restore_initial_random_states
+from pyboinc.reuse.program_files import PROGRAM_FILES, start_recording
+from pyboinc.reuse.runs.start import prepare_run
 from pyboinc.shipping.validation.slave_modules import check_master_may_start
 from pyboinc.utils.introspection.user_code import main_file
 
-# A program may read files, draw random numbers and parse its arguments long before it calls
+# A program may write files, draw random numbers and parse its arguments long before it calls
 # pyboinc_master.  Its import of that function is the only earlier chance to prepare for that.
 start_recording()
-restore_initial_random_states()
+prepare_run()
 config.strip_flags_from_argv()
 
 _masters: dict[Path, Master] = {}
@@ -84,9 +84,8 @@ def pyboinc_call(
             "call it in the functions that you give to pyboinc_master, and pass those by name: "
             "make_calls, not make_calls()"
         )
-    recorder = LISTENER.recorder
     with LISTENER.paused():
-        return calls.record_call(slave, input, limits, include, recorder)
+        return calls.record_call(slave, input, limits, include)
 
 
 def pyboinc_master(
@@ -99,10 +98,9 @@ def pyboinc_master(
 ) -> None:
     """Run the jobs of *make_calls* on volunteers' computers; pass each output to *handle_result*.
 
-    *make_calls()* creates the jobs.  A later run usually skips it, and restores the variables that
-    it has set.  It is called again if, for example, the program or something that it reads has
-    changed (see ``pyboinc docs changes``).  A call with the same input as an earlier job then
-    reuses that job's result.
+    *make_calls()* creates the jobs.  A run that resumes an interrupted one skips it, and restores
+    the variables that it has set.  Any other run calls it again (see ``pyboinc docs reruns``).  A
+    call with the same slave and input as an earlier job then gets that job's result.
 
     *handle_result(output)*, or *handle_result(output, job)*, is called once per successful job in
     every run of the master.  After a restart, earlier results come first, in the recorded order.
@@ -127,7 +125,7 @@ def pyboinc_master(
     atexit.unregister(warn_of_forgotten_master)
     # This raises if a slave is importing the master program.
     check_master_may_start()
-    # Stop recording file reads: what PyBOINC itself reads is not a dependency of the program.
+    # What PyBOINC itself writes is not the program's doing.
     with LISTENER.paused():
         show_errors_briefly()
         if current_calls() is not None:
@@ -137,8 +135,8 @@ def pyboinc_master(
             )
         check_functions(make_calls, handle_result, handle_error)
         caller = find_caller()
-        if caller.program is None:  # what a notebook's earlier cells read is not part of this run
-            PROGRAM_READS.forget()
+        if caller.program is None:  # what a notebook's earlier cells wrote is not part of this run
+            PROGRAM_FILES.forget()
         if directory is not None:
             path = absolute_path(directory)
         else:

@@ -1,40 +1,31 @@
 """Passes job outcomes to the handlers of a master program.
 
-A resumed master checks whether the files that the program reads have changed.  What the handlers
-read and write is therefore logged, so that the master does not mistake their writes for edits by
-the user.
-
 A call's *index* is its number among the program's calls.  It differs from its job's sequence once
 an edited program has made its calls again; ``program.call_of()`` converts a sequence to an index.
 """
 
 from __future__ import annotations
 
-import atexit
 import inspect
-import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from pyboinc.errors import ConfigurationError, JobDirectoryError, PyboincError, ReplayMismatch
+from pyboinc.errors import ConfigurationError, PyboincError, ReplayMismatch
 from pyboinc.jobs.backend_api import Attempt, Backend, Failure, Job
 from pyboinc.jobs.backend_api.attempts import INCONCLUSIVE, stderr_of_success, without_host_numbers
-from pyboinc.jobs.jobdir import OUTPUT, JobDirectory, OutcomeFile
+from pyboinc.jobs.jobdir import OUTPUT, OutcomeFile
 from pyboinc.jobs.jobdir.compact import HandledOutcome
 from pyboinc.jobs.jobdir.output_files import files_of_job
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.reporting.missed_files_check import MissedFilesCheck
 from pyboinc.master.reporting.slave_reports import note_on_programs
 from pyboinc.master.resuming.doubled_results import DoubledResultsCheck
-from pyboinc.reuse.handler_log import HandlerLog, HandlerRecorder
-from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.program_files import PROGRAM_FILES
 from pyboinc.slave.files_left import warning_in
 from pyboinc.utils.introspection.signatures import signature_of
 from pyboinc.utils.messages.formatting import Alert, excerpt_line, pluralize
-from pyboinc.utils.messages.log import say
 
 Handler = Callable[..., object]
 
@@ -46,14 +37,13 @@ _MAX_WARNING_CHARACTERS = 400
 class OutcomeHandling:
     """Calls the user's handlers with the outcomes of the current phase of *batch*.
 
-    *recorder* logs the files that the handlers use, and *doubled_results* warns if a replay makes
-    them store results twice.  Without a *handle_error*, failures collect in ``unhandled_failures``.
+    *doubled_results* warns if a replay makes them store results twice.  Without a *handle_error*,
+    failures collect in ``unhandled_failures``.
     """
 
     batch: MasterBatch
     handle_result: Handler
     handle_error: Handler | None
-    recorder: HandlerRecorder
     doubled_results: DoubledResultsCheck
 
     def __post_init__(self) -> None:
@@ -68,7 +58,7 @@ class OutcomeHandling:
         """Handle the outcomes that earlier runs handled in this phase, in the same order."""
         batch = self.batch
         journal = self._directory.journal
-        self.recorder.record_open_files()
+        PROGRAM_FILES.find_open_files()
         for recorded in journal.handled:
             if journal.program.phase_of(recorded.sequence) == batch.phase:
                 self._replay_outcome(recorded)
@@ -167,7 +157,7 @@ class OutcomeHandling:
         assert index is not None
         calls_before = calls.position
         try:
-            with calls.recording(), self.recorder.recording():
+            with calls.recording(), PROGRAM_FILES.in_handler():
                 if file.kind != OUTPUT:
                     handle_error = self.handle_error or self.unhandled_failures.append
                     handle_error(replace(outcome, index=index))
@@ -189,7 +179,8 @@ class OutcomeHandling:
             self.doubled_results.check_appended_files()
 
     def _note_on_error(self, file: OutcomeFile, index: int) -> str:
-        if file.sequence in self._directory.journal.handled.jobs:
+        journal = self._directory.journal
+        if file.sequence in journal.earlier_order or file.sequence in journal.handled.jobs:
             advice = (
                 "which was handled before: a restarted master gets all results again. Make the "
                 "handler accept a result twice, as 'insert or replace' does in SQL"
@@ -198,44 +189,6 @@ class OutcomeHandling:
             advice = f"which stays in new/{file.file}. Fix the handler and run the same command"
         subject = f"the {'output' if file.kind == OUTPUT else 'failure'} of job {index}"
         return f"pyboinc: this happened while handling {subject}, {advice}; nothing is lost"
-
-
-class PhaseLogs:
-    """Keeps a :class:`HandlerLog` for each phase of the program that runs in *directory*."""
-
-    def __init__(self, directory: JobDirectory) -> None:
-        self._directory = directory
-        self._latest: HandlerLog | None = None
-
-    @contextmanager
-    def recording(self) -> Iterator[HandlerRecorder]:
-        """Yield the recorder of the files that this phase's handlers read and change.
-
-        Its log also records the files that the program changes after the phase.  Those matter
-        because the program may save the phase's results in such a file, and skip the phase in its
-        next run if it finds them there.
-        """
-        log = self._latest = HandlerLog(self._directory.path, self._directory.journal.edition)
-        try:
-            yield HandlerRecorder(log)
-        finally:
-            log.close()
-            PROGRAM_READS.end_phase(log.record_change_between_phases)
-
-    def record_end_at_exit(self) -> None:
-        """Call this when a phase is complete, since the program may end after it."""
-        assert self._latest is not None
-        atexit.register(self._record_end_of_program, self._latest)
-
-    def _record_end_of_program(self, log: HandlerLog) -> None:
-        """Record that the program ended without an error, and therefore has no further phases."""
-        has_failed = hasattr(sys, "last_value")  # Python sets it for an uncaught exception
-        if log is self._latest and not has_failed:
-            try:
-                PROGRAM_READS.report_changed_databases()
-                log.record_program_end()
-            except JobDirectoryError as error:  # at exit, Python would print a traceback
-                say(f"pyboinc: {error}")
 
 
 def check_functions(

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import io
 import os
+import shutil
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -19,7 +20,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.master.reporting.late_changes import LateChanges
 from pyboinc.reuse.keys.package_versions import installed_versions
-from pyboinc.reuse.recorder import Recorder
+from pyboinc.shipping.analysis.file_digests import file_fingerprint
 from pyboinc.shipping.analysis.include_patterns import IncludedFiles
 from pyboinc.shipping.analysis.job_files import read_beginning, require_inside
 from pyboinc.shipping.analysis.send_policy import problem_with_input_name
@@ -114,19 +115,11 @@ class SlaveArchives:
         self.store(variant)
         return variant
 
-    def pack_for_call(
-        self, slave: str, include: object, recorder: Recorder | None
-    ) -> PackedArchive:
-        """Like :meth:`pack`, for a call that also needs the files that *include* names.
-
-        They count as read by the part of the program that *recorder* observes.
-        """
+    def pack_for_call(self, slave: str, include: object) -> PackedArchive:
+        """Like :meth:`pack`, for a call that also needs the files that *include* names."""
         paths = _call_files(self._directory.path.resolve(), include)
         archive = self.pack(slave, paths)
         self._late_changes.call_files.update(paths)
-        if recorder is not None:
-            for path in paths.values():
-                recorder.on_call_file(str(path))
         self._guard.check(credentials_in_large_files(paths))
         sources = large_files.describe(self._directory.path, paths, is_of_call=True)
         variant = replace(archive.with_call_files(sources), large=sources)
@@ -180,13 +173,19 @@ class SlaveArchives:
         return [*self.of_slaves(), *self._functions.values()]
 
     def local_packages(self) -> dict[str, str]:
-        """Return the versions of the packages that the slaves import, if they run locally.
+        """Return the versions of the slaves' packages and named programs, if they run locally.
 
         The result is empty for any backend but `local`, whose jobs use this computer's packages.
         """
         if self._directory.run_record.backend != "local":
             return {}
-        return installed_versions(name for slave in self.of_slaves() for name in slave.external)
+        imported = (name for slave in self.of_slaves() for name in slave.external)
+        return installed_versions(imported) | program_versions(self.programs)
+
+    def source_files(self) -> set[str]:
+        """Return the paths of the slaves and of their modules."""
+        names = {name for slave in self.of_slaves() for name in slave.members}
+        return {str(self._directory.path / name) for name in names if name.endswith(".py")}
 
     def preload(self) -> list[str]:
         """Return the third-party and standard modules that the slaves and their inputs need."""
@@ -222,6 +221,12 @@ class SlaveArchives:
         record.packages = self.local_packages() | record.packages
         record.preload = list(dict.fromkeys([*record.preload, *self.preload()]))
         self._directory.save(record)
+
+
+def program_versions(programs: Iterable[str]) -> dict[str, str]:
+    """Return a digest of each of the *programs* that is installed, by a phrase that names it."""
+    digests = {name: file_fingerprint(shutil.which(name) or "") for name in programs}
+    return {f"the program {name}": digest[:16] for name, digest in digests.items() if digest}
 
 
 def _call_files(root: Path, include: object) -> dict[str, Path]:

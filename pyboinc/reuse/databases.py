@@ -1,9 +1,8 @@
 """Detects writes to a program's SQLite databases, which Python does not report as audit events.
 
 A write is noticed by a change in a database's *signature*: the modification time and size of its
-files.  The recorders of a program and its handlers need to know about such writes, so that the next
-run does not mistake them for changes by the user.  The rows are hashed too, so that
-the master can warn if a handler has stored a result twice.
+files.  Such writes are logged, so that the next run does not mistake them for changes by the user.
+The rows are hashed too, so that the master can warn if a handler has stored a result twice.
 
 Rows are read from a copy of the database, because SQLite locks a database while reading it.  That
 could block the program's own writes, or wait for them.  It could also leave a journal file next to
@@ -42,24 +41,15 @@ class OpenedDatabases:
     def __init__(self) -> None:
         self.signatures: dict[str, object] = {}
         """The size and modification time of each database when it was last checked."""
-        self.created: set[str] = set()
-        """The databases that did not exist until this run opened them."""
-        self.reopened: set[str] = set()
-        """The databases that were opened while they existed, even if this run created them."""
         self.initial_rows: dict[str, RowHashes] = {}
         """The rows that each existing database had when it was first opened."""
         self._keeps_initial_rows = True
 
     def add(self, path: str) -> None:
-        exists = os.path.isfile(path)
-        if exists:
-            self.reopened.add(path)
         if path in self.signatures:
             return
         self.signatures[path] = _signature(path)
-        if not exists:
-            self.created.add(path)
-        elif self._keeps_initial_rows:
+        if self._keeps_initial_rows and os.path.isfile(path):
             self.initial_rows[path] = committed_rows(path)
 
     def stop_keeping_rows(self) -> None:

@@ -1,11 +1,11 @@
 """Decides which earlier results a restarted program reuses, and which are computed again.
 
 ``make_calls`` is the function that the user passes to ``pyboinc_master`` to submit the jobs.  A
-result depends on its slave's code and its input, so each run asks three questions in turn:
+result depends on its slave's code and its input, so a master asks two questions:
 
 1.  ``SLAVE_CASES``: are the existing results valid for the current slave?
-2.  ``PROGRAM_CASES``: are the recorded calls still valid, or must ``make_calls`` be called again?
-3.  ``CALL_CASES``, if it was called again: should the recorded calls or the new ones be used?
+2.  ``CALL_CASES``, if it has called ``make_calls`` again: should the recorded calls or the new ones
+    be used?
 
 In each table the first case that applies decides, so a case may assume that those above it did not.
 If the new calls are used, each gets the result of an earlier job with the same slave and an equal
@@ -32,13 +32,11 @@ Facts = TypeVar("Facts")
 
 
 class Decision(Enum):
-    """The action that a run takes.  The members are in the order of the three tables."""
+    """The action that a run takes.  The members are in the order of the tables."""
 
     USE_SLAVE = auto()  # keep the results; the current slave does the remaining jobs
     RETRY_FAILED = auto()  # the current slave does all jobs, including the failed ones
     TREAT_AS_NEW = auto()  # treat the changed slave as a different one, with new jobs
-    SKIP_MAKE_CALLS = auto()  # continue with the recorded calls
-    CALL_MAKE_CALLS = auto()  # call make_calls again, then decide by CALL_CASES
     KEEP_RECORDED = auto()  # continue with the recorded calls, although make_calls was called
     TAKE_NEW = auto()  # replace the recorded calls with the new ones
     ASK = auto()  # stop with the case's message and exit code 4
@@ -52,11 +50,9 @@ class DecisionRule(Generic[Facts]):
     """What the log calls this case."""
     applies: Callable[[Facts], bool]
     decision: Decision
-    when: str = ""
-    then: str = "calls it again"
-    """*when* and *then* are the two cells of this case's row in protocol.md; "it" in the
-    default is ``make_calls``.  A case that only concerns the job directory of an old release has no
-    *when*, and no row."""
+    when: str
+    then: str
+    """*when* and *then* are the two cells of this case's row in protocol.md."""
     message: str = ""
     """The message for the user, if any.  The module that gathers the facts fills in its fields."""
     uses_old_calls: bool = False
@@ -99,8 +95,8 @@ SLAVE_CASES: tuple[DecisionRule[SlaveFacts], ...] = (
         applies=lambda facts: facts.accepts_changes,
         decision=Decision.USE_SLAVE,
         when="has changed, and you pass `--trust-old-results`",
-        then="keeps the cached results permanently",
-        message="keeping {results} from before the slave changed; to redo them: {fresh_command}",
+        then="uses the old results in this run",
+        message="trusting {results} in this run, although {changes}; to redo them: {fresh_command}",
     ),
     DecisionRule(
         name="changed slave after failures",
@@ -123,230 +119,133 @@ SLAVE_CASES: tuple[DecisionRule[SlaveFacts], ...] = (
 
 
 @dataclass(frozen=True, kw_only=True)
-class ProgramFacts:
-    """Facts known before ``make_calls`` is called, gathered by ``run_comparison.py``."""
+class CallFacts:
+    """Facts about the new and the recorded calls, gathered by ``run_comparison.py``."""
 
     asks_for_new_calls: bool
-    """The user passed ``--run-new-calls``: run the new calls, but keep the old results on disk."""
+    """The user passed ``--run-new-calls``."""
     asks_for_recorded_calls: bool
-    """The user passed ``--use-old-calls``: keep the recorded calls despite the changes."""
-    has_accepted_before: bool
-    """An earlier run kept the recorded calls because of ``--use-old-calls``."""
-    program_changed: bool
-    """The code, arguments or data changed; handlers and code after the phase don't count."""
-    slave_changed: bool
-    lacks_fingerprint: bool
-    """The calls have no *fingerprint*: hashes of the code and data on which they depended.
-
-    PyBOINC's first release recorded none, so it is unknown whether the program has changed.
-    """
-    reads_incomparable_data: bool
-    """The program reads from a server, another program or a pipe, whose data can't be checked."""
-    phases_may_have_shifted: bool
-    """This run's first phase may not be the recorded first phase.  Either the program may skip a
-    phase whose result it has saved in a file, or it passes another function to ``pyboinc_master``.
-    """
-
-    @property
-    def anything_changed(self) -> bool:
-        return self.program_changed or self.slave_changed
-
-    @property
-    def may_discard_new_calls(self) -> bool:
-        """Whether ``CALL_CASES`` may keep the recorded calls although the new ones differ.
-
-        If so, the master must be able to undo what ``make_calls`` does to the program's variables.
-        A test checks that this property agrees with the table.
-        """
-        return (
-            self.phases_may_have_shifted or self.lacks_fingerprint or self.asks_for_recorded_calls
-        )
-
-
-PROGRAM_CASES: tuple[DecisionRule[ProgramFacts], ...] = (
-    DecisionRule(
-        name="new calls are wanted",
-        applies=lambda facts: facts.asks_for_new_calls,
-        decision=Decision.CALL_MAKE_CALLS,
-        when="is run with `--run-new-calls`",
-    ),
-    DecisionRule(
-        name="something changed",
-        applies=lambda facts: facts.anything_changed,
-        decision=Decision.CALL_MAKE_CALLS,
-        when="has changed, or its dependencies or slaves have",
-    ),
-    DecisionRule(
-        name="recorded by the first release",
-        applies=lambda facts: facts.lacks_fingerprint,
-        decision=Decision.CALL_MAKE_CALLS,
-    ),
-    DecisionRule(
-        name="not comparable",
-        applies=lambda facts: facts.reads_incomparable_data,
-        decision=Decision.CALL_MAKE_CALLS,
-        when="reads from a server, a pipe or another program",
-    ),
-    DecisionRule(
-        name="may begin elsewhere",
-        applies=lambda facts: facts.phases_may_have_shifted,
-        decision=Decision.CALL_MAKE_CALLS,
-        when="has a new first phase, or reads a phase's saved answer",
-    ),
-    DecisionRule(
-        name="recorded calls were accepted",
-        applies=lambda facts: facts.has_accepted_before,
-        decision=Decision.SKIP_MAKE_CALLS,
-        when="is unchanged since `--use-old-calls`",
-        then="keeps the recorded calls and reminds you",
-        uses_old_calls=True,
-        message="continuing with the calls that you chose with --use-old-calls, although "
-        "make_calls now makes different ones; to run those, add --run-new-calls",
-    ),
-    DecisionRule(
-        name="nothing changed",
-        applies=lambda facts: True,
-        decision=Decision.SKIP_MAKE_CALLS,
-        when="is unchanged, except for its handlers",
-        then="keeps the recorded calls",
-    ),
-)
-
-
-@dataclass(frozen=True, kw_only=True)
-class CallFacts(ProgramFacts):
-    """The further facts that are known after ``make_calls`` was called again."""
-
+    """The user passed ``--use-old-calls``."""
+    may_resume: bool
+    """The recorded calls are those of an interrupted run with the same conditions and data."""
+    has_changed: bool
+    """The program's conditions, its data or its slaves are known to have changed."""
+    may_skip_phases: bool
+    """The interrupted run has written a file since its first phase, such as that phase's answer."""
+    has_overwritten_slave_files: bool
+    """The interrupted run has changed a file of its first slaves, and this one has not reset it."""
     makes_same_calls: bool
     """The new calls equal the recorded ones, in the same order."""
-    makes_no_calls: bool
-    makes_all_recorded_calls: bool
-    makes_only_earlier_calls: bool
-    """There are new calls, and each matches a job of some earlier run, not just the last."""
-    makes_fewer_calls: bool
-    is_other_phase: bool
-    """The calls differ because the program begins with another phase, not by random inputs."""
-    looked_for_saved_answers: bool
-    """The program looked for a file that it writes between its phases."""
+    makes_only_some_calls: bool
+    """The same function now makes fewer calls, each of which is among the recorded ones."""
+    replaces_unfinished_calls: bool
+    """Some recorded calls are not handled yet, and no new call matches any job."""
+    gives_up_jobs_on_hosts: bool
     reuses_some_result: bool
     """At least one new call has the same slave and input as a job with an output."""
-    may_switch_silently: bool
-    """The calls may be replaced without asking the user.
-
-    That is so if there are no outputs or no calls.  It is also so if several phases, pools or
-    notebook cells share the job directory, because it is then normal for one set of calls to
-    replace another.
-    """
+    has_results: bool
+    shares_directory: bool
+    """Several programs, phases, pools or notebook cells use the job directory, so that it is normal
+    for one set of calls to replace another."""
 
 
 _COUNTS_MESSAGE = "{changes}: {earlier:,} of {total:,} calls were made before, {new_jobs}"
-_OLD_CALLS_MESSAGE = (
-    "{changes}: continuing with the recorded calls, as requested; to run the current ones, add "
-    "--run-new-calls"
-)
 
 CALL_CASES: tuple[DecisionRule[CallFacts], ...] = (
     DecisionRule(
-        name="the same calls",
-        applies=lambda facts: facts.makes_same_calls and not facts.program_changed,
-        decision=Decision.KEEP_RECORDED,
-        when="is unchanged and makes the same calls",
-        then="keeps them",
-    ),
-    # Three rows for a run that may have begun with another phase than the recorded one.
-    DecisionRule(
-        name="no calls",
+        name="the calls to resume",
         applies=lambda facts: (
-            facts.phases_may_have_shifted and facts.makes_no_calls and not facts.anything_changed
+            facts.may_resume
+            and (facts.makes_same_calls or (facts.may_skip_phases and facts.makes_only_some_calls))
         ),
         decision=Decision.KEEP_RECORDED,
-        when="is unchanged, finds saved answers and makes no calls",
-        then="keeps the recorded calls",
-    ),
-    DecisionRule(
-        name="another phase",
-        applies=lambda facts: facts.phases_may_have_shifted and facts.is_other_phase,
-        decision=Decision.TAKE_NEW,
-        when="begins with another phase",
-        then="matches results to each phase",
-        message=_COUNTS_MESSAGE,
-    ),
-    DecisionRule(
-        name="other inputs were drawn",
-        applies=lambda facts: (
-            facts.phases_may_have_shifted
-            and not (
-                facts.anything_changed or facts.looked_for_saved_answers or facts.asks_for_new_calls
-            )
-        ),
-        decision=Decision.KEEP_RECORDED,
-        when="is unchanged, but has random or time-dependent inputs",
-        then="keeps the recorded calls and reminds you",
-        uses_old_calls=True,
-        message="continuing with the recorded calls, although the unchanged make_calls now makes "
-        "different ones; to run those, add --run-new-calls",
-    ),
-    # Two rows for calls that were recorded without a fingerprint, so that changes are unknown.
-    DecisionRule(
-        name="more than the first release recorded",
-        applies=lambda facts: (
-            facts.lacks_fingerprint and facts.makes_all_recorded_calls and not facts.program_changed
-        ),
-        decision=Decision.TAKE_NEW,
-        message=_COUNTS_MESSAGE,
-    ),
-    DecisionRule(
-        name="fewer than the first release recorded",
-        applies=lambda facts: (
-            facts.lacks_fingerprint and not (facts.program_changed or facts.asks_for_new_calls)
-        ),
-        decision=Decision.KEEP_RECORDED,
-        uses_old_calls=True,
-        message="continuing with the calls that an earlier PyBOINC recorded, although make_calls "
-        "now makes different ones; to run those: {fresh_command}",
+        when="was interrupted, and makes the same calls or leaves out finished ones",
+        then="resumes",
     ),
     DecisionRule(
         name="old calls are wanted",
         applies=lambda facts: (
             facts.asks_for_recorded_calls
-            and facts.program_changed
             and not (facts.makes_same_calls or facts.asks_for_new_calls)
         ),
         decision=Decision.KEEP_RECORDED,
-        when="has changed its calls, and you pass `--use-old-calls`",
-        then="keeps the recorded calls and variables from now on",
+        when="makes other calls, and you pass `--use-old-calls`",
+        then="keeps the recorded calls and variables in this run",
         uses_old_calls=True,
-        message=_OLD_CALLS_MESSAGE,
+        message="{changes}: continuing with the recorded calls, as requested; to run the current "
+        "ones, add --run-new-calls",
     ),
-    # The rest: take the new calls unless that would leave all existing results unused.
+    DecisionRule(
+        name="new calls are wanted",
+        applies=lambda facts: facts.asks_for_new_calls,
+        decision=Decision.TAKE_NEW,
+        when="is run with `--run-new-calls`",
+        then="reuses what matches and submits the rest",
+        message=_COUNTS_MESSAGE,
+    ),
+    DecisionRule(
+        name="files of a later phase",
+        applies=lambda facts: facts.has_overwritten_slave_files,
+        decision=Decision.ASK,
+        when="was interrupted after it had overwritten a file that its first phase's slaves get",
+        then="stops with exit code 4",
+        message="the interrupted run has overwritten {overwritten}, so its first phase would now "
+        "get other data. Choose:\n{choices}",
+    ),
+    DecisionRule(
+        name="calls that cannot be repeated",
+        applies=lambda facts: facts.may_skip_phases and facts.replaces_unfinished_calls,
+        decision=Decision.ASK,
+        when="was interrupted in a later phase, and makes none of its calls again",
+        then="stops with exit code 4",
+        message="the interrupted run has unfinished jobs, but the program makes none of its calls "
+        "again, as when its inputs are random and have no seed. Choose:\n{choices}",
+    ),
+    DecisionRule(
+        name="jobs on hosts",
+        applies=lambda facts: facts.gives_up_jobs_on_hosts,
+        decision=Decision.ASK,
+        when="no longer makes the calls of jobs that are still on hosts",
+        then="stops with exit code 4",
+        message="this run would cancel {given_up} still on hosts: {changes}. Choose:\n{choices}",
+    ),
+    DecisionRule(
+        name="the same calls",
+        applies=lambda facts: facts.makes_same_calls and not facts.has_changed,
+        decision=Decision.TAKE_NEW,
+        when="is unchanged and makes the same calls",
+        then="replays their results",
+    ),
+    DecisionRule(
+        name="only some of the calls",
+        applies=lambda facts: facts.makes_only_some_calls and not facts.has_changed,
+        decision=Decision.ASK,
+        when="is unchanged, but makes only some of its earlier calls",
+        then="stops with exit code 4",
+        message="the unchanged program now makes only {total:,} of its {recorded:,} calls, so its "
+        "handlers would miss the other results. Choose:\n{choices}",
+    ),
     DecisionRule(
         name="fewer calls",
-        applies=lambda facts: (
-            facts.program_changed and facts.makes_only_earlier_calls and facts.makes_fewer_calls
-        ),
+        applies=lambda facts: facts.makes_only_some_calls,
         decision=Decision.TAKE_NEW,
-        when="has changed and makes a subset of the earlier calls",
+        when="has changed and makes only some of its earlier calls",
         then="reuses their results",
         message=_COUNTS_MESSAGE + "; the other results are kept for a run that needs them",
     ),
     DecisionRule(
         name="some results fit, or none has to",
         applies=lambda facts: (
-            facts.reuses_some_result or facts.may_switch_silently or facts.asks_for_new_calls
+            facts.reuses_some_result
+            or facts.makes_same_calls
+            or facts.shares_directory
+            or facts.may_skip_phases
+            or not facts.has_results
         ),
         decision=Decision.TAKE_NEW,
-        when="matches some results, has none yet, or is run with `--run-new-calls`",
+        when="matches some results, has none yet, or has several phases",
         then="reuses what matches and submits the rest",
         message=_COUNTS_MESSAGE,
-    ),
-    DecisionRule(
-        name="recorded calls are wanted",
-        applies=lambda facts: facts.asks_for_recorded_calls,
-        decision=Decision.KEEP_RECORDED,
-        when="matches no result, and you pass `--use-old-calls`",
-        then="keeps the recorded calls and variables from now on",
-        uses_old_calls=True,
-        message=_OLD_CALLS_MESSAGE,
     ),
     DecisionRule(
         name="no result fits",

@@ -34,20 +34,6 @@ def list_files(roots: Iterable[str], directories: Iterable[str] = ()) -> list[st
     return list(dict.fromkeys(files))
 
 
-def without_standard_streams(files: Iterable[str]) -> Iterator[str]:
-    """Yield the *files* to which the shell has not redirected this process's output."""
-    streams = set()
-    for descriptor in (1, 2):
-        with suppress(OSError):  # it is closed
-            status = os.fstat(descriptor)
-            streams.add((status.st_dev, status.st_ino))
-    for path in files:
-        with suppress(OSError):  # it has just been removed
-            status = os.stat(path)
-            if (status.st_dev, status.st_ino) not in streams:
-                yield path
-
-
 def is_below(directory: str, root: str) -> bool:
     """Whether *directory* is *root*, or one that a walk of *root* reaches."""
     return f"{directory}/".startswith(f"{root}/") and "/." not in directory.removeprefix(root)

@@ -23,6 +23,7 @@ from pyboinc.errors import RejectedResult
 from pyboinc.jobs.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobs.jobdir.spool import SpooledCall, checksum
 from pyboinc.reuse.keys.hashing import HashingFile
+from pyboinc.reuse.runs.current import files_written_by_program
 from pyboinc.reuse.slave_versions import SlaveVersions
 from pyboinc.shipping.validation.user_classes import UserClasses
 
@@ -40,15 +41,22 @@ class KnownJobs:
     """An index of the *free* jobs in *directory*: those that no call of the program has taken.
 
     *classes* decodes the jobs' inputs.  *renamed* has the slaves whose files are gone, and so may
-    have been renamed; their jobs may match a call with any slave name.
+    have been renamed; their jobs may match a call with any slave name.  With *trusts*, so may the
+    jobs of other versions of a slave.
     """
 
     def __init__(
-        self, directory: JobDirectory, classes: UserClasses, renamed: Collection[str]
+        self,
+        directory: JobDirectory,
+        classes: UserClasses,
+        renamed: Collection[str],
+        trusts: bool = False,
     ) -> None:
         self._spool = directory.spool
         self._classes = classes
         self._renamed = renamed
+        self._record = directory.run_record
+        self._generated = files_written_by_program(directory) if trusts else None
         self._slave_versions = SlaveVersions(directory)
         self._done = {file.sequence for file in directory.outcomes() if file.kind == OUTPUT}
         call_of = directory.program.call_of
@@ -59,8 +67,13 @@ class KnownJobs:
         # The key is the hash of a tuple, rather than the tuple itself, to save memory.
         self._by_checksum: dict[int, _JobStack] = defaultdict(list)
         self._by_value: dict[_Version, dict[tuple[_Limits, bytes], _JobStack]] = {}
+        journal = directory.journal
+        last_handled = set(journal.handled.jobs or journal.earlier_order) if trusts else set()
+        self._last_used: set[_Version] = set()
         for job in self._spool.calls(0, len(self._is_free)):
             version = job.slave, job.bundle
+            if job.sequence in last_handled:
+                self._last_used.add(version)
             self._versions[self._call_files_of(job.bundle)][version] = None
             key = hash((version, self._required_limits(job), job.size, job.crc32))
             self._by_checksum[key].append(job.sequence)
@@ -80,8 +93,8 @@ class KnownJobs:
         The call is for *slave*, whose archive has the digest *archive*, with the encoded input
         *data*.
         """
-        possible_limits: tuple[_Limits, ...] = None, frozenset(limits.items())
-        for version in self._compatible_versions(slave, archive):
+        for version, may_be_unfinished in self._compatible_versions(slave, archive):
+            possible_limits = [None, frozenset(limits.items())] if may_be_unfinished else [None]
             for find in (self._find_same_bytes, self._find_same_value):
                 matches = [find(version, wanted, data) for wanted in possible_limits]
                 job = min((match for match in matches if match is not None), default=None)
@@ -90,13 +103,27 @@ class KnownJobs:
                     return job
         return None
 
-    def _compatible_versions(self, slave: str, archive: str) -> Iterator[_Version]:
-        """Yield the earlier versions of *slave* whose results are valid for its *archive*."""
-        for old_slave, old_archive in self._versions.get(self._call_files_of(archive), ()):
-            may_be_same = old_slave == slave or old_slave in self._renamed
-            renames = {old_slave: slave}
-            if may_be_same and not self._slave_versions.changes(old_archive, archive, renames):
-                yield old_slave, old_archive
+    def _compatible_versions(self, slave: str, archive: str) -> Iterator[tuple[_Version, bool]]:
+        """Yield the earlier versions of *slave* whose results may be used for its *archive*.
+
+        Each comes with whether its unfinished jobs may be used too.  Trusted versions come last:
+        first those whose results the last run has used, and otherwise the newest first.
+        """
+        trusted = []
+        for version in self._versions.get(self._call_files_of(archive), ()):
+            old_slave, old_archive = version
+            if old_slave != slave and old_slave not in self._renamed:
+                continue
+            changes = self._slave_versions.changes(old_archive, archive, {old_slave: slave})
+            if not changes:
+                yield version, True
+            # A file that the program writes for its slave is a part of the input.
+            elif self._generated is not None and not any(
+                change.is_write_to(self._generated) for change in changes
+            ):
+                trusted.append((version, self._record.archive_to_run(old_archive) == archive))
+        trusted.reverse()
+        yield from sorted(trusted, key=lambda each: each[0] not in self._last_used)
 
     def _free_jobs(self, jobs: _JobStack) -> Iterator[int]:
         while jobs and not self._is_free[jobs[-1]]:

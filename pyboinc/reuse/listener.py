@@ -1,12 +1,8 @@
 """Observes which files and environment variables a process uses, and reports them to a recorder.
 
-Cached results are valid only while these are unchanged.  The recorders (``recorder.py``) store the
-reports for a master program, for its handlers, or for a pool's call.  Events come from three
-sources:
-
-* ``process_hooks.py`` reports every file that Python code opens, examines, lists or removes.
-* ``os_hooks.py`` adds environment variables and stdin.
-* On Linux, inotify sees the files that C libraries and other programs open.
+The recorders (``recorder.py``) store the reports for the program, or for a pool's call that is
+tried before it goes to hosts.  ``process_hooks.py`` reports every file that Python code opens,
+examines, lists or removes, and ``os_hooks.py`` adds environment variables and stdin.
 
 A subscription cannot be ended.  Instead, the listener is paused while PyBOINC's own code runs.
 """
@@ -29,7 +25,6 @@ from pyboinc.reuse.record import ReadKind
 from pyboinc.reuse.recorder import RECORDER_EVENTS, Recorder, is_hidden_path, may_be_data
 from pyboinc.utils.introspection.user_code import is_stdlib_file, is_users_file
 from pyboinc.worker.reads.call_stack import LOOKUPS, CallStack, Requester
-from pyboinc.worker.reads.directory_watcher import DirectoryWatcher
 
 STREAMS = (os_hooks.STANDARD_INPUT, *system.DESCRIPTOR_DIRECTORIES)
 """Path prefixes of the streams that the shell opened for the program."""
@@ -45,10 +40,6 @@ class Listener:
 
     def __init__(self, recorder: Recorder | None = None) -> None:
         self.recorder = recorder
-        self._folder_watcher: DirectoryWatcher | None = None
-        self._directories_seen: set[str] = set()  # empty until `watch_folder` is called
-        self.further_directories: list[str] = []
-        """The directories that :meth:`extend_watch` has added."""
         # Keep a reference, because this module's globals may be None while the interpreter exits.
         self._is_finalizing = sys.is_finalizing
         self._pause = process_hooks.ThreadPause()  # while a thread runs PyBOINC's own code
@@ -93,21 +84,12 @@ class Listener:
     @contextmanager
     def reporting_to(self, recorder: Recorder | None) -> Iterator[None]:
         """Send all events to *recorder* inside this context."""
-        previous = self._switch_to(recorder)
+        previous = self.recorder
+        self.recorder = recorder
         try:
             yield
         finally:
-            self._switch_to(previous)
-
-    def _switch_to(self, recorder: Recorder | None) -> Recorder | None:
-        """Give the current recorder the pending inotify events, then replace it and return it."""
-        previous = self.recorder
-        self.recorder = None
-        files = [*self._folder_watcher.read_events()] if self._folder_watcher else []
-        if previous is not None and files:
-            previous.on_kernel_events(files)
-        self.recorder = recorder
-        return previous
+            self.recorder = previous
 
     def paused(self) -> AbstractContextManager[None]:
         """Record nothing in any thread inside this context, which is for PyBOINC's own work."""
@@ -116,39 +98,6 @@ class Listener:
     def paused_in_this_thread(self) -> AbstractContextManager[None]:
         """Ignore this thread inside this context, but keep recording all other threads."""
         return self._pause
-
-    def is_paused_in_this_thread(self) -> bool:
-        return self.recorder is None or self._pause.depth > 0
-
-    def watch_folder(self, directory: str) -> None:
-        """Start inotify on the tree under *directory*; :meth:`extend_watch` adds others."""
-        self._directories_seen = {directory}
-        if system.CAN_WATCH_FILES:
-            with self.paused_in_this_thread():
-                self._folder_watcher = DirectoryWatcher([directory])
-                self._folder_watcher.start(watch_writes=True)
-
-    def discard_kernel_events(self) -> None:
-        """Forget the files that other processes have opened before this one was forked."""
-        if (watcher := self._folder_watcher) is not None:
-            had_missed_events = watcher.has_missed_events
-            list(watcher.read_events())
-            watcher.has_missed_events = had_missed_events
-
-    @property
-    def has_missed_events(self) -> bool:
-        """Whether inotify has reached a limit, so that reads by C code may have gone unnoticed."""
-        return self._folder_watcher is not None and self._folder_watcher.has_missed_events
-
-    def extend_watch(self, path: str) -> None:
-        """Also watch the directory *path*, or the directory that contains the file *path*."""
-        directory = path if os.path.isdir(path) else os.path.dirname(path)
-        if self._directories_seen and directory not in self._directories_seen:
-            self._directories_seen.add(directory)
-            if may_be_data(directory):
-                self.further_directories.append(directory)
-                if self._folder_watcher is not None:
-                    self._folder_watcher.watch(directory, watch_writes=True)
 
     def _on_file_event(self, name: str, recorder: Recorder, *arguments: Any) -> None:
         if event := file_events.decode(name, arguments):
@@ -160,15 +109,9 @@ class Listener:
         """Handle a listing, a glob, or a query for a file's existence, size or date."""
         path = event.path
         is_query = event.operation == file_events.STAT
-        if event.operation == file_events.LIST:
-            self.extend_watch(path)
         if (is_query and path in recorder.written) or not may_be_data(path):
             return
         request = current_request()
-        if is_query:
-            self.extend_watch(path)
-            if request.attributed_to is Requester.PROGRAM:
-                recorder.on_inspection(path)
         kind = request.kind_of_lookup(event)
         if kind is ReadKind.EXISTENCE:
             # Record existence as the matches of a glob pattern that can match only this path.
@@ -205,7 +148,6 @@ def _on_open_for_reading(recorder: Recorder, path: str) -> None:
             not is_hidden_path(path) or current_request().attributed_to != Requester.NOBODY
         )
         if is_for_program:
-            recorder.on_inspection(path)
             recorder.on_read(ReadKind.CONTENT, path)
 
 

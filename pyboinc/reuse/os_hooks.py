@@ -1,7 +1,6 @@
 """Reports the reads of environment variables and stdin, for which Python has no audit events.
 
-Cached results are stale if something that the program has read changes.  The listener learns of
-these reads from two patches:
+The listener learns of these reads from two patches:
 
 * ``os.environ``, which also backs ``os.getenv``, gets a dictionary that reports each lookup.
 * The raw file under ``sys.stdin`` gets read methods that report each call.
@@ -33,33 +32,37 @@ ALL_VARIABLES = "*"
 """The name that is reported when a program lists the environment.  It stands for the set of all
 variable names."""
 
-_SESSION_PATTERN = re.compile(
+LOGIN_PATTERN = re.compile(
     r"""
     # The login and the shell.
-    _ | PATH | HOME | USER(NAME)? | LOGNAME | MAIL | (OLD)?PWD | SH(ELL|LVL) | LANG(UAGE)?
+    _ | HOME | USER(NAME)? | LOGNAME | MAIL | (OLD)?PWD | SH(ELL|LVL) | LANG(UAGE)? | MOTD_SHOWN
     | HOST(NAME|TYPE)? | (MACH|OS)TYPE | TE?MP(DIR)? | EDITOR | PAGER | LS_COLORS | LESS\w*
-    | (LC|LD|DYLD|XDG|SSH|GPG|DBUS|SUDO|DEBUGINFOD)(_.*)? | INVOCATION_ID | JOURNAL_STREAM | WSL.*
+    | (LC|XDG|SSH|GPG|DBUS|SUDO|DEBUGINFOD|SYSTEMD|XPC)(_.*)? | INVOCATION_ID | JOURNAL_STREAM
+    | WSL.* | KRB5CCNAME | SECURITYSESSIONID | RANDOM | SECONDS
     # The terminal and the desktop.
-    | (WAYLAND_)?DISPLAY | XAUTHORITY | WINDOWID | DESKTOP_SESSION | SESSION_MANAGER | COLORTERM
-    | COLUMNS | LINES | STY | (TERM|VTE|TMUX|KITTY|KONSOLE|GNOME|KDE|GTK|ITERM|WT|VSCODE)(_.*)?
+    | (WAYLAND_)?DISPLAY | XAUTHORITY | WINDOW(ID)? | DESKTOP_SESSION | SESSION_MANAGER | COLORTERM
+    | COLUMNS | LINES | STY | TERMCAP | JPY_.*
+    | (TERM|VTE|TMUX|KITTY|KONSOLE|GNOME|KDE|GTK|ITERM|WT|VSCODE)(_.*)?
     # Schedulers, Python environments and resources.
-    | CI | (SLURM|PBS|LSB|CONDA|VIRTUAL)(_.*)? | PYTHON.* | \w+_(NUM_THREADS|DEVICES|SESSION_ID|PID)
+    | CI | (SLURM|SRUN|PMIX?|PBS|LSB|SGE|CONDA|VIRTUAL)(_.*)? | PYTHON.*
+    | \w+_(NUM_THREADS|DEVICES|SESSION_ID|PID)
     """,
     re.VERBOSE,
 )
-"""Matches the variables that differ between login sessions.
+"""Matches the variables that differ between logins or allocations."""
 
-A program that copies the whole environment does not count as reading them, or its results would be
-stale after each login.  A program that asks for one of them by name does.
-"""
+_SEARCH_PATH_PATTERN = re.compile(r"PATH|(DY)?LD_.*")
 
-_PYBOINC_PATTERN = re.compile(r"(PY)?BOINC_.*")
+PYBOINC_PATTERN = re.compile(r"(PY)?BOINC_.*")
 
 
 def _is_ignored(name: str, is_iterating: bool) -> bool:
-    if _PYBOINC_PATTERN.fullmatch(name):
+    """A call that copies the whole environment does not need those variables that hosts have."""
+    if PYBOINC_PATTERN.fullmatch(name):
         return True
-    return is_iterating and _SESSION_PATTERN.fullmatch(name) is not None
+    return is_iterating and any(
+        each.fullmatch(name) for each in (LOGIN_PATTERN, _SEARCH_PATH_PATTERN)
+    )
 
 
 class ReportingEnvironment(dict[bytes, bytes]):

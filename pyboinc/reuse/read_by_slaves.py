@@ -33,11 +33,12 @@ from typing import NamedTuple
 
 from pyboinc.errors import PyboincError
 from pyboinc.jobs.jobdir import JobDirectory
-from pyboinc.reuse.fingerprint import files_written_by_program
 from pyboinc.reuse.listener import LISTENER
-from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.reuse.record import DependencyChange, ReadKind, State, StateReader, find_changes
+from pyboinc.reuse.program_files import PROGRAM_FILES
+from pyboinc.reuse.record import DependencyChange, ReadKind, State, StateReader
 from pyboinc.reuse.recorder import may_be_data
+from pyboinc.reuse.runs.current import files_written_by_program
+from pyboinc.reuse.runs.write_log import Write
 from pyboinc.shipping.analysis.file_digests import file_fingerprint, load_digests
 from pyboinc.slave.files import READ_BY_SLAVES
 from pyboinc.utils.filesystem import disk
@@ -45,6 +46,9 @@ from pyboinc.utils.introspection.user_code import is_shared_folder
 from pyboinc.utils.messages.formatting import printable_line
 from pyboinc.utils.messages.log import say
 from pyboinc.worker.reads.read_entries import LOOKUPS_DIRECTORY, WRITTEN_SUFFIX, ReadEntry, look_up
+
+_MIXED = "mixed"
+"""The state of a file whose contents differ between the results that are in use."""
 
 _directories_in_use: set[Path] = set()
 """The job directories in which this process has begun a run."""
@@ -64,7 +68,7 @@ class SlaveReads:
 
     def __init__(self, directory: JobDirectory) -> None:
         self._directory = directory
-        self._reader = StateReader(directory.path, handler_changes={})
+        self._reader = StateReader(directory.path)
         # This file exists only if the last run has recorded the final states of its lookups.
         self._end_marker = directory.state / LOOKUPS_DIRECTORY / ".ended"
 
@@ -75,21 +79,27 @@ class SlaveReads:
             differences += self._changed_lookups()
         return [difference.change for difference in differences if self._is_by_user(difference)]
 
-    def update(self, accept: bool) -> None:
+    def update(self, keeps_results: bool) -> None:
         """Store the current states, so that they no longer count as changes.
 
-        The old states stay valid too, unless the user has made a change and does not *accept* it.
+        If the run *keeps_results* although the user has changed a file, no state of that file fits
+        all results, so it counts as changed from now on.
         """
         differences = [self._marked_if_written(changed) for changed in self._changed_contents()]
         is_first_phase = self._directory.path not in _directories_in_use
         has_ended = self._end_marker.exists()
         lookups = self._changed_lookups() if is_first_phase else []
-        if has_ended or accept:
+        if has_ended or not self._directory.spool:
             differences += lookups
         else:
             _warn_of_unexplained([changed.change for changed in filter(self._is_by_user, lookups)])
             _store(lookups)
-        _store(differences, replaces=lambda changed: not accept and self._is_by_user(changed))
+        if keeps_results:
+            differences = [
+                changed._replace(state=_MIXED) if self._is_by_user(changed) else changed
+                for changed in differences
+            ]
+        _store(differences, replaces=self._is_by_user)
         if is_first_phase:
             if has_ended:
                 disk.remove(self._end_marker)
@@ -102,7 +112,7 @@ class SlaveReads:
         # The listener, which records the program's file accesses, must ignore ours.
         with suppress(OSError, PyboincError), LISTENER.paused_in_this_thread():
             if self._lookups:
-                _store(self._changed_lookups())
+                _store(filter(_is_not_mixed, self._changed_lookups()))
                 disk.publish(self._end_marker, b"")
 
     # What has changed.
@@ -156,9 +166,13 @@ class SlaveReads:
     def written(self) -> set[str]:
         """The names of the files that the program or its slaves were seen to change."""
         written = files_written_by_program(self._directory)  # in earlier runs
-        written.update(map(self._reader.name_of, PROGRAM_READS.written))  # in this run
+        written.update(map(self._reader.name_of, PROGRAM_FILES.written))  # in this run
         written.update(entry.name for location, entry in self._contents.items() if location.suffix)
         return written
+
+    @cached_property
+    def _removed(self) -> set[str]:
+        return files_written_by_program(self._directory, [Write.REMOVAL])
 
     @cached_property
     def _written_contents(self) -> set[State]:
@@ -166,7 +180,10 @@ class SlaveReads:
 
     def _is_by_user(self, difference: _FileChange) -> bool:
         file = difference.change.subject
-        if self._reader.is_among(self._reader.path_of(file), self.written):
+        path = self._reader.path_of(file)
+        if self._reader.is_among(path, self.written):
+            return False
+        if difference.state is None and self._reader.is_among(path, self._removed):
             return False
         if difference.entry.kind is ReadKind.CONTENT and difference.state is None:
             # The program may have moved the file, for example to a directory for finished inputs.
@@ -185,11 +202,19 @@ class SlaveReads:
         return difference._replace(location=difference.location.with_suffix(WRITTEN_SUFFIX))
 
 
+def _is_not_mixed(difference: _FileChange) -> bool:
+    return _MIXED not in difference.entry.states.get(difference.change.subject, ())
+
+
 def _compare(location: Path, entry: ReadEntry, found: dict[str, State]) -> Iterator[_FileChange]:
-    # A file that the entry does not name was missing when the slave looked.
-    record = {entry.kind: dict.fromkeys(found) | entry.states}
-    for change in find_changes(record, lambda _, file: found.get(file)):
-        yield _FileChange(location, entry, change, found.get(change.subject))
+    for file in sorted({*found, *entry.states}):
+        state = found.get(file)
+        # A file that the entry does not name was missing when the slave looked.
+        if state in entry.states.get(file, (None,)):
+            continue
+        description = "changed" if file in entry.states else "is new"
+        change = DependencyChange(file, "is gone" if state is None else description)
+        yield _FileChange(location, entry, change, state)
 
 
 def _load(directory: Path, parse: Callable[[bytes], ReadEntry]) -> dict[Path, ReadEntry]:

@@ -1,16 +1,7 @@
-"""Defines the record of what a program, a slave or a call has read, and finds what has changed.
+"""Computes the state of a thing that a slave or a pool's call has read.
 
-Cached results are valid only while everything that they were computed from is unchanged.  A
-:data:`Record` has a :data:`State` for each thing that was read.  :class:`StateReader` computes
-states, and :func:`find_changes` compares a record with the current states.
-
-Records are stored in different ways, depending on who did the reading:
-
-* A master program's record goes into the run record once it has made its calls
-  (``fingerprint.py``).
-* Its handlers' record goes into a log that survives a kill (``handler_log.py``).
-* Slaves run concurrently, so they write one small file per read (``read_by_slaves.py``).
-* The record of a pool's call is stored with its result (``executor/call_reads.py``).
+Local slaves write one small file per read (``read_by_slaves.py``).  What a call has read in a trial
+is stored with its archive (``executor/call_reads.py``).
 """
 
 from __future__ import annotations
@@ -19,20 +10,18 @@ import os
 import re
 import shutil
 import sys
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Set
+from collections.abc import Container, Iterable, Set
 from contextlib import suppress
-from fnmatch import fnmatch
 from functools import cached_property, lru_cache
 from glob import escape, glob
 from hashlib import sha256
 from pathlib import Path
-from stat import S_ISREG
 from typing import NamedTuple
 
 from pyboinc.jobs.jobdir.ownership import OUTCOME_DIRECTORIES, is_byproduct_of_run
 from pyboinc.reuse.keys.hashing import digest
 from pyboinc.reuse.keys.package_versions import hash_of_package
-from pyboinc.reuse.os_hooks import ALL_VARIABLES, short_digest, variable_digest
+from pyboinc.reuse.os_hooks import short_digest, variable_digest
 from pyboinc.shipping.analysis.file_digests import file_fingerprint, find_open_descriptor
 from pyboinc.slave.stamps import stamp_as_words
 from pyboinc.worker.reads.read_kinds import ReadKind as ReadKind  # noqa: PLC0414  # part of this API
@@ -56,10 +45,6 @@ _cached_realpath = lru_cache(maxsize=4096)(os.path.realpath)
 State = str | None
 """A string that changes whenever the thing that was read does; None if the thing is missing."""
 
-Record = Mapping[ReadKind, Mapping[str, State | tuple[State, ...]]]
-"""The state of each name that was read, by kind.  If there is a tuple of states, each of them
-counts as unchanged."""
-
 
 class DependencyChange(NamedTuple):
     """A difference from an earlier run, such as ``DependencyChange("data.csv", "is new")``."""
@@ -75,46 +60,14 @@ class DependencyChange(NamedTuple):
         return self.subject in files and self.description != "is gone"
 
 
-def find_changes(
-    record: Record, state_now: Callable[[ReadKind, str], State]
-) -> Iterator[DependencyChange]:
-    """Yield a change for each entry of *record* that has another state now.
-
-    ``state_now(kind, name)`` must return the current state.
-    """
-    for kind, states in record.items():
-        for name, old in sorted(states.items()):
-            new = state_now(kind, name)
-            if new in (old if isinstance(old, tuple) else (old,)):
-                continue
-            if kind is ReadKind.PACKAGE_VERSION:
-                # A removed package is not reported: if the program still needs it, the import
-                # fails.
-                if new is not None:
-                    yield DependencyChange(f"the package {name}", f"changed from {old} to {new}")
-            elif kind is ReadKind.ENVIRONMENT and name == ALL_VARIABLES:
-                yield DependencyChange("environment variables", "were added or removed")
-            elif kind is ReadKind.ENVIRONMENT:
-                yield DependencyChange(f"the environment variable {name}")
-            elif new is None:
-                yield DependencyChange(name, "is gone")
-            else:
-                yield DependencyChange(name, "is new" if old is None else "changed")
-
-
 class StateReader:
     """Computes current states, and converts between paths and the names that records store.
 
-    *root* is the job directory.
-
-    *handler_changes* maps each file that the program's result handlers changed to whether it
-    existed before.  Listings and glob matches are computed as if those changes had not happened,
-    and without the files that PyBOINC itself creates.
+    *root* is the job directory.  Listings and glob matches omit the files that PyBOINC creates.
     """
 
-    def __init__(self, root: Path | str, handler_changes: Mapping[str, bool]) -> None:
+    def __init__(self, root: Path | str) -> None:
         self._directory = root
-        self._handler_changes = handler_changes
 
     # Computed lazily, because most states don't need it, and a pool creates many readers.
     @cached_property
@@ -166,9 +119,6 @@ class StateReader:
             case ReadKind.BEGINNING:  # the first SIZE bytes of a growing file, named "SIZE PATH"
                 size, _, name = name.partition(" ")
                 return hash_of_end(os.path.join(self._directory, name), 0, int(size))
-            case ReadKind.SIZES | ReadKind.DATES:
-                directory, *ignored = name.split("\0")
-                return hash_of_entries(kind, self.entries(self.path_of(directory)), ignored)
             case ReadKind.MATCHES:
                 return self._hash_of_matches(self.path_of(name))
         return self._state_of_path(kind, os.path.join(self._directory, name))
@@ -181,7 +131,7 @@ class StateReader:
                 return self._hash_of_listing(path)
             case ReadKind.CONTENT | ReadKind.UNOPENED:
                 return file_fingerprint(path)
-            case ReadKind.WRITTEN | ReadKind.OPENED | ReadKind.PRESENT | ReadKind.PROGRAM:
+            case ReadKind.WRITTEN | ReadKind.OPENED | ReadKind.PROGRAM:
                 return quick_state(path)
         try:
             if kind is ReadKind.LINK_TARGET:
@@ -189,13 +139,6 @@ class StateReader:
             return stamp_as_words(os.stat(path))
         except OSError:
             return None
-
-    def states(
-        self, kind: ReadKind, paths: Iterable[str], names: Iterable[str] = ()
-    ) -> dict[str, State]:
-        """Return the states of the absolute *paths* and of the stored *names*, by name."""
-        all_paths = dict.fromkeys([*paths, *map(self.path_of, names)])
-        return {self.name_of(path): self.state(kind, path) for path in all_paths}
 
     def without_byproducts(self, directory: str, names: Iterable[str]) -> set[str]:
         """Return the *names* in *directory*, except files of PyBOINC, editors and other tools."""
@@ -208,42 +151,17 @@ class StateReader:
         # Hidden files in the job directory are settings of editors and other tools.
         return {name for name in remaining if name[0] != "." and name not in OUTCOME_DIRECTORIES}
 
-    def entries(self, directory: str) -> dict[str, os.stat_result]:
-        """Return the status of each entry in *directory*, except for broken links."""
-        statuses = {}
-        with suppress(OSError):
-            for name in self.without_byproducts(directory, os.listdir(directory)):
-                with suppress(OSError):
-                    statuses[name] = os.stat(os.path.join(directory, name))
-        return statuses
-
     def _hash_of_listing(self, path: str) -> str:
         try:
             names = set(os.listdir(path))
         except OSError:
             names = set()
-        names = self.without_byproducts(path, names)
-        directory = os.path.join(os.path.realpath(path), "")
-        for name, existed in self._handler_changes.items():
-            parent, _, base_name = self.path_of(name).rpartition(os.sep)
-            if parent + os.sep != directory:
-                continue
-            if existed:
-                names.add(base_name)
-            else:
-                names.discard(base_name)
-        return _hash_of_names(names)
+        return _hash_of_names(self.without_byproducts(path, names))
 
     def _hash_of_matches(self, pattern: str) -> str | None:
         pattern = self.name_of(pattern)  # strip the root, whose name is not a pattern
         matches = glob(pattern, root_dir=self._root, recursive=True)
         names = {self.name_of(self.path_of(match)) for match in matches}
-        fnmatch_pattern = pattern.replace("**/", "*")  # in fnmatch, * also matches slashes
-        for name, existed in self._handler_changes.items():
-            if not existed:
-                names.discard(name)
-            elif fnmatch(name, fnmatch_pattern):
-                names.add(name)
         names = {
             name for name in names.difference(OUTCOME_DIRECTORIES) if not is_byproduct_of_run(name)
         }
@@ -280,18 +198,6 @@ def hash_of_end(path: str, start: int, end: int) -> State:
             return digest(os.pread(file.fileno(), end - start, start)).hex()
     except OSError:
         return None
-
-
-def hash_of_entries(
-    kind: ReadKind, entries: Mapping[str, os.stat_result], ignored: Iterable[str]
-) -> str:
-    """Return the state of a directory's *entries*, for the *kind* SIZES or DATES."""
-    statuses = {name: entries[name] for name in entries.keys() - ignored}
-    if kind is ReadKind.DATES:
-        return _hash_of_names(f"{name} {each.st_mtime_ns}" for name, each in statuses.items())
-    return _hash_of_names(
-        f"{name} {each.st_size}" for name, each in statuses.items() if S_ISREG(each.st_mode)
-    )
 
 
 def _hash_of_names(names: Iterable[str]) -> str:

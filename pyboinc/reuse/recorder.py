@@ -1,9 +1,7 @@
 """Defines the interface through which ``listener.py`` reports what a process reads and changes.
 
-A *recorder* stores what the listener reports, so that stale results can be detected later.
-
-There is one :class:`Recorder` subclass for a master program, one for its handlers, and one for a
-pool's calls.
+A *recorder* stores what the listener reports.  There is one :class:`Recorder` subclass for the
+program, and one for a pool's calls.
 """
 
 from __future__ import annotations
@@ -18,11 +16,7 @@ from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.files_left import is_hidden
 from pyboinc.utils.introspection.user_code import is_users_file, users_file
 
-RECORDER_EVENTS = (
-    *PROCESS_EVENTS,
-    *("socket.connect", "socket.sendto", "socket.sendmsg", "os.link", "os.symlink"),
-    *("fcntl.flock", "fcntl.lockf", "ctypes.dlopen", "mmap.__new__", "builtins.input/result"),
-)
+RECORDER_EVENTS = *PROCESS_EVENTS, "os.link", "os.symlink", "ctypes.dlopen", "builtins.input/result"
 """The audit events that a listener passes on as they are, to a recorder's ``audit_hooks``."""
 
 
@@ -42,17 +36,9 @@ class Recorder:
     def on_read(self, kind: ReadKind, name: str) -> None:
         """A path, glob pattern or environment variable is read."""
 
-    def on_call_file(self, path: str) -> None:
-        """A call is sent with a file, and so must be made again if that changes."""
-        if path not in self.written:
-            self.on_read(ReadKind.CONTENT, path)
-
     def on_quoted_source(self, path: str) -> None:
         """Python reads one of the user's modules, to show a line in a warning or a traceback."""
         self.on_read(ReadKind.CODE, path)
-
-    def on_inspection(self, path: str) -> None:
-        """A file is opened for reading, or the user's own code asks about it, as by ``exists``."""
 
     def on_relative_path(self, path: str) -> None:
         """A file is opened by a name that is relative to the working directory."""
@@ -88,9 +74,6 @@ class Recorder:
     def on_rename(self, source: str, target: str) -> None:
         """A file or directory is renamed."""
         self.on_change(target)
-
-    def on_kernel_events(self, files: list[tuple[str, bool]]) -> None:
-        """inotify has reported opened *files*, after the fact, as ``(path, was_changed)`` pairs."""
 
 
 def may_be_data(path: str) -> bool:

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import cache
 from io import BytesIO
+from itertools import chain
 from zipfile import BadZipFile, ZipFile
 
 from pyboinc.errors import RejectedResult
@@ -51,7 +52,7 @@ _Members = dict[str, set[str]]
 class SlaveVersions:
     """Compares the versions of the slaves in *directory*.
 
-    :meth:`accept` and :meth:`replace` change its run record, which the caller must save.
+    :meth:`mix` and :meth:`replace` change its run record, which the caller must save.
     """
 
     def __init__(self, directory: JobDirectory) -> None:
@@ -95,15 +96,17 @@ class SlaveVersions:
 
         *renames* maps the old name of each renamed file to its new name.
         """
-        old = self._record.archive_to_run(old)
+        versions = {*self._record.mixed_archives.get(old, ()), self._record.archive_to_run(old)}
+        changes = (self._compare(version, new, renames) for version in sorted(versions))
+        return list(dict.fromkeys(chain.from_iterable(changes)))
+
+    def _compare(self, old: str, new: str, renames: Mapping[str, str]) -> list[DependencyChange]:
         if old == new:
             return []
         old_members = self._members_of(old)
         new_members = self._members_of(new)
         if old_members is None or new_members is None:
             return [DependencyChange("the slave's earlier archive", "is gone")]
-        if self._are_accepted(old_members, new_members):
-            return []
         changes = [
             DependencyChange(_display_name(name), "changed" if name in new_members else "is gone")
             for name, hashes in sorted(old_members.items())
@@ -131,22 +134,10 @@ class SlaveVersions:
             if any(may_refer_to(text, name) for text in looked_for)
         ]
 
-    def _are_accepted(self, old: _Members, new: _Members) -> bool:
-        """Whether the user has declared two versions with these files equivalent."""
-        for versions in self._record.equivalent_archives:
-            group = [self._members_of(version) or {} for version in versions]
-            if _matches_any(old, group) and _matches_any(new, group):
-                return True
-        return False
-
-    def accept(self, old: str, new: str) -> None:
-        """Declare two versions equivalent in both directions, since the user may undo an edit."""
-        groups = self._record.equivalent_archives
-        merged = {self._record.archive_to_run(old), new}
-        for group in [group for group in groups if merged.intersection(group)]:
-            groups.remove(group)
-            merged.update(group)
-        groups.append(sorted(merged))
+    def mix(self, old: str, new: str) -> None:
+        """Record that *new* may compute jobs of *old*, whose results so far are kept."""
+        mixed = self._record.mixed_archives
+        mixed[old] = sorted({*mixed.get(old, ()), self._record.archive_to_run(old), new})
 
     def replace(self, old: str, new: str) -> None:
         """Let the jobs that were created with the version *old* run *new* instead."""
@@ -177,13 +168,6 @@ def _hash_large_files(listing: bytes) -> _Members:
     if call_files := [file.name for file in files if file.is_of_call]:
         members[_CALL_FILES] = {"\n".join(call_files)}
     return members
-
-
-def _matches_any(members: _Members, others: Iterable[_Members]) -> bool:
-    return any(
-        members.keys() == other.keys() and all(members[name] & other[name] for name in other)
-        for other in others
-    )
 
 
 def _display_name(member: str) -> str:

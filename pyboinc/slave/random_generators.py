@@ -17,7 +17,6 @@ from operator import attrgetter
 from types import FunctionType, ModuleType
 
 from pyboinc.codec.class_checks import PLAIN_TYPES, is_local_function
-from pyboinc.slave import random_seeds
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` is too slow an import for a slave
@@ -42,10 +41,6 @@ class GeneratorAdapter:
     def copy_from(self, other: Any) -> None:
         """Make the generator draw the same numbers as that of the *other* adapter."""
         self.restore(other.state())
-
-    def is_seed_chosen(self) -> bool:
-        """Return whether the program chose the seed, rather than leaving it to the OS's entropy."""
-        return random_seeds.is_python_seed_chosen(self.state())
 
     def seed(self, key: bytes) -> None:
         """Reseed the generator with a 16-byte *key*."""
@@ -80,11 +75,8 @@ class _NumpyAdapter(GeneratorAdapter):
 
     def copy_from(self, other: Any) -> None:
         # The state lacks the seed sequence, from which `spawn` makes new generators.
-        self._bit_generator.__init__(random_seeds.numpy_seed_sequence(other._bit_generator))
+        self._bit_generator.__init__(numpy_seed_sequence(other._bit_generator))
         super().copy_from(other)
-
-    def is_seed_chosen(self) -> bool:
-        return random_seeds.is_numpy_seed_chosen(self._bit_generator)
 
     def seed(self, key: bytes) -> None:
         # numpy has no method to reseed a bit generator in place, so run its __init__ again.
@@ -92,7 +84,7 @@ class _NumpyAdapter(GeneratorAdapter):
         self._bit_generator.__init__(numpy.random.SeedSequence(numpy.frombuffer(key, "<u4")))
 
     def fingerprint(self) -> Any:
-        sequence = random_seeds.numpy_seed_sequence(self._bit_generator)
+        sequence = numpy_seed_sequence(self._bit_generator)
         # Spawning a child generator draws no number, but must count as a use too.
         children = getattr(sequence, "n_children_spawned", 0)
         return _memory_of(self._bit_generator, type(self._bit_generator)), children
@@ -125,9 +117,6 @@ class _TorchAdapter(GeneratorAdapter):
             state = self.generator.get_state().new_tensor(state)
         self.generator.set_state(state)
 
-    def is_seed_chosen(self) -> bool:
-        return random_seeds.is_torch_seed_chosen(self.generator.initial_seed())
-
     def seed(self, key: bytes) -> None:
         self.generator.manual_seed(int.from_bytes(key[:8], "little"))
 
@@ -145,7 +134,7 @@ class _NumbaAdapter(GeneratorAdapter):
     """
 
     def state(self) -> Any:
-        return random_seeds.numba_state(self.generator())
+        return numba_state(self.generator())
 
     def seed(self, key: bytes) -> None:
         sys.modules["numba._helperlib"].rnd_seed(self.generator(), key)
@@ -235,7 +224,7 @@ def global_generators() -> dict[str, GeneratorAdapter]:
     """Return adapters for the global generators of the imported libraries, by name."""
     generators = {module: generator_of_module(module) for module in _MODULE_GENERATORS}
     adapters = {module: adapt(item) for module, item in generators.items() if is_generator(item)}
-    for name, get_address in random_seeds.numba_address_getters().items():
+    for name, get_address in numba_address_getters().items():
         adapters[name] = _NumbaAdapter(get_address)
     return adapters
 
@@ -295,3 +284,20 @@ def new_generator(name: str, class_name: str, bit_generator_name: str, subclass:
 
 def _package_of(cls: type) -> str:
     return str(cls.__module__).partition(".")[0]
+
+
+def numpy_seed_sequence(bit_generator: Any) -> Any:
+    return getattr(bit_generator, "seed_seq", None) or getattr(bit_generator, "_seed_seq", None)
+
+
+def numba_state(address: int) -> Any:
+    """Return the state of numba's generator at *address*, in the form of ``Random.getstate()``."""
+    position, words = sys.modules["numba._helperlib"].rnd_get_state(address)
+    return random.Random.VERSION, (*words, position), None
+
+
+def numba_address_getters() -> dict[str, Any]:
+    """Return functions that return the addresses of numba's generators, by name."""
+    library = sys.modules.get("numba._helperlib")
+    names = {"numba": "rnd_get_py_state_ptr", "numba.numpy": "rnd_get_np_state_ptr"}
+    return {key: getattr(library, name) for key, name in names.items() if hasattr(library, name)}

@@ -18,10 +18,8 @@ may draw the same numbers.
 Some generators are not reseeded: those that a call creates, for example with ``default_rng()``,
 those of modules that only the call imports, and those on GPUs.
 
-A cached result depends on the seeds of the generators that its call has drawn from.  If a call
-copies a generator and draws only from the copy, that dependency is missed.  A *system seed* is one
-that the program did not choose; it differs in every run, so no result is considered to depend on
-it.
+A result records the digests of the generators that its call has drawn from.  If a call copies a
+generator and draws only from the copy, that is missed.
 """
 
 from __future__ import annotations
@@ -43,10 +41,9 @@ CAPTURED_KEYWORD = "captured generators"
 """The keyword argument in which a call gets copies of the generators in its function's closure."""
 
 _SYSTEM_SEED_MARK = "?"
-"""Precedes the digest of a generator that the program did not seed.  Stored jobs contain it."""
+"""Precedes some digests in the jobs of earlier releases."""
 
 _INHERITED = "numpy", "torch"  # in a fork, `random` and numba seed themselves anew
-_LIBRARIES = (*_INHERITED, "random", "numba", "numba.numpy")
 
 _CONTAINERS = dict, list, set, tuple
 _MAX_CONTAINER_ITEMS = 10_000
@@ -79,23 +76,10 @@ class Streams:
         in that process.
         """
 
-    @property
-    def seeds(self) -> dict[str, str]:
-        """The seeds that results depend on, by name: a digest, or "" for a system seed."""
-        return {name: chosen_seed(digest) for name, digest in self.digests.items()}
-
     def digests_of(self, generators: Iterable[object]) -> dict[int, str]:
         """Return the digests of those *generators* that it tracks, by their ``id``."""
         tracked = {id(item.generator): name for name, item in self._generators.items()}
         return {key: self.digests[tracked[key]] for key in map(id, generators) if key in tracked}
-
-    def replace_system_seeds(self, salt: bytes) -> None:
-        """Replace each system seed with one derived from *salt*, so that a rerun can repeat it."""
-        replacements: dict[str, str] = {}  # generators with equal states stay equal
-        for name, digest in sorted(self.digests.items()):
-            if digest.startswith(_SYSTEM_SEED_MARK):
-                new = blake2b(salt + name.encode(), digest_size=8).hexdigest()
-                self.digests[name] = replacements.setdefault(digest, _SYSTEM_SEED_MARK + new)
 
     def run_initializer(self, initializer: Callable[[], object], modules: Collection[str]) -> None:
         """Call *initializer*, and track the generators that it stores in these *modules*.
@@ -122,9 +106,9 @@ class Streams:
             self._fingerprints[name] = generator.fingerprint()
 
     def used_seeds(self) -> dict[str, str]:
-        """Return the `seeds` of the generators that were used since `begin`."""
+        """Return the `digests` of the generators that were used since `begin`."""
         return {
-            name: self.seeds[name]
+            name: self.digests[name]
             for name, fingerprint in self._fingerprints.items()
             if self._generators[name].fingerprint() != fingerprint
         }
@@ -133,17 +117,6 @@ class Streams:
 def state_digest(generator: object) -> str:
     """Return the digest of the state of *generator*, as in :attr:`Streams.digests`."""
     return _digest(adapt(generator))
-
-
-def chosen_seed(digest: str) -> str:
-    """Return *digest* if the program has seeded its generator, and otherwise ""."""
-    return "" if digest.startswith(_SYSTEM_SEED_MARK) else digest
-
-
-def seeds_of_variables(digests: Mapping[str, str]) -> dict[str, str]:
-    """Return the `Streams.seeds` for these *digests*, without the libraries' global generators."""
-    of_libraries = {digests[name] for name in _LIBRARIES if name in digests}
-    return {name: chosen_seed(item) for name, item in digests.items() if item not in of_libraries}
 
 
 def reseed_arguments(arguments: object, digests: Sequence[str], call_key: bytes) -> None:
@@ -196,8 +169,7 @@ def _state_text(generator: GeneratorAdapter) -> str:
 
 
 def _digest(generator: GeneratorAdapter) -> str:
-    digest = blake2b(_state_text(generator).encode(), digest_size=8).hexdigest()
-    return digest if generator.is_seed_chosen() else _SYSTEM_SEED_MARK + digest
+    return blake2b(_state_text(generator).encode(), digest_size=8).hexdigest()
 
 
 def _stream_seed(digest: str, call_key: bytes) -> bytes:

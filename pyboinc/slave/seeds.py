@@ -13,8 +13,7 @@ from hashlib import blake2b
 from random import Random
 from zlib import crc32
 
-from pyboinc.slave.random_generators import generator_of_module, generators_in
-from pyboinc.slave.random_seeds import numpy_seed_sequence
+from pyboinc.slave.random_generators import generator_of_module, generators_in, numpy_seed_sequence
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this

@@ -8,8 +8,10 @@ a log beside the job directory, which shows the tests what was computed.
 that were computed since then, ``inputs()`` are all that were ever computed, and ``printed()`` is
 what the program printed when it was recorded.
 
-``had({old: new})`` edits the master's source, and updates its digest in the run record.  PyBOINC
-then sees an unchanged program that makes other calls than before, as if its inputs were random.
+``had({old: new})`` edits the master's source, and updates its digest in the run record.
+
+These releases kept no record of their runs, so a master makes its calls again.  It continues with
+the recorded ones only on request.
 
 Exit code 4 means that the master stopped to ask the user what to do about a change.
 """
@@ -33,6 +35,7 @@ from released.released_data import (
     WITH_THREE_POOLS,
 )
 from released.released_directory import Released
+from runs.cli_apps import python
 from runs.masters import Workdir
 from servers.served_masters import serve, stop
 
@@ -114,7 +117,7 @@ def test_batch_resumes_without_previously_included_env_file(commit: str, tmp_pat
 
 def test_random_inputs_are_kept(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "arrays_drawn_at_random", tmp_path)
-    run = released.run()
+    run = released.run("--use-old-calls")
     numbers = released.inputs()
     assert len(numbers) == 8
     assert code_and_stdout(run) == (0, f"The answer is {sum(map(int, numbers))}\n")
@@ -135,7 +138,7 @@ def test_variables_of_other_inputs_are_not_kept(commit: str, tmp_path: Path) -> 
         }
     )
     for _ in range(2):
-        run = released.run()
+        run = released.run("--use-old-calls")
         assert code_and_stdout(run)[0] == 0
         assert run.stdout.startswith("{} ")
     assert len(released.inputs()) == 8
@@ -145,9 +148,9 @@ def test_variables_of_other_inputs_are_not_kept(commit: str, tmp_path: Path) -> 
 def test_random_inputs_are_kept_when_some_recur(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "finished", tmp_path)
     released.had({"range(12)": "range(3, 15)"})
-    run = released.run()
+    run = released.run("--use-old-calls")
     assert code_and_stdout(run) == (0, SQUARES)
-    assert "now makes different ones; to run those: python app_master.py --fresh" in run.stderr
+    assert "continuing with the recorded calls, as requested" in run.stderr
     assert released.new_runs() == []
 
 
@@ -158,24 +161,8 @@ def test_results_skipped_by_program_are_handled_again(commit: str, tmp_path: Pat
     released.had({"range(12)": "range(0 if __import__('os').path.exists('results') else 12)"})
     (released.path / "results").touch()
     for _ in range(2):
-        assert code_and_stdout(released.run()) == (0, SQUARES)
+        assert code_and_stdout(released.run("--use-old-calls")) == (0, SQUARES)
     assert released.new_runs() == []
-
-
-@for_first_release
-def test_random_inputs_of_later_phase_are_kept(commit: str, tmp_path: Path) -> None:
-    released = Released(commit, "second_phase", tmp_path)
-    missing = 8 - released.outcomes()
-    released.had(
-        {
-            "range(sum(squares), sum(squares) + 4)": "random.sample(range(10**9), 4)",
-            "from app": "import random\n\nfrom app",
-        }
-    )
-    run = released.run()
-    assert code_and_stdout(run) == (0, INTERRUPTED_BATCHES["second_phase"][1])
-    assert "recomput" not in run.stderr
-    assert len(released.new_runs()) <= missing
 
 
 @for_later_releases
@@ -187,13 +174,12 @@ def test_irreproducible_calls_are_kept(commit: str, name: str, tmp_path: Path) -
     """
     released = Released(commit, name, tmp_path)
     for _ in range(2):
-        assert code_and_stdout(released.run()) == (0, released.printed())
+        assert code_and_stdout(released.run("--use-old-calls")) == (0, released.printed())
     assert released.new_runs() == []
 
 
 @for_each_pool
 @pytest.mark.parametrize("suffix", ["", "_with_files"])
-@pytest.mark.usefixtures("trusted_cache")
 def test_finished_pool_is_not_recomputed(
     commit: str, pool: str, suffix: str, tmp_path: Path
 ) -> None:
@@ -203,16 +189,16 @@ def test_finished_pool_is_not_recomputed(
 
 
 @for_each_pool
-def test_results_of_a_finished_pool_are_verified(commit: str, pool: str, tmp_path: Path) -> None:
-    """The results contain random text, which the spot check finds to be noise."""
-    released = Released(commit, pool, tmp_path)
-    ran = released.run_pool()
-    assert code_and_stdout(ran) == (0, released.printed())
-    assert "which the spot check ignores" in ran.stderr
+def test_results_of_a_finished_pool_load(commit: str, pool: str, tmp_path: Path) -> None:
+    reader = (
+        "from measure import Sample; import pyboinc; "
+        "print({result.as_row()['run'] for result in pyboinc.load_results()})"
+    )
+    run = python("-c", reader, cwd=Released(commit, pool, tmp_path).path)
+    assert (run.stdout, run.stderr) == ("{None}\n", "")
 
 
 @pytest.mark.parametrize("commit", WITH_THREE_POOLS)
-@pytest.mark.usefixtures("trusted_cache")
 def test_finished_joblib_calls_are_not_recomputed(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "joblib", tmp_path)
     assert code_and_stdout(released.run_pool()) == (0, released.printed())
@@ -220,7 +206,6 @@ def test_finished_joblib_calls_are_not_recomputed(commit: str, tmp_path: Path) -
 
 @pytest.mark.parametrize("commit", WITH_CHECKPOINTS)
 @pytest.mark.parametrize("name", ["pool_checkpoints", "pool_checkpoints_on_hosts"])
-@pytest.mark.usefixtures("trusted_cache")
 def test_pool_that_saves_checkpoints_is_not_recomputed(
     commit: str, name: str, tmp_path: Path
 ) -> None:
@@ -242,7 +227,7 @@ def test_pool_recomputes_after_its_input_file_changed(
 ) -> None:
     released = Released(commit, f"{pool}_with_files", tmp_path)
     (released.path / "factor.txt").write_text("5")
-    code, printed = code_and_stdout(released.run_pool())
+    code, printed = code_and_stdout(released.run_pool(trusts=False))
     assert (code, printed.split()[::2]) == (0, ["0", "5", "10", "15"])
 
 
@@ -255,7 +240,7 @@ def test_killed_pool_resumes(commit: str, pool: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("commit", ["b2cf6ef9"])
-def test_pool_recomputes_old_results_with_one_notice(commit: str, tmp_path: Path) -> None:
+def test_pool_recomputes_results_in_the_first_form(commit: str, tmp_path: Path) -> None:
     """This release stored a pool's results in a form that later releases don't reuse."""
     released = Released(commit, "pool", tmp_path)
     before = released.outcomes()
@@ -266,26 +251,16 @@ def test_pool_recomputes_old_results_with_one_notice(commit: str, tmp_path: Path
         for text in (first.stdout, released.printed())
     ]
     assert numbers[0] == numbers[1]
-    assert "recomputing 10 results cached by an older PyBOINC\n" in first.stderr
-    script = released.path / "measure.py"
-    script.write_text(script.read_text().replace("range(10)", "range(12)"))
-    second = released.run(script="measure.py")
-    # After an edit, PyBOINC computes one call again to see whether the cached results still hold.
-    # These results contain random text, which that check finds to be noise.
-    assert second.stdout.splitlines()[:10] == first.stdout.splitlines()
-    assert [line.split()[0] for line in second.stdout.splitlines()[:10]] == numbers[0]
-    assert [line.split()[0] for line in second.stdout.splitlines()[10:]] == ["35", "38"]
-    assert "earlier version" not in second.stderr
     assert released.outcomes() > before
 
 
-def test_edited_program_is_distinguished_from_random_inputs(commit: str, tmp_path: Path) -> None:
+def test_program_with_other_calls_asks(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "finished", tmp_path)
     master = released.path / "app_master.py"
     master.write_text(master.read_text().replace("range(12)", "range(100, 112)"))
     run = released.run()
     assert code_and_stdout(run) == (4, "")
-    assert "app_master.py changed. Choose:" in run.stderr
+    assert "matches an earlier result" in run.stderr
     assert code_and_stdout(released.run("--use-old-calls")) == (0, SQUARES)
 
 

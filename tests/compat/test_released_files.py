@@ -112,12 +112,20 @@ def test_killed_batch_with_files_resumes(commit: str, tmp_path: Path) -> None:
 # ---------------------------------------------------------------- a pool
 
 
+def test_results_of_a_finished_pool_load(commit: str, tmp_path: Path) -> None:
+    released = Released(commit, "pool_on_hosts", tmp_path)
+    results = list(load_results(released.path))
+    assert len(results) == len(POOL_NUMBERS["pool_on_hosts"])
+    assert results[0].output[0] == "samples/0.txt"
+    assert {result.run for result in results} == {None}
+
+
 def test_finished_pool_restores_returned_files(commit: str, tmp_path: Path) -> None:
     """The pool's first call ran locally, so its file ``samples/0.txt`` was not returned."""
     released = Released(commit, "pool_on_hosts", tmp_path)
     for name in ("samples/1.txt", "samples/4.txt", "summary_7.csv"):
         (released.path / name).unlink()
-    assert lines_of(released.run_pool("--reuse=trust")) == released.printed().splitlines()
+    assert lines_of(released.run_pool()) == released.printed().splitlines()
 
 
 def test_changed_file_makes_pool_calls_that_released_hosts_can_run(
@@ -126,7 +134,7 @@ def test_changed_file_makes_pool_calls_that_released_hosts_can_run(
     released = Released(commit, "pool_on_hosts", tmp_path)
     earlier = (released.path / "samples/3.txt").read_text()
     (released.path / "tables/1.txt").write_text("300")
-    lines = lines_of(released.run_pool("--reuse=trust"))
+    lines = lines_of(released.run_pool("--reuse=trust", trusts=False))
     assert numbers_in(lines) == [100, 303, 106, 309, 112, 315, 118, 321, -100, -303, -118, -321]
     # The release has noted which files hosts returned, so they are not taken for the user's.
     assert (released.path / ".pyboinc/replaced/previous/samples/3.txt").read_text() == earlier

@@ -46,6 +46,6 @@ def test_killed_pool_resumes_with_its_derived_files(commit: str, tmp_path: Path)
 def test_changed_derived_input_is_noticed(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "pool_derived_files_killed", tmp_path)
     (released.path / "scans/2.txt").write_text("100")
-    run = released.run_pool()
+    run = released.run_pool(trusts=False)
     assert run.returncode == 0, run.stderr
     assert run.stdout.splitlines()[2].split()[0] == "300"

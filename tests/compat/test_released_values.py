@@ -25,7 +25,7 @@ def lines_of(released: Released, *flags: str) -> list[str]:
 
 def test_finished_pool_loads_its_pickled_results(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "pool_values", tmp_path)
-    assert lines_of(released, "--reuse=trust") == released.printed().splitlines()
+    assert lines_of(released) == released.printed().splitlines()
 
 
 def test_killed_pool_resumes_with_its_large_values(commit: str, tmp_path: Path) -> None:

@@ -67,6 +67,13 @@ def test_simulation_benchmark_compares_with_a_plain_run() -> None:
     assert re.search(r"cpu_seconds: [0-9.]+ x a plain run", printed), printed
 
 
+def test_rerun_benchmark_prints_its_figures() -> None:
+    printed = run("reruns.py", "--rounds", "1", "--files", "10")
+    assert re.search(r" times\nlisting 11 files: .*\ncomparing them: .*, 0 changed$", printed), (
+        printed
+    )
+
+
 def test_pool_benchmark_compares_with_python_pool() -> None:
     printed = run("pool_rounds.py", "--rounds", "1", "--work", "0.1", "--calls", "100")
     rounds = "first round of 40 tiny calls", "later round of 40 tiny calls"

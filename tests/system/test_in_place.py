@@ -24,7 +24,7 @@ import logging, os, socket, subprocess, sys, time
 from fractions import Fraction
 import importlib.util, pyboinc, model
 
-os.system("echo once >> imported")
+os.system("echo once >> imported.log")
 
 class Result:  # a host that is sent copies could not return this
     def __init__(self, value):
@@ -32,7 +32,7 @@ class Result:  # a host that is sent copies could not return this
 
 def study(number):
     start = pyboinc.pyboinc_load_checkpoint() or "fresh"
-    subprocess.run(["sh", "-c", f"echo {number} {start} >> started; touch made"], check=True)
+    subprocess.run(["sh", "-c", f"echo {number} {start} >> started.log; touch made"], check=True)
     if number == 1:
         pyboinc.pyboinc_save_checkpoint("resumed")
         pyboinc.pyboinc_fraction_done(0.5)
@@ -84,7 +84,7 @@ def test_calls_in_place_resume_after_a_kill_and_ignore_an_edit(shared_with_trial
     workdir = Workdir(
         shared_with_trials / "study", {"study.py": SCRIPT, "model.py": MODEL, "plug-in.py": MODEL}
     )
-    started = workdir / "started"
+    started = workdir / "started.log"
     started.touch()
 
     first = workdir.start(environ=environ, command=STUDY)
@@ -106,8 +106,8 @@ def test_calls_in_place_resume_after_a_kill_and_ignore_an_edit(shared_with_trial
     ]
     assert {f"{how} {n}" for how in ("printed", "logged") for n in range(4)} <= set(lines)
     assert started.read_text().splitlines()[-3:] == ["1 resumed", "2 fresh", "3 fresh"]
-    assert (workdir / "imported").read_text() == "once\n" * 2, "no job repeats the command"
-    assert (workdir / "imported").stat().st_mode == (workdir / "made").stat().st_mode
+    assert (workdir / "imported.log").read_text() == "once\n" * 2, "no job repeats the command"
+    assert (workdir / "imported.log").stat().st_mode == (workdir / "made").stat().st_mode
     assert f"fail() raised ValueError: it fails, on {HOST_NAME}" in run.stderr
     assert f"wrote /tmp/left-by-a-call on {HOST_NAME}, but it is not here" in run.stderr
     assert run.stderr.count("it is not here") == 1
@@ -227,7 +227,8 @@ with pyboinc.Pool() as pool:
     os.kill(first.pid, signal.SIGKILL)
     finish(first)
     (workdir / "factor.txt").write_text("100")
-    run = finish(workdir.start(environ=environ, command=STUDY), 180)
+    trusting = {**environ, "PYBOINC_TRUST_OLD_RESULTS": "1"}
+    run = finish(workdir.start(environ=trusting, command=STUDY), 180)
     assert run.stdout == "100\n" and "factor.txt has changed" in run.stderr, run
 
 

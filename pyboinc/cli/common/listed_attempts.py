@@ -46,6 +46,10 @@ class AttemptListing:
         self._program_names: dict[str, str] = {}
 
     def __iter__(self) -> Iterator[ListedAttempt]:
+        for sequence, rows in groupby(self.rows(), attrgetter("sequence")):
+            yield from self._list_job(sequence, list(rows))
+
+    def rows(self) -> Iterator[AttemptRow]:
         if self._batch.record.batch is None:
             return
         directory = self._batch.directory
@@ -58,8 +62,7 @@ class AttemptListing:
             rows_by_job = {sequence: list(rows) for sequence, rows in groups}
             unlisted.difference_update(rows_by_job)
             for sequence in jobs:
-                if rows := rows_by_job.get(sequence) or self._rows_in_failure_report(sequence):
-                    yield from self._list_job(sequence, rows)
+                yield from rows_by_job.get(sequence) or self._rows_in_failure_report(sequence)
         if unlisted and not self._batch.is_project_away:
             count = pluralize(len(unlisted), "finished job")
             say(f"pyboinc: the project has no record of the attempts at {count}")

@@ -58,8 +58,8 @@ def find_raised_calls(batch: StoredBatch) -> list[RaisedCall]:
 def _jobs_to_search(batch: StoredBatch) -> list[int]:
     """Return the jobs whose outputs may hold an exception, since reading all may take minutes."""
     # Imported late: the pools' modules are slow to import, and most batches do not need them.
-    from pyboinc.executor.cache.run_history import RunHistory
+    from pyboinc.executor.cache.result_history import ResultHistory
 
     handled = set(batch.journal.handled.jobs)  # first, since a master may be running
     outputs = {each.sequence for each in batch.directory.outcomes() if each.kind == OUTPUT}
-    return sorted(outputs if RunHistory(batch.directory).may_have_raised else outputs - handled)
+    return sorted(outputs if ResultHistory(batch.directory).may_have_raised else outputs - handled)

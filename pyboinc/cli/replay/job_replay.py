@@ -220,6 +220,7 @@ def _run_program(batch: StoredBatch, job: SpooledCall, slot: Path, job_input: by
     launcher, *arguments = *launch.launcher, *launch.arguments
     python = [sys.executable, "-m", "pyboinc"] if launcher == "pyboinc" else [sys.executable]
     environment = {**os.environ, "PYBOINC_BACKEND": batch.record.backend, SLOT_VARIABLE: str(slot)}
+    environment["PYBOINC_TRUST_OLD_RESULTS"] = "1"  # so that it draws the last run's random numbers
     status = _run_in_foreground([*python, *arguments], environment, Path(launch.directory))
     if (slot / FUNCTION_FILE).exists():  # the program removes it on reaching the call
         raise ConfigurationError(

@@ -1,21 +1,13 @@
-"""Decides which results of earlier runs a pool reuses.
-
-For example, the second run here computes the two new calls, and one more as a check::
-
-    python fit.py --count 10
-    python fit.py --count 12
+"""Decides which stored results a pool reuses.
 
 A call is looked up by its *key*, a hash of the function, the variables that it refers to, and the
-arguments.  A result with that key is reused on three conditions:
+arguments.  A result with that key is used only in one of these cases:
 
-1. Its *dependencies* are unchanged: what the call and its worker had read, and the files it wrote.
-2. Skipping the call loses no *effect*, such as a message to a server.  A run that *resumes* an
-   interrupted one skips nearly any call, because the effect has happened.
-3. A *spot check* has passed, if the program was edited or the result's run had finished.  It
-   computes one call again, to catch what could not be observed.
+* this process resumes the run that made it (see :mod:`pyboinc.reuse.runs`);
+* the setting ``reuse`` is "trust", and the data of that run is unchanged;
+* the user has passed ``--trust-old-results``, with which even the key may differ.
 
-The exact decision is one table, in ``rules.py``.  Start there.  The other modules gather its facts:
-``EarlierResults`` finds the candidates among the ``StoredJobs``, ``ChangeFinder`` examines their
-dependencies, and ``SpotChecks`` knows what has been checked.  Each function's ``ResultMatcher``
-puts these together.
+For example, a script that has finished computes all its calls again, although their keys match.
+
+Start with ``result_matcher.py``, which applies these rules to the ``EarlierResults``.
 """

@@ -1,167 +1,89 @@
-"""Indexes the calls of earlier runs by key, and gathers what is known about their results."""
+"""Indexes the calls of earlier processes by key, and gathers what is known about their jobs."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container, Iterator, Mapping, Set
+from collections.abc import Mapping
 from functools import cached_property
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from pyboinc.executor.cache.change_finder import CallWrites, ChangeFinder, FoundChange, WorkersView
-from pyboinc.executor.cache.run_history import RunHistory
-from pyboinc.executor.cache.stored_jobs import EarlierCall, StoredJobs, read_call_keys
+from pyboinc.executor import call_reads
+from pyboinc.executor.cache.host_searches import HostSearches
+from pyboinc.executor.cache.result_history import ResultHistory
+from pyboinc.executor.cache.stored_jobs import (
+    EarlierCall,
+    StoredArchive,
+    StoredJobs,
+    read_call_keys,
+)
+from pyboinc.executor.call_reads import Reads
 from pyboinc.executor.job_output import JobOutput, Unpack
-from pyboinc.executor.program_calls import is_plain
 from pyboinc.jobs.jobdir import JobDirectory
-from pyboinc.reuse.keys.hashing import digest, text_of
-from pyboinc.slave.random_streams import seeds_of_variables
-
-
-class CachedResult(NamedTuple):
-    """What one earlier call has returned and done."""
-
-    size: int = 0
-    effects: frozenset[str] = frozenset()
-    """The side effects that the cached result cannot repeat, such as using a socket."""
-    is_repeatable: bool = False
-    """Whether making the call again gives a value to compare, and writes no real file."""
-    seeds_drawn: Mapping[str, str] = {}
-    """The seed of each random generator that the call used."""
-    writes: CallWrites | None = None
-    change: FoundChange | None = None
+from pyboinc.jobs.jobdir.spool import SpooledCall
+from pyboinc.reuse.record import ReadKind
 
 
 class CachedJob(NamedTuple):
-    """An earlier job, with the facts that decide whether its results can be reused."""
-
     archive_digest: str
-    version_digest: str
-    is_local: bool
-    finished_run: int | None
-    """The number of the job's run, or None if the run was interrupted or a host computed it."""
-    results: list[CachedResult]
-    """Empty if the job has not finished.  A job may end before it has made all its calls."""
-    change: FoundChange | None
-    """A change that affects all its calls."""
-    seeds_sent: Mapping[str, str] = {}
-    """The seeds of all generators sent to a host, which does not report which ones calls use."""
+    archive: StoredArchive
+    seeds: list[Mapping[str, str]]
+    """For each call that it has made, the states of the random generators that it may have used."""
+    unknown_class: str | None
 
 
 class CacheEntry(NamedTuple):
-    """An earlier *call*, with its *job*, and its *result* if it has one."""
+    """An earlier *call*, with its *job*."""
 
     call: EarlierCall
     job: CachedJob
-    result: CachedResult | None
 
-    def find_change(self, seeds: Mapping[str, str]) -> FoundChange | None:
-        """Return why the entry is stale, or None.  *seeds* are the generators' current seeds."""
-        if self.job.change:
-            return self.job.change
-        result = self.result or CachedResult()
-        for name, seed in (self.job.seeds_sent or result.seeds_drawn).items():
-            if seeds.get(name, "") != seed:
-                return FoundChange(f"the seed of {name} was changed")
-        return result.change
+    @property
+    def has_result(self) -> bool:
+        """False if the job has not finished, or has ended before this call."""
+        return self.call.position < len(self.job.seeds)
+
+    @property
+    def seeds(self) -> Mapping[str, str]:
+        if self.has_result:
+            return self.job.seeds[self.call.position]
+        return _seeds_sent(self.job.archive)
 
 
 class EarlierResults:
-    """An index of the calls that earlier runs made in *directory*.  Each can be used only once.
+    """An index of the calls that earlier processes made in *directory*.  Each is used only once.
 
-    *unpack* decodes the output of a job, and *reuse* is the setting of that name.  If this run has
-    opened the directory before, *previous* is the index that it had then.
+    *unpack* decodes the output of a job.  If this process has opened the directory before,
+    *previous* is the index that it had then.
     """
 
     def __init__(
-        self,
-        directory: JobDirectory,
-        unpack: Unpack,
-        reuse: str,
-        previous: EarlierResults | None = None,
+        self, directory: JobDirectory, unpack: Unpack, previous: EarlierResults | None = None
     ) -> None:
-        self.reuse = reuse
         self.stored: StoredJobs = StoredJobs(
             directory, unpack, previous.stored if previous else None
         )
-        self.history: RunHistory = previous.history if previous else RunHistory(directory)
-        self.changes: ChangeFinder = previous.changes if previous else ChangeFinder(self.stored)
-        self.changes.stored = self.stored
+        self.history: ResultHistory = previous.history if previous else ResultHistory(directory)
+        self.searches: HostSearches = previous.searches if previous else HostSearches(directory)
         self._used_up: set[EarlierCall] = previous._used_up if previous else set()
         self._jobs: dict[int, CachedJob] = {}
+        self._states: Reads = {}
+        self._host_changes: dict[int, str | None] = {}
 
     @property
     def job_count(self) -> int:
         return self.stored.job_count
 
-    def has_key(self, key: bytes) -> bool:
-        return key in self._calls_by_key
-
-    def candidates(
-        self, key: bytes, equivalent_versions: Container[str], workers: WorkersView
-    ) -> list[CacheEntry]:
-        """Return the earlier calls with this *key*, best first.
-
-        The best is the oldest one from any of the program's *equivalent_versions*, so that every
-        run gets the same result.  Next comes the newest of any other version, which is the most
-        likely to be valid.  Within each of the two groups, the calls of failed jobs come last.
-
-        *workers* describes what the current workers have read so far.
-        """
-
-        def rank(entry: CacheEntry) -> tuple[bool, bool, int]:
-            sequence = entry.call.sequence
-            is_other = entry.job.version_digest not in equivalent_versions
-            has_failed = sequence in self.stored.failed_jobs
-            return is_other, has_failed, -sequence if is_other else sequence
-
-        entries = [
-            self._entry_of(call, workers)
-            for call in self._calls_by_key.get(key, ())
+    def calls_with(self, key: bytes) -> list[EarlierCall]:
+        """Return the unused calls with this *key*: the newest first, and those that failed last."""
+        calls = [
+            call
+            for call in reversed(self._calls_by_key.get(key, ()))
             if call not in self._used_up and call.sequence not in self.history.rejected
         ]
-        return sorted(entries, key=rank) if len(entries) > 1 else entries
+        return sorted(calls, key=lambda call: call.sequence in self.stored.failed_jobs)
 
-    def use_up(self, entry: CacheEntry) -> None:
-        """Stop offering *entry* in this run, because a call has claimed it or it is stale."""
-        self._used_up.add(entry.call)
-
-    def forget_files(self) -> None:
-        """Make the next lookup examine the files again, because the program may change them."""
-        self._jobs = {}
-        self.changes.forget_files()
-
-    def reject(self, version_digests: Container[str]) -> None:
-        """Never reuse the local results that earlier runs of these versions have left."""
-        archives = {job.sequence: self.stored.archive_of(job) for job in self.stored}
-        self.history.reject(
-            sequence
-            for sequence, archive in archives.items()
-            if archive.is_local and digest_of_version(archive.version) in version_digests
-        )
-
-    def record_finished_run(self, used_jobs: Set[int]) -> None:
-        """Record that this run has finished, and has used *used_jobs*.
-
-        Jobs of the same functions from interrupted runs are marked as finished too.  Jobs of other
-        functions are not, because they may belong to another script that can still resume.
-        """
-        used = map(self.stored.directory.spool.call, used_jobs)
-        functions = {self.stored.archive_of(job).function_digest for job in used}
-        leftovers = {
-            job.sequence
-            for job in self.stored
-            if self.stored.archive_of(job).function_digest in functions
-        }
-        self.history.record_finished(leftovers | used_jobs)
-
-    @cached_property
-    def has_last_run_finished(self) -> bool:
-        return self.stored.last_run <= self.history.finished.keys()
-
-    @cached_property
-    def legacy_result_count(self) -> int:
-        """The number of results from releases that stored no keys; 0 if any result has a key."""
-        return 0 if self._calls_by_key else self.stored.count_results_without_keys()
+    def use_up(self, call: EarlierCall) -> None:
+        self._used_up.add(call)
 
     @cached_property
     def _calls_by_key(self) -> dict[bytes, list[EarlierCall]]:
@@ -183,74 +105,48 @@ class EarlierResults:
                 ]
         return calls
 
-    def _entry_of(self, call: EarlierCall, workers: WorkersView) -> CacheEntry:
+    def entry_of(self, call: EarlierCall) -> CacheEntry:
         if call.sequence not in self._jobs:
-            self._jobs[call.sequence] = self._examine_job(call.sequence, workers)
-        job = self._jobs[call.sequence]
-        result = job.results[call.position] if call.position < len(job.results) else None
-        return CacheEntry(call, job, result)
+            self._jobs[call.sequence] = self._examine_job(call.sequence)
+        return CacheEntry(call, self._jobs[call.sequence])
 
-    def _examine_job(self, sequence: int, workers: WorkersView) -> CachedJob:
+    def _examine_job(self, sequence: int) -> CachedJob:
         job = self.stored.directory.spool.call(sequence)
         archive = self.stored.archive_of(job)
         # This job shares a key with a current call, so the classes in its results are expected.
         self.stored.allow_classes(archive)
         output = self.stored.read_output(sequence) or JobOutput()
-        change = self.changes.change_of_job(job)
-        if not output.results and (name := self.stored.find_unknown_class(sequence)):
-            change = change or FoundChange(f"the class {name} cannot be loaded")
+        seeds = [record.seeds_drawn for record in output.records]
+        unknown_class = None if output.results else self.stored.find_unknown_class(sequence)
+        seeds = seeds or [_seeds_sent(archive)] * len(output.results)
+        return CachedJob(job.bundle, archive, seeds, unknown_class)
 
-        finished_run = self.history.finished.get(sequence) if archive.is_local else None
-        if archive.is_local:
-            has_finished = finished_run is not None
-            results = list(self._examine_local_calls(sequence, output, has_finished, workers))
-        else:
-            results = [CachedResult(_size_of(value)) for value in output.results]
-        return CachedJob(
-            archive_digest=job.bundle,
-            version_digest=digest_of_version(archive.version),
-            is_local=archive.is_local,
-            finished_run=finished_run,
-            results=results,
-            change=change,
-            seeds_sent=seeds_of_variables(archive.manifest.get("generator_states", {})),
-        )
+    def changed_on_host(self, sequence: int) -> str | None:
+        """Return the name of a file or variable that a job's host would not get as it did then."""
+        if sequence not in self._host_changes:
+            job = self.stored.directory.spool.call(sequence)
+            self._host_changes[sequence] = self._find_host_change(job)
+        return self._host_changes[sequence]
 
-    def _examine_local_calls(
-        self, sequence: int, output: JobOutput, has_run_finished: bool, workers: WorkersView
-    ) -> Iterator[CachedResult]:
-        """Yield the facts about each call of a job that has run on this computer."""
-        repeats_effects = has_run_finished and self.reuse != "trust"
-        changed_inputs = list(
-            self.changes.changes_of_inputs(output.records, has_run_finished, workers)
-        )
-        for position, value in enumerate(output.results):
-            effects = output.effects_of(position)
-            is_repeatable = output.can_be_verified(position)
-            if not output.records:  # the calls have done nothing but return plain values
-                yield CachedResult(_size_of(value), effects, is_repeatable)
-                continue
-            record = output.records[position]
-            writes = self.changes.writes_of(EarlierCall(sequence, position), output)
-            yield CachedResult(
-                size=_size_of(record.value),
-                effects=effects,
-                is_repeatable=is_repeatable,
-                seeds_drawn=record.seeds_drawn,
-                writes=writes,
-                change=changed_inputs[position]
-                or self.changes.change_of_writes(writes, repeats_effects),
-            )
+    def _find_host_change(self, job: SpooledCall) -> str | None:
+        archive = self.stored.archive_of(job)
+        # The run's own outputs change the listing of a directory in which a command has started.
+        reads = call_reads.without_kind(archive.reads, ReadKind.COMMAND_DIRECTORY)
+        reads |= call_reads.with_kind(ReadKind.PATH, self.stored.digests_of_inputs(job))
+        if change := call_reads.first_change(reads, str(self.stored.directory.path), self._states):
+            return change.name.partition("\0")[0] or f"the {change.kind.value}"
+        sent = call_reads.of_kind(reads, ReadKind.PATH)
+        return self.searches.find_new_file(job.sequence, job.bundle, archive.manifest, sent)
+
+    def forget_files(self) -> None:
+        """Make the next lookup examine the files again, because the program may change them."""
+        self._jobs = {}
+        self._states = {}
+        self._host_changes = {}
+        self.searches.forget_files()
 
 
-def digest_of_version(version: str) -> str:
-    return digest(version.encode()).hex()
-
-
-def _size_of(value: Any) -> int:
-    """Estimate the size of a result or its pickle, by which a spot check chooses its call."""
-    if not is_plain(value):
-        return 1000  # an arbitrary large size for an array, a table or another object
-    if not value:
-        return 0
-    return len(value if isinstance(value, bytes) else text_of(value))
+def _seeds_sent(archive: StoredArchive) -> Mapping[str, str]:
+    """A host does not report which of the generators that it has got its calls have used."""
+    seeds: Mapping[str, str] = archive.manifest.get("generator_states", {})
+    return seeds

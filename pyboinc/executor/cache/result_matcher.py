@@ -1,121 +1,147 @@
-"""Looks up one function's calls in the cache, applying ``rules.py`` and starting spot checks.
+"""Looks up one function's calls among the stored results, by the rules in ``__init__.py``.
 
-An *entry* is a call of an earlier run with the same function and arguments.  Calls whose reuse
-depends on a spot check are *postponed* until it ends.
+A result's *maker* is the run that it belongs to.  A result of an earlier release has none.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Container
-from concurrent.futures import Future
-from dataclasses import replace
-from typing import NamedTuple
+import os
+from collections import Counter
+from collections.abc import Container, Iterator
+from dataclasses import dataclass
+from functools import cache, cached_property
 
-from pyboinc.executor.cache.change_finder import FoundChange
-from pyboinc.executor.cache.earlier_results import CachedResult, CacheEntry, EarlierResults
-from pyboinc.executor.cache.explanations import CacheMissExplainer, explain_changes
-from pyboinc.executor.cache.rules import (
-    CHANGED_DEPENDENCY,
-    ProgramEdit,
-    ResultFacts,
-    ResultRule,
-    ReuseVerdict,
-    decide,
+from pyboinc.executor.cache.earlier_results import CacheEntry, EarlierResults
+from pyboinc.executor.cache.run_outputs import RunOutputs
+from pyboinc.executor.cache.stored_jobs import EarlierCall
+from pyboinc.executor.function_version import (
+    BOUND_ARGUMENTS,
+    VersionHeader,
+    changed_dependencies,
+    dependencies_in,
 )
-from pyboinc.executor.cache.spot_checks import CheckOutcome, SpotCheck, SpotChecks
-from pyboinc.executor.effects import PHRASES
-from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.local.call_pickler import unique_key
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.program_calls import PoolCall
+from pyboinc.master.resuming.changed_slaves import join_changes
+from pyboinc.reuse.keys.function_keys import display_name
+from pyboinc.reuse.keys.object_keys import OWN_PART
+from pyboinc.reuse.program_files import PROGRAM_FILES
+from pyboinc.reuse.runs import data_files
+from pyboinc.reuse.runs.conditions import name_of
+from pyboinc.reuse.runs.current import CurrentRun
+from pyboinc.reuse.runs.history import Run
+from pyboinc.reuse.runs.start import AT_IMPORT, describe_variables
+from pyboinc.reuse.runs.write_log import Write
+from pyboinc.utils.messages.formatting import Alert
 
-_MAX_CANDIDATES = 1000
-"""How many calls are examined when choosing one for a spot check."""
-
-_NO_RESULT = CachedResult()
+_MAX_CHANGES_LISTED = 10
+_MAX_NOTES = 3
 
 
-class _CacheHit(NamedTuple):
-    entry: CacheEntry
-    rule: ResultRule
+@dataclass(frozen=True)
+class ReusePolicy:
+    """Which of the *earlier* results the current *run* may use."""
+
+    earlier: EarlierResults
+    run: CurrentRun
+    outputs: RunOutputs
+    trusts_old_results: bool
+    trusts_unchanged: bool
+    """The setting ``reuse`` is "trust"."""
+
+    @property
+    def own_number(self) -> int | None:
+        """The number of the run that this process is or resumes, if that has a record yet."""
+        own = self.run.record or self.run.resumable
+        return own.number if own else None
+
+    @cached_property
+    def may_reuse(self) -> bool:
+        is_continued = self.own_number is not None
+        is_wanted = is_continued or self.trusts_old_results or self.trusts_unchanged
+        return is_wanted and self.earlier.job_count > 0
 
 
 class ResultMatcher:
-    """Looks up calls of *function* in the *earlier* results.
+    """Looks up the calls of *function*.
 
-    Spot checks are added to *waiting*, the queue of calls that need a job.  *jobs_need_copy* is
-    true for local jobs, which can run only in a copy of the program that made them.
+    *jobs_need_copy* is true for local jobs, which can run only in a copy of the program that made
+    them.
     """
 
     def __init__(
-        self,
-        function: FunctionSnapshot,
-        earlier: EarlierResults,
-        waiting: deque[PoolCall],
-        jobs_need_copy: bool,
+        self, function: FunctionSnapshot, policy: ReusePolicy, jobs_need_copy: bool
     ) -> None:
         self._function = function
-        self._earlier = earlier
-        self._waiting = waiting
+        self._policy = policy
+        self._earlier = policy.earlier
+        self._run = policy.run
         self._jobs_need_copy = jobs_need_copy
-        self._workers = earlier.changes.workers_views[function.copy and function.copy.address]
-        self._checks = SpotChecks(function, earlier)
-        self.check: SpotCheck | None = None
-        """The spot check in progress, if any."""
-        self._explainer: CacheMissExplainer | None = CacheMissExplainer(function, earlier)
-        """None once a result was found, or its absence was explained."""
+        self._old_call_counts: Counter[bytes] = Counter()
         self._notes: dict[str, None] = {}  # an ordered set
-        self._changes: list[FoundChange] = []
+        self._trusted: set[tuple[int | None, str]] = set()
+        self._is_explained = False
+        self.has_matched = False
+        # Each run is examined once, before any call of this function changes a file.
+        self._changes_since = cache(self._changes_since)  # type: ignore[method-assign]
+        self._why_not_usable = cache(self._why_not_usable)  # type: ignore[method-assign]
+        self._named_by = cache(self._named_by)  # type: ignore[method-assign]
 
     def claim(self, call: PoolCall, failed_jobs: Container[int]) -> CacheEntry | None:
         """Return an earlier call whose result *call* may reuse, skipping the *failed_jobs*.
 
-        An earlier call can be claimed only once, so that equal calls get separate results.  Return
-        None if there is none, or if a spot check must decide first; see :meth:`postpone`.
+        An earlier call can be claimed only once, so that equal calls get separate results.
         """
-        while hit := self._next_hit(call):
-            entry, rule = hit
-            # An entry without a result cannot be checked itself, but can wait for a running check.
-            if rule.verdict is ReuseVerdict.CHECK and (entry.result or self.check):
-                return None
-            self._earlier.use_up(entry)
-            if rule.verdict is ReuseVerdict.REUSE and entry.call.sequence not in failed_jobs:
-                self._explainer = None
-                self._add_note(hit)
-                if entry.result and entry.result.writes:
-                    self._earlier.changes.record_reused(entry.result.writes)
-                return entry
+        for earlier_call in self._candidates(call):
+            maker = self._run.history.maker_of(earlier_call.sequence)
+            if not self._is_offered(maker):
+                continue
+            self._earlier.use_up(earlier_call)
+            entry = self._earlier.entry_of(earlier_call)
+            if self._is_lost(entry) or earlier_call.sequence in failed_jobs:
+                continue
+            if reason := self._why_outdated(entry, maker, call):
+                self._is_explained = True
+                self._notes[self._note_on_recomputing(reason)] = None
+                continue
+            self.has_matched = True
+            return entry
         return None
 
-    def _next_hit(self, call: PoolCall) -> _CacheHit | None:
-        """Return the best candidate for *call* that need not be recomputed; discard better ones."""
-        refused = []
-        versions = self._checks.equivalent_versions
-        for entry in self._earlier.candidates(call.key, versions, self._workers):
-            hit = _CacheHit(entry, decide(self._facts_of(entry)))
-            if hit.rule.verdict is not ReuseVerdict.RECOMPUTE:
-                return hit
-            self._earlier.use_up(entry)
-            refused.append(hit)
-        explained = [hit for hit in refused if hit.rule.note or hit.rule.name == CHANGED_DEPENDENCY]
-        if explained:
-            self._add_note(max(explained, key=self._recency))
-        return None
+    def _candidates(self, call: PoolCall) -> Iterator[EarlierCall]:
+        identity = call.identity
+        call.identity = b""
+        keys = [call.key]
+        if self._policy.trusts_old_results and identity:
+            keys += [unique_key(old, identity, self._old_call_counts) for old in self._old_digests]
+        for key in keys:
+            yield from self._earlier.calls_with(key)
 
-    def _facts_of(self, entry: CacheEntry) -> ResultFacts:
-        job = entry.job
-        result = entry.result or _NO_RESULT
-        return ResultFacts(
-            reuse=self._earlier.reuse,
-            has_run_finished=job.finished_run is not None,
-            is_lost=self._is_lost(entry),
-            effects=result.effects,
-            has_one_worker=self._function.has_one_worker,
-            has_changed_dependency=entry.find_change(self._function.seeds) is not None,
-            edit=self._checks.edit_since(entry),
-            is_unverified=self._checks.is_unverified(entry),
-            is_being_checked=self.check is not None and job.is_local and bool(job.results),
-        )
+    @cached_property
+    def _old_digests(self) -> list[bytes]:
+        """The digests that this function has had with other code or variables, newest first."""
+        function = self._function
+        header = VersionHeader.of(function.version)
+        digests: dict[str, None] = {}
+        for job in reversed(self._earlier.stored.jobs_of_function(function.name)):
+            version = self._earlier.stored.archive_of(job).version
+            old = VersionHeader.of(version)
+            maker = self._run.history.maker_of(job.sequence)
+            is_of_program = maker is None or maker.program == self._run.start.program
+            if is_of_program and old.number == header.number and self._binds_alike(version):
+                digests[old.function_digest] = None
+        return [bytes.fromhex(each) for each in digests if each != header.function_digest]
+
+    def _binds_alike(self, version: str) -> bool:
+        old = dependencies_in(version).get(BOUND_ARGUMENTS)
+        return old == dependencies_in(self._function.version).get(BOUND_ARGUMENTS)
+
+    def _is_offered(self, maker: Run | None) -> bool:
+        policy = self._policy
+        if maker is None or policy.trusts_old_results:
+            return policy.trusts_old_results
+        return maker.number == policy.own_number or policy.trusts_unchanged
 
     def _is_lost(self, entry: CacheEntry) -> bool:
         """Whether *entry* has no usable result, and its job cannot be resumed to compute one."""
@@ -123,107 +149,145 @@ class ResultMatcher:
         # Earlier releases sent such calls without the keywords that a partial had bound.
         if self._function.has_bound_keywords and stored.was_sent_without_keywords(*entry.call):
             return True
-        if entry.result:
+        if entry.has_result or entry.job.unknown_class:
             return False
+        job = entry.job
         # Resuming a job that had begun would repeat its first calls.
-        has_run = bool(entry.job.results) or stored.has_only_call_log(entry.call.sequence)
+        has_run = bool(job.seeds) or stored.has_only_call_log(entry.call.sequence)
+        needs_copy = self._jobs_need_copy or job.archive.is_local
         # The archive's digest covers the program's version, so an equal one can run in our copy.
-        has_copy = entry.job.archive_digest == self._function.local_archive.digest
-        return has_run or ((self._jobs_need_copy or entry.job.is_local) and not has_copy)
+        has_copy = job.archive_digest == self._function.local_archive.digest
+        # A local job runs with the present code and data, so only its own run may finish it.
+        maker = self._run.history.maker_of(entry.call.sequence)
+        is_own = maker is not None and maker.number == self._policy.own_number
+        return has_run or (needs_copy and not (has_copy and is_own))
 
-    # Spot checks.
+    def _why_outdated(self, entry: CacheEntry, maker: Run | None, call: PoolCall) -> str | None:
+        job = entry.job
+        if job.unknown_class:
+            return f"the class {job.unknown_class} cannot be loaded"
+        if maker is None or self._policy.trusts_old_results:
+            self._note_trust(entry, maker)
+            return None
+        if reason := self._why_not_usable(maker.number, job.archive.is_local):
+            return reason
+        # If nothing else has changed, then chance has given a generator its other state.
+        if self._changes_since(maker.number) or PROGRAM_FILES.has_read_input or AT_IMPORT.own_table:
+            seeds = self._function.seeds
+            if name := next((n for n, seed in entry.seeds.items() if seeds.get(n) != seed), None):
+                return f"the random generator {name} has another state"
+        if not job.archive.is_local:
+            name = self._earlier.changed_on_host(entry.call.sequence)
+            return name and f"{name} changed"
+        return self._find_rewritten_argument(maker, call)
 
-    def begin_check(self, calls: list[PoolCall]) -> None:
-        """Begin a spot check of the most informative of the *calls*, if any of them needs one."""
-        if self.check:
-            return
-        entries = {}
-        for call in calls[:_MAX_CANDIDATES]:
-            hit = self._next_hit(call)
-            if hit and hit.entry.result and hit.rule.verdict is ReuseVerdict.CHECK:
-                entries[call] = hit.entry
-        if entries:
-            # On a tie take the last, because the first input is often a special value, such as 0.
-            best = max(reversed(entries), key=lambda call: self._checks.merit_of(entries[call]))
-            self._begin_check_of(best, entries[best])
+    def _changes_since(self, number: int) -> list[str]:
+        """Return how the conditions of the run with this *number* have changed."""
+        maker = self._run.history.runs[number]
+        start = self._run.start
+        parameters = describe_variables(start.changed_parameters(maker))
+        return [*dict.fromkeys(start.changes_since(maker) + parameters)]
 
-    def postpone(self, call: PoolCall) -> bool:
-        """Make *call* wait if its cached result needs a spot check; return whether it does.
+    def _why_not_usable(self, number: int, is_local: bool) -> str | None:
+        """Return why no result of the run with this *number* can be used, or None."""
+        run = self._run
+        maker = run.history.runs[number]
+        if number != self._policy.own_number:
+            parameters = describe_variables(run.start.changed_parameters(maker))
+            packages = run.start.conditions(code=()).changed_packages(maker.conditions)
+            data = run.data_changes_since(maker)
+            if changes := parameters + packages + self._find_other_start(maker) + data:
+                return f"since {maker.label}, {join_changes(changes)}"
+        lost = is_local and self._policy.outputs.find_lost(maker, self._function.private_files)
+        return f"{lost} is not as {maker.label} has left it" if lost else None
 
-        If no spot check is in progress, this begins one of *call*.
-        """
-        hit = self._next_hit(call)
-        if hit is None or hit.rule.verdict is not ReuseVerdict.CHECK:
-            return False
-        if self.check is None:
-            self._begin_check_of(call, hit.entry)
-        if self.check is not None:
-            self.check.postponed.append(call)
-        return self.check is not None
+    def _find_other_start(self, maker: Run) -> list[str]:
+        """No key covers the working directory or ``sys.argv``, although a call can use both."""
+        start = self._run.start
+        if start.working_directory != maker.conditions.working_directory:
+            return ["its working directory changed"]
+        directory = os.path.realpath(self._run.root / start.working_directory)
+        has_moved = self._function.working_directory != directory
+        matters = has_moved or self._function.reads_command_line
+        is_other = start.arguments != maker.conditions.arguments
+        return ["its arguments changed"] if matters and is_other else []
 
-    def _begin_check_of(self, call: PoolCall, entry: CacheEntry) -> None:
-        if output := self._earlier.stored.load_output(entry.call.sequence):
-            is_of_edit = self._checks.edit_since(entry) is ProgramEdit.UNCHECKED
-            self.check = SpotCheck(call, entry, output, is_of_edit)
-            self._explainer = None
-            self._compute_again(call)
+    def _find_rewritten_argument(self, maker: Run, call: PoolCall) -> str | None:
+        """A file that the program writes for a call is no data, but a part of its arguments."""
+        root = self._run.root
+        names = (name_of(path, root) for path in call.named_paths if path in PROGRAM_FILES.written)
+        states = {
+            name: state for name in names if (state := self._named_by(maker.number).get(name))
+        }
+        return next(iter(data_files.find_changes(states, root)), None)
 
-    def _compute_again(self, call: PoolCall) -> None:
-        """Put a duplicate of *call* at the front of the queue, for a spot check."""
-        # A chunk of its own keeps other calls out of its job, whose private files are discarded.
-        duplicate = replace(call, future=Future(), chunk=object(), number=-1, is_spot_check=True)
-        self._waiting.appendleft(duplicate)
-
-    def evaluate_check(
-        self, sequence: int, output: JobOutput | None, position: int
-    ) -> CheckOutcome | None:
-        """Evaluate the spot check in the job *sequence*; return None if it needs another call."""
-        check = self.check
-        assert check is not None
-        outcome = self._checks.evaluate(check, output, position)
-        if outcome is None:
-            self._compute_again(check.call)
-        if outcome is None or (outcome.has_passed and not check.is_of_edit):
-            self._earlier.history.reject([sequence])  # its result only duplicates another
-        return outcome
-
-    def end_check(self) -> list[PoolCall]:
-        """End the spot check, and return the calls that were waiting for it."""
-        check = self.check
-        self.check = None
-        return check.postponed if check else []
+    def _named_by(self, number: int) -> data_files.Listing:
+        files = self._run.history.files_of(number)
+        listing = (files.read_data() or {}) | files.read_named()
+        outputs = files.read_writes()[Write.BY_CALL]
+        return {name: state for name, state in listing.items() if name not in outputs}
 
     # Notes for the user.
 
-    def _recency(self, hit: _CacheHit) -> tuple[bool, int]:
-        """Rank *hit* by how recent it is.  The last run's jobs count as the newest."""
-        sequence = hit.entry.call.sequence
-        return sequence in self._earlier.stored.last_run, sequence
+    def _note_trust(self, entry: CacheEntry, maker: Run | None) -> None:
+        """List what has changed since *entry* was computed, once for each run and version."""
+        key = maker.number if maker else None, entry.job.archive_digest
+        if key in self._trusted:
+            return
+        self._trusted.add(key)
+        changes = self._changed_parts(entry.job.archive.version)
+        if maker is not None:
+            changes += self._changes_since(maker.number) + self._run.data_changes_since(maker)
+            is_local = entry.job.archive.is_local
+            if is_local and (
+                lost := self._policy.outputs.find_lost(maker, self._function.private_files)
+            ):
+                changes.append(f"its output {lost} is lost")
+        note = f"trusting the results of {self._function.name}() from "
+        note += maker.label if maker else "an earlier release, whose conditions are unknown"
+        if changes:
+            note += f", although {join_changes([*dict.fromkeys(changes)], _MAX_CHANGES_LISTED)}"
+        self._notes[Alert(note)] = None
 
-    def _add_note(self, hit: _CacheHit) -> None:
-        """Remember the note of the rule that *hit* has met, or else the change behind it."""
-        entry, rule = hit
-        if rule.note and entry.result:
-            effect = next(PHRASES[name] for name in PHRASES if name in entry.result.effects)
-            note = rule.note.format(function=self._function.name, effect=effect)
-            self._notes[note] = None
-        elif change := entry.find_change(self._function.seeds):
-            self._changes.append(change)
+    def _changed_parts(self, version: str) -> list[str]:
+        """Return a phrase for each function or variable that differs from *version*."""
+        names = changed_dependencies(version, self._function.version)
+        shown = (display_name(name) for name in names if name != OWN_PART)
+        return [f"{name} changed" for name in dict.fromkeys(shown)]
 
     def end_lookups(self) -> list[str]:
         """Return the notes about the latest lookups.  The next one examines the files again."""
-        notes = list(self._notes)
-        if doubt := self._earlier.changes.searches.doubt:
+        notes = list(self._notes)[:_MAX_NOTES]
+        if doubt := self._earlier.searches.doubt:
             notes.append(doubt)
-        if self._changes:
-            notes.append(explain_changes(self._changes))
         self._notes = {}
-        self._changes = []
         self._earlier.forget_files()
         return notes
 
-    def explain_once(self, calls: list[PoolCall]) -> str | None:
-        """Return why the function's first *calls* all missed the cache; None on later calls."""
-        explainer = self._explainer
-        self._explainer = None
-        return explainer.explain(calls) if explainer else None
+    def explain_once(self) -> str | None:
+        """Return why the function's first calls have all found no result; None on later calls."""
+        if self._is_explained or self.has_matched:
+            return None
+        self._is_explained = True
+        function = self._function
+        stored = self._earlier.stored
+        jobs = stored.jobs_of_function(function.name)
+        offered = [
+            job for job in jobs if self._is_offered(self._run.history.maker_of(job.sequence))
+        ]
+        if not offered:
+            return None
+        if function.pickler.has_shared_memory:
+            reason = "it uses memory that processes share"
+        else:
+            # Several functions may have the same name, so compare with the most similar one.
+            versions = {stored.archive_of(job).version: None for job in reversed(offered)}
+            changes = min(map(self._changed_parts, versions), key=len)
+            reason = join_changes(changes) or "its arguments are new"
+        return self._note_on_recomputing(reason)
+
+    def _note_on_recomputing(self, reason: str) -> str:
+        note = f"calls of {self._function.name}() are computed again: {reason}"
+        if table := AT_IMPORT.own_table:
+            note += f" (random numbers are new, so that {table} gets no sample twice)"
+        return note

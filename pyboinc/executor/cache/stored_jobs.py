@@ -14,9 +14,8 @@ A file's *recorded name* is relative to the job directory if it is inside, and o
 
 from __future__ import annotations
 
-import json
 import os
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import cache, cached_property
 from hashlib import sha256
@@ -34,7 +33,6 @@ from pyboinc.executor.function_version import VersionHeader
 from pyboinc.executor.inherited_files import list_open_files
 from pyboinc.executor.job_output import JobOutput, Unpack, output_from_records
 from pyboinc.executor.local.finished_calls import CallLogs, longest_log
-from pyboinc.executor.local.function_snapshot import IMPORTS_FILE
 from pyboinc.jobs.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobs.jobdir.spool import SpooledCall
 from pyboinc.shipping.analysis.file_digests import file_digest
@@ -70,7 +68,7 @@ class StoredArchive(NamedTuple):
     manifest: dict[str, Any]
     """What an archive for hosts says about its contents; empty if the job was local."""
     reads: Reads
-    """What all its calls depend on: what the program had imported, or what was sent to hosts."""
+    """The files and variables that were sent to hosts with it."""
 
     @property
     def is_local(self) -> bool:
@@ -185,19 +183,10 @@ class StoredJobs:
 
     def archives(self) -> list[StoredArchive]:
         """Return the archives of earlier jobs, oldest first."""
-        return self._archives_of(self)
+        return [self.archive_of(job) for job in {job.bundle: job for job in self}.values()]
 
-    def _archives_of(self, jobs: Iterable[SpooledCall]) -> list[StoredArchive]:
-        return [self.archive_of(job) for job in {job.bundle: job for job in jobs}.values()]
-
-    def last_function_versions(self, name: str) -> list[str]:
-        """Return the versions that one function had in the last run, one for each archive.
-
-        If the last run did not call the function *name*, return the version of its newest job.
-        """
-        jobs = [job for job in self if self._is_of_function(job, name)]
-        last = [job for job in jobs if job.sequence in self.last_run] or jobs[-1:]
-        return [archive.version for archive in self._archives_of(last)]
+    def jobs_of_function(self, name: str) -> list[SpooledCall]:
+        return [job for job in self if self._is_of_function(job, name)]
 
     def _is_of_function(self, job: SpooledCall, name: str) -> bool:
         if JobKind.of(job.slave) is JobKind.LOCAL_CALLS:
@@ -205,14 +194,6 @@ class StoredJobs:
         # The slave for hosts is named SCRIPT.FUNCTION, and both parts may have dots.
         is_possible = job.slave.endswith(JobKind.REMOTE_CALLS.slave_name(f".{name}"))
         return is_possible and self.archive_of(job).manifest.get("name") == name
-
-    def count_results_without_keys(self) -> int:
-        """Count the results that cannot be looked up, because an old release stored no keys."""
-        done = {file.sequence for file in self.directory.outcomes() if file.kind == OUTPUT}
-        inputs = (_read_input(self.directory, job) for job in self if job.sequence in done)
-        # An input begins with the calls' keys, as bytes, unless it is from such a release.
-        legacy = (job_input for job_input in inputs if type(job_input[0]) is not bytes)
-        return sum(len(calls_and_attachments(job_input)[0]) for job_input in legacy)
 
     def was_sent_without_keywords(self, sequence: int, position: int) -> bool:
         """Whether a call went to hosts as a plain tuple of arguments: ``f(2, 3)`` as ``(2, 3)``."""
@@ -365,7 +346,6 @@ def read_archive(path: Path) -> StoredArchive:
             archive.read(FUNCTION_VERSION_FILE).decode() if FUNCTION_VERSION_FILE in names else ""
         )
         data = archive.read(MANIFEST_FILE) if MANIFEST_FILE in names else None
-        imports = json.loads(archive.read(IMPORTS_FILE)) if IMPORTS_FILE in names else {}
     manifest = codec.decode(data, codec.Registry({})) if data else {}
     sent = manifest["needs"]["reads"] if "needs" in manifest else {}
-    return StoredArchive(path, version, manifest, reads_in(imports) | reads_in(sent))
+    return StoredArchive(path, version, manifest, reads_in(sent))

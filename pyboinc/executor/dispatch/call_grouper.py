@@ -13,7 +13,6 @@ from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from pyboinc import system
 from pyboinc.config import Settings
 from pyboinc.config.limits import MAX_PRIORITY, Limits
 from pyboinc.errors import ConfigurationError, EncodeError, PyboincError
@@ -22,7 +21,6 @@ from pyboinc.executor.dispatch.inbox import Submission
 from pyboinc.executor.dispatch.pool_batch import PoolBatch
 from pyboinc.executor.job_sizes import InPlaceJobSizes, JobSizes, LocalJobSizes
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
-from pyboinc.executor.local.recording.polling_watcher import FolderListing
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.executor.remote.refusals import copy_error
 from pyboinc.jobs.backend_api import Backend
@@ -56,9 +54,7 @@ def count_usable_cores(backend: Backend, settings: Settings) -> int:
 
 
 def _count_workers(backend: Backend, settings: Settings) -> int:
-    # A third party's backend need not inherit the optional methods; `int()` then gives 0.
-    workers: int = getattr(backend, "worker_count", int)()
-    return workers // settings.cores
+    return backend.worker_count() // settings.cores
 
 
 class CallGrouper:
@@ -73,8 +69,6 @@ class CallGrouper:
         self.queues: dict[FunctionSnapshot, CallQueue] = {}
         self.functions_of_phase: set[FunctionSnapshot] = set()
         """The functions that have had calls since the pool was last idle."""
-        # Without a way to watch files, the cache must know which ones the calls may have read.
-        self._listing = None if system.CAN_WATCH_FILES else FolderListing(str(batch.directory.path))
 
     def set_workers(self, workers: int | None) -> None:
         self.sizes = self._choose_sizes(workers)
@@ -128,19 +122,16 @@ class CallGrouper:
         return self._capacities
 
     def add(self, submissions: Sequence[Submission]) -> None:
-        working_directories = set()
         for function, call in submissions:
             if function not in self.functions_of_phase:
                 self.functions_of_phase.add(function)
                 function.announce_copy()
-            if function.generators.has_reseeded_chosen_seed:
+            if function.generators.has_reseeded:
                 self._batch.mention_reseeding(function.name)
-            working_directories.add(function.working_directory)
             if function not in self.queues:
                 self.queues[function] = self._new_queue(function)
             self.queues[function].add(call)
-        if self._listing and working_directories and self.has_local_jobs:
-            self._listing.update(working_directories)
+            self._batch.calls.named_paths.update(call.named_paths)
 
     def record_jobs(self) -> bool:
         """Look the new calls up in the cache; record as many jobs as the hosts have room for.
@@ -152,7 +143,6 @@ class CallGrouper:
         for queue in self.queues.values():
             jobs.match_new_calls(queue)
             jobs.follow_trials(queue)
-            jobs.match_new_calls(queue)  # again, for calls that a spot check has just released
             queue.time_calls(self.sizes)
             is_complete &= self._record_jobs_of(queue)
         return is_complete
@@ -211,7 +201,7 @@ class CallGrouper:
         batch.calls.archives.add_function(function.local_archive)
         if function.runs_on_hosts:
             return self._host_queues.new_queue(function)
-        return CallQueue(function, batch.jobs.earlier, batch.jobs.review_log)
+        return CallQueue(function, batch.jobs.policy, batch.jobs.review_log)
 
     @cached_property
     def _host_queues(self) -> HostQueues:
@@ -225,9 +215,6 @@ class CallGrouper:
         try:
             archive, job_input = queue.prepare_job(calls)
         except (ConfigurationError, EncodeError) as error:
-            # If a spot check cannot run, the calls that wait for its verdict fail too.
-            if any(call.is_spot_check for call in calls):
-                calls += queue.matcher.end_check()
             for call in filter(PoolCall.start, calls):
                 call.future.set_exception(copy_error(error))
             return

@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from pyboinc.errors import JobsFailed
 from pyboinc.executor import simulation_hooks
-from pyboinc.executor.cache.earlier_results import EarlierResults
-from pyboinc.executor.cache.result_matcher import ResultMatcher
+from pyboinc.executor.cache.result_matcher import ResultMatcher, ReusePolicy
 from pyboinc.executor.dispatch.review_log import JobStatus, ReviewLog
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.job_sizes import CallTime, JobSizes
@@ -39,8 +38,8 @@ _OwnCall = Any
 class CallQueue:
     """The calls of *function* that are not yet part of a job.
 
-    A call starts in ``new_calls``.  If ``matcher`` finds no result for it among the *earlier*
-    results, it moves to ``waiting``, from which jobs are filled.
+    A call starts in ``new_calls``.  If ``matcher`` finds no result for it that the *policy*
+    allows, it moves to ``waiting``, from which jobs are filled.
 
     This base class serves local jobs, which need no trial and no review, so many of its methods
     are empty hooks.  ``RemoteCallQueue`` and ``InPlaceQueue`` override them for jobs on hosts.
@@ -54,19 +53,19 @@ class CallQueue:
     """Whether a call stays cancellable until a host reports that it has begun.  A local call is
     marked as running once it is in a job, since only a few short jobs are made in advance."""
 
-    def __init__(self, function: FunctionSnapshot, earlier: EarlierResults, log: ReviewLog) -> None:
+    def __init__(self, function: FunctionSnapshot, policy: ReusePolicy, log: ReviewLog) -> None:
         self._log = log
         self.name = function.name
         self.working_directory = function.working_directory
         self._local_archive = function.local_archive
         self._state_directory = function.state_directory
         self.new_calls: list[PoolCall] = []
-        """Calls that have not been looked up in the *earlier* results yet."""
+        """Calls that have not been looked up in the earlier results yet."""
         self.waiting: deque[_OwnCall] = deque()
         self._numbers = count()
         self._is_sorted = True
         self.call_time = CallTime()
-        self.matcher = ResultMatcher(function, earlier, self.waiting, self.jobs_need_copy)
+        self.matcher = ResultMatcher(function, policy, self.jobs_need_copy)
 
     def add(self, call: PoolCall) -> None:
         call.number = next(self._numbers)
@@ -105,7 +104,7 @@ class CallQueue:
     def _sort_waiting(self) -> None:
         if not self._is_sorted:
             calls = sorted(self.waiting, key=attrgetter("number"))
-            self.waiting.clear()  # in place, because the matcher has this deque too
+            self.waiting.clear()  # in place, because the archive selector has this deque too
             self.waiting.extend(calls)
             self._is_sorted = True
 
@@ -204,7 +203,7 @@ class CallQueue:
         self, job: SpooledCall, requirements: Requirements, call: _OwnCall
     ) -> bool:
         """Whether the setting ``include`` now matches files that the earlier *job* did not get."""
-        return False  # for local calls, those files count towards the version of the function
+        return False  # for local calls, those files are among the run's data
 
     def earlier_warnings(self, archive: str) -> list[str]:
         """Return the warnings about files that earlier runs stored for the jobs of *archive*."""

@@ -74,7 +74,7 @@ class PoolReplay:
         self._slot = os.environ[SLOT_VARIABLE]
         self._directory = JobDirectory(path, read_only=True)
         self._directory.load()
-        self._earlier = EarlierResults(self._directory, self._unpack, reuse="trust")
+        self._earlier = EarlierResults(self._directory, self._unpack)
 
     def _unpack(self, raw_output: Any) -> JobOutput:
         """Decode a job's stored output, which is a pair of its results and exceptions."""
@@ -88,13 +88,8 @@ class PoolReplay:
     def complete_from_storage(self, submissions: Sequence[Submission]) -> None:
         """Complete the future of each call with the result that an earlier run stored for it."""
         for function, call in submissions:
-            # The cache tracks what each pool's workers have read.  A replay has none, hence None.
-            no_workers = self._earlier.changes.workers_views[None]
-            entries = self._earlier.candidates(call.key, equivalent_versions=(), workers=no_workers)
-            valid = (
-                entry for entry in entries if entry.result and not entry.find_change(function.seeds)
-            )
-            entry = next(valid, None)
+            entries = map(self._earlier.entry_of, self._earlier.calls_with(call.key))
+            entry = next((entry for entry in entries if entry.has_result), None)
             output = self._earlier.stored.read_output(entry.call.sequence) if entry else None
             if entry is None or output is None:
                 problem = f"the replay needs the result of an earlier call of {function.name}()"
@@ -102,7 +97,7 @@ class PoolReplay:
                     ConfigurationError(f"{problem}: run the program as usual first")
                 )
                 continue
-            self._earlier.use_up(entry)
+            self._earlier.use_up(entry.call)
             if entry.call.position in output.exceptions:
                 call.future.set_exception(output.exceptions[entry.call.position])
             else:

@@ -17,7 +17,7 @@ from functools import cache
 from itertools import filterfalse
 
 from pyboinc.errors import EncodeError, RejectedResult, SlaveError
-from pyboinc.executor.cache.change_finder import ChangeFinder
+from pyboinc.executor.cache.earlier_results import EarlierResults
 from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.dispatch.job_state import PendingJob
 from pyboinc.executor.dispatch.review_log import JobStatus, ReviewLog
@@ -36,6 +36,7 @@ from pyboinc.executor.remote.shared_paths import digest_of_stamps
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.backend_api import Job
 from pyboinc.master.batch import MasterBatch
+from pyboinc.reuse.runs.write_log import Write
 from pyboinc.slave.calls.results.call_report import CallReport
 from pyboinc.slave.files_left import describe_loss, may_be_result
 from pyboinc.slave.needed_programs import NeededPrograms
@@ -45,11 +46,11 @@ class HostResults:
     """Reviews the results that hosts return for *batch*, and stores the verdicts in *log*."""
 
     def __init__(
-        self, batch: MasterBatch, changes: ChangeFinder, summary: PlacementSummary, log: ReviewLog
+        self, batch: MasterBatch, earlier: EarlierResults, summary: PlacementSummary, log: ReviewLog
     ) -> None:
         self._summary = summary
         self._batch = batch
-        self._changes = changes
+        self._earlier = earlier
         self._directory = batch.directory
         self._returned_files = ReturnedFiles(batch.directory, batch.warn_once)
         self._log = log
@@ -94,7 +95,7 @@ class HostResults:
         changed = self._changed_prefetched.get(sequence)
         if not (changed and report.used_prefetched):
             return False
-        inputs = self._changes.stored.digests_of_inputs(self._directory.spool.call(sequence))
+        inputs = self._earlier.stored.digests_of_inputs(self._directory.spool.call(sequence))
         if name := min(changed.intersection(inputs), default=None):
             self._batch.show_note_once(f"{name} was changed: calls that used it are recomputed")
         return name is not None
@@ -131,7 +132,7 @@ class HostResults:
             pending.sequence, details, output, [*pending.calls.values()]
         )
         if report is not None:
-            self._changes.searches.record(pending.sequence, report)
+            self._earlier.searches.record(pending.sequence, report)
             if report.extended:
                 self._returned_files.keep_files_replaced_by(pending.sequence)
 
@@ -151,6 +152,7 @@ class HostResults:
             for file in output.returned_files[position]
         ]
 
+        self._batch.run.log_writes(Write.BY_CALL, [str(file.path) for file in files])
         # `lost` maps the name of each file that could not be saved to the reason.
         lost = self._returned_files.put_in_place(files, position, is_new=not pending.is_cached)
         for file in files:
@@ -202,6 +204,8 @@ class HostResults:
             sent.requirements.with_files(sent.digests) if has_included_files else sent.requirements
         )
         spooled = self._directory.spool.call(sequence)
+        if self._batch.trusts_old_results and not self._may_have_left_wanted_files(sent):
+            return None
         if change := self._describe_change(queue, sent, is_finished):
             return change
         if queue.has_new_included_files(spooled, requirements, call):

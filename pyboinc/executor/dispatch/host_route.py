@@ -42,14 +42,14 @@ class HostQueues:
         batch = self._batch
         jobs = batch.jobs
         if isinstance(function, InPlaceFunction):
-            return InPlaceQueue(function, jobs.earlier, jobs.review_log, batch)
+            return InPlaceQueue(function, jobs.policy, jobs.review_log, batch)
         assert isinstance(function, RemoteFunction)
         # A notebook's user may repair hosts between two pools, so old symptoms are not kept there.
         is_script = batch.caller.program is not None
         symptoms = self._symptoms[function.name] if is_script else KnownSymptoms()
         return RemoteCallQueue(
             function,
-            jobs.earlier,
+            jobs.policy,
             jobs.review_log,
             batch,
             batch.unpack,

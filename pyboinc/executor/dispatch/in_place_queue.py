@@ -17,7 +17,7 @@ from functools import lru_cache
 from importlib.machinery import PathFinder
 from pathlib import Path
 
-from pyboinc.executor.cache.earlier_results import EarlierResults
+from pyboinc.executor.cache.result_matcher import ReusePolicy
 from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.dispatch.review_log import ReviewLog
 from pyboinc.executor.in_place import leases, script_files, temporary_paths, visibility
@@ -74,9 +74,9 @@ class InPlaceQueue(CallQueue):
     is_cancellable_in_job = True
 
     def __init__(
-        self, function: InPlaceFunction, earlier: EarlierResults, log: ReviewLog, batch: MasterBatch
+        self, function: InPlaceFunction, policy: ReusePolicy, log: ReviewLog, batch: MasterBatch
     ) -> None:
-        super().__init__(function, earlier, log)
+        super().__init__(function, policy, log)
         self._function = function
         self._batch = batch
         self._permits = Permits(batch.directory.path)

@@ -19,9 +19,11 @@ from typing import TYPE_CHECKING, Any
 
 from pyboinc.errors import EncodeError, SlaveError
 from pyboinc.executor.cache.earlier_results import CacheEntry, EarlierResults
+from pyboinc.executor.cache.result_matcher import ReusePolicy
 from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.dispatch.job_state import PendingJob
 from pyboinc.executor.dispatch.private_changes import PrivateChanges
+from pyboinc.executor.dispatch.questions import jobs_on_hosts_error
 from pyboinc.executor.dispatch.result_delivery import ResultDelivery
 from pyboinc.executor.dispatch.review_log import JobStatus, ReviewLog
 from pyboinc.executor.exceptions import JobsFailed
@@ -36,9 +38,10 @@ from pyboinc.jobs.jobdir import OUTPUT, OutcomeFile
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.reporting.failures_text import group_by_cause
 from pyboinc.master.reporting.next_command import directory_suffix
+from pyboinc.master.resuming.uncalled import jobs_on_hosts
 from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
 from pyboinc.slave.raised_calls import failed_import_in
-from pyboinc.utils.messages.formatting import pluralize, printable_line
+from pyboinc.utils.messages.formatting import printable_line
 
 if TYPE_CHECKING:
     from pyboinc.executor.dispatch.host_results import HostResults
@@ -50,13 +53,14 @@ _MAX_TIMEOUTS = 3
 class PendingJobs:
     """The jobs of *batch* whose results have not been delivered yet.
 
-    *earlier* is the cache.  *summary* collects the files that hosts return, for a final message.
+    *policy* says which earlier results may be used.
+    *summary* collects the files that hosts return, for a final message.
     """
 
-    def __init__(
-        self, batch: MasterBatch, earlier: EarlierResults, summary: PlacementSummary
-    ) -> None:
-        self.earlier = earlier
+    def __init__(self, batch: MasterBatch, policy: ReusePolicy, summary: PlacementSummary) -> None:
+        self.policy = policy
+        self.has_failed_call = False
+        """Whether a call has failed with its job, as opposed to raising an exception."""
         self.reused_calls = 0
         self.delivered_from_cache = 0
         """How many of the ``reused_calls`` have got their result, and were not made again."""
@@ -69,7 +73,7 @@ class PendingJobs:
         self._directory = batch.directory
         self._call_logs = CallLogs(batch.directory.state)
         self._jobs: dict[int, PendingJob] = {}
-        self._delivery = ResultDelivery(batch, earlier.changes)
+        self.delivery = ResultDelivery(batch)
         self.review_log = ReviewLog(batch.directory)
         self._summary = summary
         self._host_results: HostResults | None = None
@@ -77,6 +81,7 @@ class PendingJobs:
         self._provisional: dict[int, PendingJob] = {}  # jobs sent before their trial has ended
         self._held: list[PendingJob] = []  # finished jobs whose calls wait for a trial's verdict
         self._failed_jobs: set[int] = set()
+        self._queues_with_new_calls: set[CallQueue] = set()
         self._outputs: dict[int, JobOutput] = {}
         """The outputs of finished jobs, for calls that the program may still submit.  An output is
         replaced by an empty one if all its results have been delivered."""
@@ -85,13 +90,17 @@ class PendingJobs:
         return len(self._jobs)
 
     @property
+    def earlier(self) -> EarlierResults:
+        return self.policy.earlier
+
+    @property
     def _hosts(self) -> HostResults:
         if self._host_results is None:
             with unshadowed_imports():  # a local pool needs it only to reuse the results of hosts
                 from pyboinc.executor.dispatch.host_results import HostResults
 
             self._host_results = HostResults(
-                self._batch, self.earlier.changes, self._summary, self.review_log
+                self._batch, self.earlier, self._summary, self.review_log
             )
         return self._host_results
 
@@ -120,8 +129,6 @@ class PendingJobs:
         if queue.is_learning:
             self._provisional[sequence] = self._jobs[sequence]
         self._used_jobs.add(sequence)
-        if calls[0].is_spot_check:
-            self._delivery.spot_check_jobs[queue] = sequence
 
     def abandon(self, queue: CallQueue) -> None:
         """Cancel the jobs of *queue*; their outcomes are not delivered."""
@@ -163,29 +170,43 @@ class PendingJobs:
         """Attach the queue's new calls to earlier jobs; move the rest to ``queue.waiting``."""
         calls = queue.new_calls
         queue.new_calls = []
-        if calls and self.earlier.job_count:
+        if calls and self.policy.may_reuse:
             if self._host_results is not None:
                 self._host_results.forget_reasons()
-            queue.matcher.begin_check(calls)
             calls = [call for call in calls if not self._try_to_reuse(queue, call)]
             self._report_stale_results(queue)
-            if count := self.earlier.legacy_result_count:
-                results = pluralize(count, "result")
-                self._batch.show_note_once(f"recomputing {results} cached by an older PyBOINC")
             if calls:
-                self._batch.show_notes(queue.matcher.explain_once(calls))
+                self._batch.show_notes(queue.matcher.explain_once())
+        if calls and not queue.matcher.has_matched and queue not in self._queues_with_new_calls:
+            self._queues_with_new_calls.add(queue)
+            self._ask_before_giving_up_jobs(queue)
         for call in calls:
+            call.identity = b""
             queue.enqueue(call)
 
+    def _ask_before_giving_up_jobs(self, queue: CallQueue) -> None:
+        """Raise if new jobs for *queue* would take the place of jobs that are still on hosts."""
+        batch = self._batch
+        earlier = self.earlier
+        if batch.settings.fresh or not earlier.job_count:
+            return
+        on_hosts = set(jobs_on_hosts(self._directory, batch.backend))
+        on_hosts.intersection_update(range(earlier.job_count))
+        on_hosts -= self.jobs_of_run() | earlier.history.rejected
+        if on_hosts and self._used_jobs:  # the program may yet call the other functions
+            on_hosts &= {job.sequence for job in earlier.stored.jobs_of_function(queue.name)}
+        if on_hosts:
+            raise jobs_on_hosts_error(batch, len(on_hosts))
+
     def _try_to_reuse(self, queue: CallQueue, call: PoolCall) -> bool:
-        """Attach *call* to an earlier job or a spot check; return False if it needs a new job."""
+        """Attach *call* to an earlier job; return False if it needs a new job."""
         entry = self._claim(queue, call)
         if entry is None:
-            return queue.matcher.postpone(call)
+            return False
         if not queue.admit(call):  # it was cancelled
             return True
         sequence, position = entry.call
-        is_finished = entry.result is not None
+        is_finished = entry.has_result
         self.reused_calls += is_finished
         if sequence not in self._used_jobs:
             self._use_earlier_job(sequence, is_finished)
@@ -206,7 +227,7 @@ class PendingJobs:
         while entry := queue.matcher.claim(call, self._failed_jobs):
             if not self.review_log.was_sent(entry.call.sequence):
                 return entry
-            is_finished = entry.result is not None
+            is_finished = entry.has_result
             problem = self._hosts.reason_not_to_reuse(queue, entry.call.sequence, call, is_finished)
             if problem is None:
                 return entry
@@ -234,7 +255,7 @@ class PendingJobs:
         """Look for another cached result for *call*, or else queue it for a new job."""
         call.is_reused = False
         self._report_stale_results(queue)
-        if call.is_spot_check or not self._try_to_reuse(queue, call):
+        if not (self.policy.may_reuse and self._try_to_reuse(queue, call)):
             queue.enqueue(call)
 
     # Following the local jobs that are running.
@@ -244,7 +265,7 @@ class PendingJobs:
         for sequence, logs in self._call_logs.by_sequence().items():
             if job := self._jobs.get(sequence):
                 for call, output, position in job.take_finished(logs):
-                    self._delivery.deliver(job.queue, call, output, position)
+                    self.delivery.deliver(job.queue, call, output, position)
 
     def take_back_calls(self, min_seconds: float, min_gain: float) -> None:
         """Queue again the calls that have not begun, of jobs that have run for *min_seconds*.
@@ -316,7 +337,7 @@ class PendingJobs:
             if isinstance(error, SlaveError):
                 call = job.calls.pop(position)
                 failed_output = JobOutput(results=[None], exceptions={0: error})
-                self._delivery.deliver(job.queue, call, failed_output, position=0)
+                self.delivery.deliver(job.queue, call, failed_output, position=0)
 
         if held:
             self._held.append(replace(job, calls=held))
@@ -369,10 +390,10 @@ class PendingJobs:
                 call.has_raised_before = True
                 self._retry(job.queue, call)
             else:
-                if position in output.returned_files and not call.is_spot_check:
+                if position in output.returned_files:
                     output = self._hosts.put_files_in_place(job, output, position)
                 self.delivered_from_cache += job.is_cached
-                self._delivery.deliver(job.queue, call, output, position)
+                self.delivery.deliver(job.queue, call, output, position)
 
     def _resolve_held_back_jobs(self, finished: PendingJob) -> None:
         for job, output in self.private_changes.release_held_back(finished):
@@ -473,13 +494,12 @@ class PendingJobs:
                 job.queue.enqueue(call)
             elif call.is_reused:
                 self._retry(job.queue, call)
-            elif call.is_spot_check:
-                self._delivery.finish_spot_check(job.queue, output=None, position=0)
             elif call.start():
                 self._fail_call(job, call, failure)
 
     def _fail_call(self, job: PendingJob, call: PoolCall, failure: Failure) -> None:
         """Give ``JobsFailed`` to *call*, which was alone in the failed *job*."""
+        self.has_failed_call = True
         self.private_changes.keep_files_of(job.sequence)
         job.queue.forget_checkpoint(call)
         cause = group_by_cause([failure])[0].text

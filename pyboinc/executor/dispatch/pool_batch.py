@@ -9,7 +9,6 @@ so ``batch.calls`` and the journal count jobs, not the pool's calls.
 from __future__ import annotations
 
 import json
-import secrets
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
@@ -19,39 +18,37 @@ from typing import TYPE_CHECKING, Any
 
 from pyboinc.backends.finding import find_backend
 from pyboinc.errors import ConfigurationError, DirectoryBusy, PyboincError
-from pyboinc.executor import simulation_hooks
 from pyboinc.executor.cache.earlier_results import EarlierResults
-from pyboinc.executor.cache.outdated_results import find_outdated
+from pyboinc.executor.cache.result_matcher import ReusePolicy
+from pyboinc.executor.cache.run_outputs import RunOutputs
 from pyboinc.executor.cache.stored_jobs import StoredArchive
 from pyboinc.executor.ctrl_c import CTRL_C
 from pyboinc.executor.dispatch.pending_jobs import PendingJobs
+from pyboinc.executor.dispatch.questions import note_after_crash, note_on_unused_results
 from pyboinc.executor.job_output import JobOutput, unpack_output
+from pyboinc.executor.local.recording.file_journal import FileJournal
 from pyboinc.executor.remote.results.placement_summary import PlacementSummary
 from pyboinc.executor.signatures import create_secret_key
 from pyboinc.jobs.backend_api import Backend
-from pyboinc.jobs.jobdir import JobDirectory, cleaning
+from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.jobs.jobdir.archive_store import write_if_changed
 from pyboinc.jobs.jobdir.compact import CallJobMap
 from pyboinc.jobs.jobdir.run_record import EXECUTOR_ORIGIN
 from pyboinc.master.batch import BatchOwner, MasterBatch
 from pyboinc.master.caller import Caller, arguments_if_running
 from pyboinc.master.calls import CallRegistrar
-from pyboinc.master.reporting.next_command import directory_suffix
+from pyboinc.master.outdated_results import mention_outdated_results
 from pyboinc.master.reporting.notes import notes_on_hosts
 from pyboinc.master.resuming.program_variables import ProgramVariables
 from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
 from pyboinc.utils.filesystem import disk
-from pyboinc.utils.messages.formatting import format_size
 from pyboinc.utils.messages.log import say
 from pyboinc.worker import copy_socket
 
 if TYPE_CHECKING:
     from pyboinc.executor.remote.results.host_pickles import HostPickles
 
-_RANDOM_SALT_FILE = "random_salt"
 _WORKER_COUNTS_FILE = "worker_counts"
-
-_MANY_OUTDATED_BYTES = 100_000_000
 
 
 class PoolBatch(MasterBatch):
@@ -71,9 +68,6 @@ class PoolBatch(MasterBatch):
     ) -> None:
         super().__init__(path, arguments, caller, owner, is_pool=True)
         self.arguments = arguments
-        self.random_salt: bytes = previous.random_salt if previous else self._load_random_salt()
-        """Random bytes that stay the same in later runs.  They seed the random generators that the
-        user has not seeded, whose states would otherwise differ in each run."""
         self.worker_counts: dict[str, int] = (
             previous.worker_counts if previous else self._load_worker_counts()
         )
@@ -89,12 +83,6 @@ class PoolBatch(MasterBatch):
         self.runs_in_place: bool | None = None
         """Whether calls may run in place; None until :meth:`decide_on_place`."""
         self._has_mentioned_reseeding: bool = bool(previous and previous._has_mentioned_reseeding)
-
-    def _load_random_salt(self) -> bytes:
-        if not self.settings.fresh:
-            with suppress(OSError):
-                return (self.directory.state / _RANDOM_SALT_FILE).read_bytes()
-        return _draw_salt()
 
     def _load_worker_counts(self) -> dict[str, int]:
         if not self.settings.fresh:
@@ -190,8 +178,6 @@ class PoolBatch(MasterBatch):
         self.display = other.display
         self.calls = CallRegistrar(self.directory, other.settings.include, other.calls.guard)
         self.is_open = False
-        if self.settings.fresh and self.jobs.earlier.job_count:
-            self.random_salt = _draw_salt()
 
     def lock_directory(self) -> None:
         """Lock the job directory for the phase that has just begun."""
@@ -218,22 +204,27 @@ class PoolBatch(MasterBatch):
 
         self.calls.classes.add_installed([CompletedProcess])  # see `Definitions.classes`
         previous_results = None if previous is None else previous.earlier
-        earlier = EarlierResults(directory, self.unpack, self.settings.reuse, previous_results)
+        earlier = EarlierResults(directory, self.unpack, previous_results)
         if pickles is not None:
             earlier.stored.load_pickles = pickles.load_if_trusted
         earlier.stored.allow_classes = self._allow_classes
+        outputs = RunOutputs(self.run) if previous is None else previous.policy.outputs
+        trusts_unchanged = self.settings.reuse == "trust" and not self.settings.fresh
+        policy = ReusePolicy(earlier, self.run, outputs, self.trusts_old_results, trusts_unchanged)
+        if not (policy.may_reuse or self.run.record or self.settings.fresh):
+            self.show_notes(note_on_unused_results(self))
 
         if self.phase == 1:
             create_secret_key(directory.state)
             copy_socket.forget_addresses(str(directory.state))
-            write_if_changed(directory.state / _RANDOM_SALT_FILE, self.random_salt)
-            self._jobs = PendingJobs(self, earlier, self._placements)
+            FileJournal(str(directory.path)).clear()
+            self._jobs = PendingJobs(self, policy, self._placements)
             self._jobs.jobs_of_earlier_masters = (
                 set() if previous is None else previous.jobs_of_run()
             )
             self._jobs.private_changes.recover(earlier.stored)
         else:
-            self.jobs.earlier = earlier
+            self.jobs.policy = policy
         if is_fresh_from_now:
             self._discard_unused_results()
         self.outcomes.unpack = self.unpack
@@ -280,6 +271,8 @@ class PoolBatch(MasterBatch):
         self.calls.continue_at(self.phase, len(journal.program))
         yield
 
+        self.take_turn(resumes=True)
+        self.run.unfinished.add(PoolBatch)
         quorum = self.settings.limits.quorum
         for note in notes_on_hosts(self.backend, self.calls, self.directory, quorum):
             self.show_note_once(note)
@@ -331,21 +324,37 @@ class PoolBatch(MasterBatch):
             self.uncalled.withdraw_unfinished(self.phase)
         self._must_cancel_uncalled = False
 
-    def record_finished_run(self) -> None:
-        """Record that the program has ended by itself, so that its next run does not resume."""
-        if self._jobs is not None:
-            # The lock has been released, so `pyboinc clean` may have removed the batch.
-            with suppress(OSError, PyboincError):
-                self._jobs.earlier.record_finished_run(self._jobs.jobs_of_run())
-                if self.worker_counts:
-                    self.worker_counts = {}
-                    disk.remove(self.directory.state / _WORKER_COUNTS_FILE)
+    def list_outputs(self, is_due: bool = False) -> None:
+        """Update the run's list of output files, if its calls use the user's own files."""
+        if self._jobs is not None and (self.is_emulated() or self.runs_in_place):
+            self._jobs.policy.outputs.update(is_due)
+
+    def record_finished_run(self, has_crashed: bool) -> None:
+        """Record that the program has ended by itself; it resumes only if it has failed calls.
+
+        An exception that a call has raised is a failure only if the program *has_crashed*.
+        """
+        jobs = self._jobs
+        if jobs is None or jobs.has_failed_call:
+            return
+        if has_crashed and jobs.delivery.has_delivered_exception:
+            return
+        self.run.unfinished.discard(PoolBatch)
+        self.run.end()
+        if self.worker_counts:
+            self.worker_counts = {}
+            with suppress(PyboincError):  # `pyboinc clean` may have removed the batch
+                disk.remove(self.directory.state / _WORKER_COUNTS_FILE)
 
     def record_exit(self, has_failed: bool) -> None:
         """Record whether an exception has ended the program, for ``pyboinc status``."""
         if self._jobs is not None:
             with suppress(OSError, PyboincError):  # `pyboinc clean` may have removed the batch
                 self._jobs.earlier.history.record_exit(has_failed)
+
+    def mention_kept_results(self) -> None:
+        if self._jobs is not None and self._jobs.delivery.has_delivered_result:
+            self.show_notes(note_after_crash(self))
 
     def mention_returned_files(self) -> None:
         """Report how many files from hosts were saved without matching a pattern, and where."""
@@ -357,24 +366,15 @@ class PoolBatch(MasterBatch):
         if not self._has_mentioned_reseeding:
             self._has_mentioned_reseeding = True
             self.show_notes(
-                f"calls of {function}() share a seeded random generator in their arguments or "
+                f"calls of {function}() share a random generator in their arguments or "
                 "closure, so it is reseeded to give each call other numbers (to leave generators "
                 "as Python's pools do: keep_generators=True or PYBOINC_KEEP_GENERATORS=1)"
             )
 
     def mention_outdated_results(self) -> None:
         """Tell the user how to remove outdated results, if they take much space."""
-        if self._jobs is None or not self.uncalled or self.settings.quiet:
-            return
-        # The lock has been released, so another command may be changing the directory.
-        with suppress(OSError, PyboincError):
-            if cleaning.size_on_disk(self.directory) < _MANY_OUTDATED_BYTES:
-                return
-            if (size := find_outdated(self.directory).size) >= _MANY_OUTDATED_BYTES:
-                command = f"pyboinc clean --outdated{directory_suffix(self.directory.path)}"
-                say(
-                    f"pyboinc: outdated results take {format_size(size)}; to remove them: {command}"
-                )
+        if self._jobs is not None and not self.settings.quiet:
+            mention_outdated_results(self.directory.path)
 
 
 @contextmanager
@@ -385,7 +385,3 @@ def _advising_on_busy() -> Iterator[None]:
         raise DirectoryBusy(
             f"{error}; to run two programs at once, give each pool its own directory=..."
         ) from None
-
-
-def _draw_salt() -> bytes:
-    return (simulation_hooks.draw_salt or secrets.token_bytes)(16)

@@ -1,8 +1,8 @@
 """Implements the main loop of a pool, which turns submitted calls into jobs and waits for them.
 
-The loop runs in a background thread.  Every run of a script submits all its calls again.  Calls
-with a valid cached result reuse it, and the others are grouped into new jobs.  Jobs of earlier runs
-that this run does not ask for are *uncalled*, and are cancelled.
+The loop runs in a background thread.  Every run of a script submits all its calls again.  A call
+that may reuse a stored result gets it, and the others are grouped into new jobs.  Jobs of earlier
+runs that this run does not ask for are *uncalled*, and are cancelled.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _FOLLOW_SECONDS = 0.1
 _TRIAL_POLL_SECONDS = 0.05
 
 _LONG_CHECK_SECONDS = 3.0
-"""How long a spot check or a trial may take before the user is told about the wait."""
+"""How long a trial may take before the user is told about the wait."""
 
 
 class PoolMaster:
@@ -167,7 +167,9 @@ class PoolMaster:
                     self._wait_for_jobs()
                 self._follow_running_jobs()
                 self._follow_jobs_on_hosts()
+                batch.list_outputs()
 
+            batch.list_outputs()
             self._report_reuse()
             batch.show_final_counts()
 
@@ -257,19 +259,9 @@ class PoolMaster:
         self.batch.jobs.handle_outcome(arrival, outcome)
 
     def _report_first_reuse(self) -> None:
-        """Report the first cached results that are reused; the rest follow when the phase ends.
-
-        The report waits for any spot check.  If that takes long, say so instead.
-        """
-        checking_queues = [queue for queue in self._grouper.queues.values() if queue.matcher.check]
-        if not checking_queues and not self._reported_calls:
+        """Report the first stored results that are reused; the rest follow when the phase ends."""
+        if not self._reported_calls:
             self._report_reuse()
-        for queue in checking_queues:
-            check = queue.matcher.check
-            if check and time.time() - check.began_at > _LONG_CHECK_SECONDS:
-                self.batch.show_note_once(
-                    f"computing one call of {queue.name}() again, to check the cached results"
-                )
 
     def _report_reuse(self) -> None:
         jobs = self.batch.jobs

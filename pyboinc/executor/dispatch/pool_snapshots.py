@@ -11,6 +11,7 @@ import os
 import sys
 from collections.abc import Callable
 from inspect import unwrap
+from pathlib import Path
 from types import FunctionType
 from typing import Any
 
@@ -22,9 +23,12 @@ from pyboinc.executor.local.local_runner import LocalRunner, TrialRunner
 from pyboinc.executor.local.workers import WorkerOptions
 from pyboinc.executor.program_calls import split_callable
 from pyboinc.reuse.keys.function_keys import function_name
+from pyboinc.reuse.keys.hashing import digest
 from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
 from pyboinc.utils.messages.log import say
 from pyboinc.worker.local_gpus import device_for
+
+_directories_by_state: dict[str, dict[Path, int]] = {}
 
 
 class PoolSnapshots:
@@ -113,15 +117,11 @@ class PoolSnapshots:
 
         number = session.count_function(function_name(function))
         if is_local:
-            # A change to a file named by the setting `include` must invalidate cached results.
-            # For volunteers, those files are in the archive, so only local jobs need this.
-            live.depend_on_files(batch.settings.include)
             snapshot = FunctionSnapshot(live, number, session.call_counts)
         else:
             snapshot = RemoteFunction(live, number, session.call_counts)
             batch.calls.guard.refresh()
             snapshot.searches_arguments = batch.calls.guard.is_active
-        snapshot.has_one_worker = self._worker_count() == 1
 
         if session.replay:
             session.replay.run_if_requested(snapshot, live.runner)
@@ -146,7 +146,8 @@ class PoolSnapshots:
             live.runner.takes_turns = self.options.takes_turns
         if batch.settings.keep_generators:
             live.keep_generators()
-        live.runner.random_streams.replace_system_seeds(batch.random_salt)
+        else:
+            _separate_streams(live)
         return live
 
     def _snapshot_in_place(self, function: Callable[..., Any]) -> FunctionSnapshot | None:
@@ -164,10 +165,7 @@ class PoolSnapshots:
             cause = "uses an object of multiprocessing" if live else "has private files"
             batch.show_note_once(f"{name}() {cause}, so it does not run in place")
             return None
-        live.depend_on_files(batch.settings.include)
-        snapshot = InPlaceFunction(live, session.count_function(name), session.call_counts)
-        snapshot.has_one_worker = self._worker_count() == 1
-        return snapshot
+        return InPlaceFunction(live, session.count_function(name), session.call_counts)
 
     def _options_of_workers(self) -> WorkerOptions:
         if self._initializer is None:
@@ -196,3 +194,16 @@ def _warn_of_real_files(subject: str) -> None:
         "take turns if they overwrite the same file in Python, but otherwise each needs file names "
         "of its own (if they have them, pass private_files=False)"
     )
+
+
+def _separate_streams(live: LiveFunction) -> None:
+    """Give equal calls in different job directories different numbers, as Python's pools do.
+
+    In one directory, their keys differ.
+    """
+    digests = live.runner.random_streams.digests
+    if (state := digests.get("random")) is None:  # a module of the user's has that name
+        return
+    directories = _directories_by_state.setdefault(state, {})
+    if number := directories.setdefault(live.directory, len(directories)):
+        digests["random"] = digest(state.encode(), b"%d" % number).hex()

@@ -28,6 +28,7 @@ from pyboinc.executor.own_files import Change
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.jobs.jobdir.previous import WRITTEN_BY_EXECUTORS_FILE
 from pyboinc.master.batch import MasterBatch
+from pyboinc.reuse.runs.write_log import Write
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import Alert
 
@@ -55,8 +56,8 @@ class PrivateChanges:
         self._jobs = jobs
         self._retry = retry
         self._directory = directory = batch.directory
-        roots = writable_directories(directory.path)
-        self._files = ChangeApplier(roots, directory.state / WRITTEN_BY_EXECUTORS_FILE)
+        self._roots = writable_directories(directory.path)
+        self._files = ChangeApplier(self._roots, directory.state / WRITTEN_BY_EXECUTORS_FILE)
         self._scratch = directory.state / SCRATCH_DIRECTORY
         self._held_back: dict[int, _HeldBackJob] = {}
         self._serial_queues: set[CallQueue] = set()  # those whose jobs run one at a time
@@ -65,13 +66,11 @@ class PrivateChanges:
         """Apply the files that *job* wrote; return False if it is held back or redone instead."""
         calls = job.calls.values()
         queue = job.queue
-        if any(call.is_spot_check for call in calls):  # it only tests the cache; discard its files
-            return True
         is_reused = job.is_cached
         changes = output.file_changes
-        # The cache has already checked the shared files, if the last call recorded their states.
-        if is_reused and output.real_writes(len(output.results) - 1):
-            changes = [change for change in changes if change.kind != "shared"]
+        roots = self._roots
+        paths = [f"{roots[each.root]}/{each.name}" for each in changes if each.root < len(roots)]
+        self._batch.run.log_writes(Write.BY_CALL, paths)
 
         conflict = self._files.find_conflict(str(job.sequence), changes, is_reused)
         if conflict is None:

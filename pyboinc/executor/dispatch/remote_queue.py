@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from pyboinc.errors import ConfigurationError, EncodeError, JobsFailed, SlaveError
-from pyboinc.executor.cache.earlier_results import EarlierResults
+from pyboinc.executor.cache.result_matcher import ReusePolicy
 from pyboinc.executor.cache.stored_jobs import attachments_in, digests_of_files, read_archive
 from pyboinc.executor.dispatch.call_queue import MAX_INPUT_BYTES, CallQueue
 from pyboinc.executor.dispatch.review_log import JobStatus, ReviewLog
@@ -71,17 +71,17 @@ class RemoteCallQueue(CallQueue):
     def __init__(
         self,
         function: RemoteFunction,
-        earlier: EarlierResults,
+        policy: ReusePolicy,
         log: ReviewLog,
         batch: MasterBatch,
         unpack: Unpack,
         findings: dict[Hashable, TrialFindings],
         symptoms: KnownSymptoms,
     ) -> None:
-        super().__init__(function, earlier, log)
+        super().__init__(function, policy, log)
         self._program = function.program
         self._encoder = function.encoder
-        self._earlier = earlier
+        self._policy = policy
         self._batch = batch
         self._has_told_of_rejection = False
         # A simulation must not depend on when the program's thread cancels a call.
@@ -103,7 +103,7 @@ class RemoteCallQueue(CallQueue):
         outputs = OutputTrials(comparer)
         new_trial = partial(FunctionTrial, builder.pack, builder.repack, comparer, outputs)
         self._trials = TrialCoordinator(new_trial, comparer, findings, batch.show_note_once)
-        self._archives = ArchiveSelector(builder, self._trials, earlier, self.waiting)
+        self._archives = ArchiveSelector(builder, self._trials, policy.earlier, self.waiting)
         self._review = CallReview(context, batch.show_notes)
         self._follow_ups = FollowUpTrials(
             self._review, comparer, outputs, self._archives.archive_for, batch.show_note_once
@@ -313,7 +313,7 @@ class RemoteCallQueue(CallQueue):
     def has_new_included_files(
         self, job: SpooledCall, requirements: Requirements, call: RemoteCall
     ) -> bool:
-        return self._builder.updates.has_new_included_files(job, requirements, call, self._earlier)
+        return self._builder.updates.has_new_included_files(job, requirements, call, self._policy)
 
     def earlier_warnings(self, archive: str) -> list[str]:
         return self._reports.stored(archive)

@@ -1,8 +1,4 @@
-"""Hands the result of a call to the program: shows what it printed, and completes its future.
-
-The result of a spot check goes to the cache instead.  The calls that would reuse the function's
-other results wait meanwhile, and are looked up again after the comparison.
-"""
+"""Hands the result of a call to the program: shows what it printed, and completes its future."""
 
 from __future__ import annotations
 
@@ -10,43 +6,33 @@ import os
 import sys
 from typing import TextIO
 
-from pyboinc.executor.cache.change_finder import ChangeFinder
-from pyboinc.executor.cache.updated_files import paths_written
 from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.inherited_files import write_logs
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.local.local_runner import writable_directories
 from pyboinc.executor.program_calls import CallRecord, PoolCall
 from pyboinc.master.batch import MasterBatch
-from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.program_files import PROGRAM_FILES
 from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
 from pyboinc.slave.calls.results.call_report import CallReport
-from pyboinc.utils.messages.formatting import Alert
 
 
 class ResultDelivery:
-    """Delivers the results of *batch*, and tells the cache's *changes* which files they wrote."""
+    """Delivers the results of *batch*."""
 
-    def __init__(self, batch: MasterBatch, changes: ChangeFinder) -> None:
+    def __init__(self, batch: MasterBatch) -> None:
         self._batch = batch
-        self._changes = changes
         self._directory = batch.directory
         self._roots = writable_directories(batch.directory.path)
-        self._queues_with_repeated_update: set[CallQueue] = set()
-        self.spot_check_jobs: dict[CallQueue, int] = {}
-        """The sequence of the job that has each queue's latest spot check."""
+        self.has_delivered_result = False
+        self.has_delivered_exception = False
 
     def deliver(self, queue: CallQueue, call: PoolCall, output: JobOutput, position: int) -> None:
         queue.prepare_delivery(output, position)
-        if call.is_spot_check:
-            self.finish_spot_check(queue, output, position)
-            return
         if not call.start():
             return
-        if not call.is_reused:
-            self._warn_of_repeated_update(queue, output, position)
         if self._batch.settings.outputs:
-            for path in paths_written(output, position, self._roots):
+            for path in self._paths_written(output, position):
                 self._directory.writers.set(path, queue.name)
         if output.records:
             _show_printed(output.records[position], call.is_reused)
@@ -57,8 +43,10 @@ class ResultDelivery:
         # As in Python's pools, keep the arguments' resources alive during the future's callbacks.
         owners = list(call.owners)
         if position in output.exceptions:
+            self.has_delivered_exception = True
             call.future.set_exception(output.exceptions[position])
         else:
+            self.has_delivered_result = True
             call.future.set_result(output.results[position])
         del owners
 
@@ -68,41 +56,14 @@ class ResultDelivery:
 
         show_messages(report, str(self._directory.path))
 
-    def _warn_of_repeated_update(self, queue: CallQueue, output: JobOutput, position: int) -> None:
-        """Record a computed call's writes; warn if it has updated a file for the second time."""
-        path = self._changes.record_computed(output, position)
-        if path and queue not in self._queues_with_repeated_update:
-            self._queues_with_repeated_update.add(queue)
-            self._batch.warn_once(
-                Alert(
-                    f"{queue.name}() is recomputed, but {os.path.relpath(path)} still has the "
-                    "changes of the last run, because the call that wrote it first is cached: "
-                    "results may be wrong; run once with PYBOINC_FRESH=1"
-                )
-            )
-
-    def finish_spot_check(self, queue: CallQueue, output: JobOutput | None, position: int) -> None:
-        """Compare a spot check's *output* with the cached result, and release the waiting calls.
-
-        *output* is None if the job of the spot check has failed.
-        """
-        outcome = queue.matcher.evaluate_check(self.spot_check_jobs[queue], output, position)
-        if outcome is None:
-            return
-        assert queue.matcher.check is not None
-        call = queue.matcher.check.call
-        postponed = queue.matcher.end_check()
-        # *call* is the one that the spot check has recomputed.  It gets the new result if the check
-        # has failed, or has changed real files, which must not happen twice.  Otherwise it is
-        # looked up in the cache again.  The same holds if its output has files, because a spot
-        # check's files are discarded.
-        has_files = output and (output.file_changes or output.returned_files)
-        if output and not has_files and (output.real_writes(position) or not outcome.has_passed):
-            postponed.remove(call)
-            self.deliver(queue, call, output, position)
-        queue.new_calls[:0] = postponed  # ahead of the calls that were submitted later
-        if outcome.note:
-            self._batch.show_note_once(outcome.note)
+    def _paths_written(self, output: JobOutput, position: int) -> list[str]:
+        """Return the files that a call is known to have written on this computer."""
+        roots = self._roots
+        private = (change for change in output.private_writes(position) if change.root < len(roots))
+        return [
+            *(os.path.join(roots[0], name) for name in output.real_writes(position)),
+            *(os.path.join(roots[change.root], change.name) for change in private),
+        ]
 
 
 def _show_printed(record: CallRecord, is_reused: bool) -> None:
@@ -111,7 +72,7 @@ def _show_printed(record: CallRecord, is_reused: bool) -> None:
         if text and stream is not None:
             _write_printed(text, stream)
             stream.flush()
-    write_logs(record.logged, lambda path: is_reused and path not in PROGRAM_READS.written)
+    write_logs(record.logged, lambda path: is_reused and path not in PROGRAM_FILES.written)
 
 
 def _write_printed(text: str, stream: TextIO) -> None:

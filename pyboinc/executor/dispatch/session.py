@@ -101,19 +101,24 @@ class Session:
         if isinstance(self.error, Interrupted) and self.has_ctrl_c() and not has_shown_error():
             self._batch.show_notes(str(self.error))
 
+        with LISTENER.paused_in_this_thread():
+            self._batch.list_outputs(is_due=True)
         uncaught = getattr(sys, "last_value", None)
         if not isinstance(uncaught, KeyboardInterrupt):
-            self._record_finished_run(is_exiting=True)
             is_at_prompt = self.caller.program is None or hasattr(sys, "ps1")
             # A test runner or IPython has an exit code of its own.
             is_main = self.caller.run_token is vars(sys.modules["__main__"])
             is_script = is_main and not hasattr(sys, "ps1")
             has_failed = report_at_exit(self.refusals, is_script and uncaught is None)
-            self._batch.record_exit(has_failed or (uncaught is not None and not is_at_prompt))
+            has_crashed = has_failed or (uncaught is not None and not is_at_prompt)
+            self._record_finished_run(has_crashed, is_exiting=True)
+            self._batch.record_exit(has_crashed)
+            if is_script and uncaught is not None and not has_shown_error():
+                self._batch.mention_kept_results()
 
-    def _record_finished_run(self, is_exiting: bool = False) -> None:
+    def _record_finished_run(self, has_crashed: bool = False, is_exiting: bool = False) -> None:
         if self.error is None and not self.was_interrupted:
-            self._batch.record_finished_run()
+            self._batch.record_finished_run(has_crashed)
             if is_exiting:  # until then, the program may yet ask for any result
                 self._batch.mention_outdated_results()
 

@@ -72,6 +72,7 @@ class _InPlaceRunner(LocalRunner):
     ends_at: float
     """When the allocation ends, in seconds since the epoch."""
 
+    records_files = True  # for its checkpoints, and so that the program can wait for its files
     logs_last_call = True  # the allocation may end before the client has uploaded the output
 
     _call: ResumableCall | None = None
@@ -99,21 +100,19 @@ class _InPlaceRunner(LocalRunner):
             script_files.refresh_named(values)
         super()._prepare_arguments(recorder, values)
 
-    def _end_call(
-        self, recorder: CallRecorder, view: PrivateView | None, outcome: CallOutcome
-    ) -> CallRecord:
+    def _end_call(self, view: PrivateView | None, outcome: CallOutcome) -> CallRecord:
         """Return the record of the call, with the details that only its host knows."""
         log_records, dropped_count = self.log_records.take()
         sys.stderr.write(records_left_out(dropped_count))
         ended_at = time.time_ns()
-        with recorder.paused():
+        with self._unrecorded():
             error, stand_in_changes = self.stand_ins.end_call()
         if error:
             outcome = CallOutcome.of_error(error)
-        record = super()._end_call(recorder, view, outcome)
+        record = super()._end_call(view, outcome)
 
         root = os.path.dirname(self.state_directory)
-        with recorder.paused():
+        with self._unrecorded():
             times = visibility.change_times(os.path.join(root, name) for name in record.writes)
             lacking_file = self.lacking_file() if outcome.kind == "raised" else ""
         host = os.uname().nodename

@@ -30,7 +30,6 @@ from weakref import WeakMethod, ref
 from pyboinc.errors import EncodeError
 from pyboinc.executor.exceptions import append_advice
 from pyboinc.executor.function_pickling import Deferred
-from pyboinc.executor.local.constant_arguments import ConstantArguments, argument_label, by_name
 from pyboinc.executor.local.dependency_hashes import find_dependencies
 from pyboinc.executor.local.release_hashes import PACKAGE_FILE_PREFIX, release_hash
 from pyboinc.executor.local.shared_generators import SharedGenerators
@@ -112,11 +111,6 @@ class CallPickler:
         self._generators = generators
         self.on_dependencies: Callable[[Dependencies], object] = lambda _: None
         """Called with the dependencies of each pickled function and of each call's arguments."""
-        self.first_arguments: dict[str, str] = {}
-        """The hashes of the first call's arguments, by name.  They are used to tell the user which
-        argument has changed since the last run.  Calls with only plain positional arguments, such
-        as numbers, are skipped."""
-        self.constant_arguments = ConstantArguments()
 
     def pickle_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[PoolCall]:
         """Return one call for each item of *arguments*.
@@ -184,10 +178,9 @@ class CallPickler:
         keywords: dict[str, Any],
     ) -> PoolCall:
         """Return one call of the *saved* function.  Plain arguments, such as numbers, stay bare."""
-        self.constant_arguments.observe(arguments, keywords)
         are_plain = saved is _IN_COPY and not keywords and all(map(is_plain, arguments))
         if are_plain and not shared.repeats_long_text(arguments):
-            return PoolCall(arguments, self._unique_key(text_of(arguments)))
+            return self._call_with_key(arguments, text_of(arguments))
 
         added_keywords = {CAPTURED_KEYWORD: saved.captured} if saved.captured else None
         keywords = keywords | added_keywords if added_keywords else keywords
@@ -206,7 +199,8 @@ class CallPickler:
         else:
             identity = saved.digest + self._hash_arguments(objects, arguments, keywords) + seeds
             identity += _INVALIDATION_SUFFIX if objects.were_pickled_wrongly else b""
-        call = PoolCall(content, self._unique_key(identity), reseeded=reseeded or None)
+        call = self._call_with_key(content, identity)
+        call.reseeded = reseeded or None
         call.added_keywords = added_keywords
         call.array_bytes = sum(file_sizes[path] for path in file_sizes.keys() - self._saved_arrays)
         self._saved_arrays.update(file_sizes)
@@ -221,27 +215,14 @@ class CallPickler:
         dependencies.add("call", (arguments, keywords))
         objects.may_have_sets = dependencies.has_sets
         self._variables.check_globals(dependencies)
-        if not self.first_arguments:
-            self.first_arguments = self._hash_objects(by_name(arguments, keywords))
         key = self._hash_dependencies(dependencies)
         self.on_dependencies(dependencies)
         return key
 
-    def _hash_objects(self, arguments: dict[Any, Any]) -> dict[str, str]:
-        """Return a hash of each attribute of the *arguments* that are not plain values, by name."""
-        dependencies = Dependencies(self._names_read)
-        for name, value in arguments.items():
-            if not is_plain(value):
-                dependencies.add_by_attribute(argument_label(name), value)
-        hashes = {name: key.hex() for name, key in dependencies.keys.items()}
-        return hashes or {"its arguments": ""}  # never empty, so that this is done only once
-
-    def _unique_key(self, identity: bytes) -> bytes:
-        """Return a key for the call with this *identity*; repeats of a call get distinct keys."""
-        key = digest(self.function_digest, identity + self._suffix)
-        repeats = self._call_counts[key]
-        self._call_counts[key] += 1
-        return digest(key, b"%d" % repeats) if repeats else key
+    def _call_with_key(self, content: tuple[Any, ...] | bytes, identity: bytes) -> PoolCall:
+        identity += self._suffix
+        key = unique_key(self.function_digest, identity, self._call_counts)
+        return PoolCall(content, key, identity=identity)
 
     def _hash_dependencies(self, dependencies: Dependencies) -> bytes:
         """Return the digest of *dependencies*, or a random one if they include shared memory.
@@ -275,6 +256,14 @@ class CallPickler:
                 disk.publish(path, hash_of_package(package))
             self._package_hashes[package] = path.read_bytes()
         return self._package_hashes[package]
+
+
+def unique_key(function_digest: bytes, identity: bytes, call_counts: Counter[bytes]) -> bytes:
+    """Count the call with this *identity*, and return its key; its repeats get other keys."""
+    key = digest(function_digest, identity)
+    repeats = call_counts[key]
+    call_counts[key] += 1
+    return digest(key, b"%d" % repeats) if repeats else key
 
 
 def _invalidation_suffix(value: Any) -> bytes:

@@ -14,9 +14,9 @@ record, and *then* looks for that file.  So if the log has N records, the job ru
 calls.  A network file system does not keep that order between computers.  So for a job that runs in
 place, a process on its host reads the log, and confirms N in the file ``JOB.last``.
 
-A call log is a series of pickles.  Each is the fields of a ``CallRecord`` as a tuple, or a ``bool``
-that says whether the worker's variables have changed since the previous one.  Only the user can
-write to ``.pyboinc``, so the pickles are as trustworthy as the key that signs a job's output.
+A call log is a series of pickles, each with the fields of a ``CallRecord`` as a tuple.  Earlier
+releases put ``bool`` values between them.  Only the user can write to ``.pyboinc``, so the pickles
+are as trustworthy as the key that signs a job's output.
 
 A header with its length and checksum precedes each pickle, because NFS may show zeros in a file
 that another computer is still writing.  The logs of earlier releases have no headers.
@@ -29,10 +29,9 @@ import os
 import pickle
 import re
 import struct
-import time
 import zlib
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -49,45 +48,35 @@ _LOG_NAME_PATTERN = re.compile(r"[0-9]+_[0-9]+_[0-9]+\.[0-9]+")
 _HEADER = struct.Struct("<cQI")  # the mark, and the pickle's length and CRC-32
 _MARK = b"R"
 
-_CALL_TIME_PER_CHECK_TIME = 100
-"""Limits the cost of comparing the worker's variables to a hundredth of the calls' time."""
-
 
 class CallLogWriter:
     """Collects the ``records`` of a job in its process, and appends them to the log at *path*.
 
-    If *path* is None, nothing is written.  *fingerprint* returns a value that changes with the
-    worker's variables; a change counts as an effect of all calls since the last comparison.  The
-    last record is normally not logged, since the job's output follows it; *logs_last* logs it too.
+    If *path* is None, nothing is written.  The last record is normally not logged, since the job's
+    output follows it; *logs_last* logs it too.
     """
 
-    def __init__(
-        self, path: str | None, fingerprint: Callable[[], object], logs_last: bool = False
-    ) -> None:
+    def __init__(self, path: str | None, logs_last: bool = False) -> None:
         self._logs_last = logs_last
         self.records: list[CallRecord] = []
         self._file = None if path is None else _create(path)
         self._stop_path = path and _job_of(path) + _STOP_SUFFIX
-        self._fingerprint = fingerprint
-        self._checked_count = 0
-        self._variables = fingerprint()
-        self._next_check_at = 0.0  # the first call is always checked
 
     def append(self, record: CallRecord) -> None:
         """Add the *record* of a call that is not the job's last."""
         self.records.append(record)
-        self._write(tuple(record))  # far quicker to pickle than an instance of a class
-        if time.monotonic() >= self._next_check_at:
-            self._write(self._check_variables())
+        if self._file is not None:
+            data = pickle.dumps(tuple(record))  # far quicker than an instance of a class
+            self._file.write(_HEADER.pack(_MARK, len(data), zlib.crc32(data)))
+            self._file.write(data)
+            self._file.flush()
 
     def finish(self, last_record: CallRecord | None) -> list[CallRecord]:
         """Add the *last_record*, if any, close the log, and return all records."""
-        if last_record is not None:
+        if last_record is not None and self._logs_last:
+            self.append(last_record)
+        elif last_record is not None:
             self.records.append(last_record)
-        has_changed = self._check_variables()
-        if self._logs_last and last_record is not None:
-            self._write(tuple(last_record))
-            self._write(has_changed)
         if self._file is not None:
             self._file.close()
         return self.records
@@ -96,30 +85,6 @@ class CallLogWriter:
         """Whether the pool has taken back the job's remaining calls."""
         # Unlike os.path.exists(), os.access() is not recorded as a dependency of the next call.
         return self._stop_path is not None and os.access(self._stop_path, os.F_OK)
-
-    def _check_variables(self) -> bool:
-        """Return whether the variables have changed; if so, mark the calls not yet checked."""
-        before = self._variables
-        self._variables = self._take_fingerprint()
-        has_changed = self._variables != before
-        if has_changed:
-            _mark_changed_variables(self.records, self._checked_count)
-        self._checked_count = len(self.records)
-        return has_changed
-
-    def _take_fingerprint(self) -> object:
-        began = time.monotonic()
-        fingerprint = self._fingerprint()
-        ended = time.monotonic()
-        self._next_check_at = ended + _CALL_TIME_PER_CHECK_TIME * (ended - began)
-        return fingerprint
-
-    def _write(self, entry: tuple[object, ...] | bool) -> None:
-        if self._file is not None:
-            data = pickle.dumps(entry)
-            self._file.write(_HEADER.pack(_MARK, len(data), zlib.crc32(data)))
-            self._file.write(data)
-            self._file.flush()
 
 
 class CallLogReader:
@@ -133,38 +98,16 @@ class CallLogReader:
 
     def read_new(self) -> list[CallRecord]:
         """Return the records that were added since the last call."""
-        records = [entry for entry in self._read_entries() if isinstance(entry, CallRecord)]
-        self.count += len(records)
-        return records
-
-    def read_all(self) -> list[CallRecord]:
-        """Return the records of a process that has died.
-
-        The calls after the last comparison of the variables were never checked.  They count as
-        having changed variables if any earlier call did.
-        """
-        records: list[CallRecord] = []
-        checked_count = 0
-        for entry in self._read_entries():
-            if isinstance(entry, CallRecord):
-                records.append(entry)
-                continue
-            if entry:  # the variables have changed since the previous comparison
-                _mark_changed_variables(records, checked_count)
-            checked_count = len(records)
-        if any(record.has_changed_variables for record in records):
-            _mark_changed_variables(records, checked_count)
-        return records
-
-    def _read_entries(self) -> list[CallRecord | bool]:
-        entries: list[CallRecord | bool] = []
+        records = []
         with suppress(OSError), self._path.open("rb") as file:
             load = _load_without_headers if file.read(1) == pickle.PROTO else _load_checked
             file.seek(self._offset)
             for entry in load(file):
-                entries.append(entry if isinstance(entry, bool) else CallRecord(*entry))
+                if not isinstance(entry, bool):
+                    records.append(CallRecord(*entry))
                 self._offset = file.tell()
-        return entries
+        self.count += len(records)
+        return records
 
 
 def _load_checked(file: BinaryIO) -> Iterator[Any]:
@@ -250,7 +193,7 @@ class CallLogs:
 
 def longest_log(logs: list[Path]) -> list[CallRecord]:
     """Return the records of the instance that has finished the most calls."""
-    return max((CallLogReader(log).read_all() for log in logs), key=len, default=[])
+    return max((CallLogReader(log).read_new() for log in logs), key=len, default=[])
 
 
 def _job_of(log: str) -> str:
@@ -268,7 +211,3 @@ def _create(path: str) -> io.BufferedWriter:
     except FileNotFoundError:
         os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
         return open(path, "wb")
-
-
-def _mark_changed_variables(records: list[CallRecord], start: int) -> None:
-    records[start:] = [record._replace(has_changed_variables=True) for record in records[start:]]

@@ -3,9 +3,7 @@
 That process is a long-lived worker process (``workers.py``), or a fresh fork if the job has private
 files (``job_server.py``).
 
-Besides each call's result, the runner records what the call read, printed and wrote.  The program
-uses this ``CallRecord`` to reproduce the side effects, and to decide in later runs whether the
-result is still valid.
+Besides each call's result, its ``CallRecord`` has what it printed and logged.
 """
 
 from __future__ import annotations
@@ -19,15 +17,18 @@ from _thread import start_new_thread
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
-from functools import cached_property, lru_cache, partial
+from functools import cached_property, lru_cache
 from pathlib import Path
+from time import perf_counter
 from typing import Any, Literal, NamedTuple, Protocol, cast
 
-from pyboinc import slave
-from pyboinc.executor.call_reads import MISSING, UNKNOWN, Dependency, as_record
+from pyboinc import process_hooks, slave
+from pyboinc.executor import simulation_hooks
+from pyboinc.executor.call_reads import as_record
 from pyboinc.executor.exceptions import append_advice, error_from_traceback, rebuild_exception
 from pyboinc.executor.function_pickling import Deferred
 from pyboinc.executor.inherited_files import LogCapture
+from pyboinc.executor.local.call_writes import CallWrites
 from pyboinc.executor.local.dependency_hashes import write_dependency_hashes
 from pyboinc.executor.local.finished_calls import CallLogReader, CallLogs, CallLogWriter
 from pyboinc.executor.local.local_instance import LocalCallInstance
@@ -35,7 +36,6 @@ from pyboinc.executor.local.private_files.collisions import Turns
 from pyboinc.executor.local.private_files.lock_files import unhandled_lock
 from pyboinc.executor.local.private_files.private_view import PrivateView
 from pyboinc.executor.local.recording.call_recorder import CallRecorder
-from pyboinc.executor.local.recording.worker_variables import WorkerVariables
 from pyboinc.executor.local.trial_options import TrialOptions
 from pyboinc.executor.local.trial_symptoms import TrialSymptoms
 from pyboinc.executor.local.trial_writes import MAX_COPIED_BYTES, TrialWrites
@@ -50,7 +50,7 @@ from pyboinc.executor.program_calls import (
 )
 from pyboinc.reuse.keys.function_keys import function_dependencies
 from pyboinc.reuse.keys.object_keys import is_users_module
-from pyboinc.reuse.record import ReadKind
+from pyboinc.reuse.listener import LISTENER
 from pyboinc.slave.call_format import calls_and_attachments, split_keys
 from pyboinc.slave.random_generators import GeneratorAdapter, adapt
 from pyboinc.slave.random_streams import Streams, move_into_closure, reseed_arguments, state_digest
@@ -101,7 +101,10 @@ class CallOutcome(NamedTuple):
 class _ProcessState:
     """State that lasts from job to job in one process.  The runners of all functions share it."""
 
+    has_begun: bool = False
     recorder: CallRecorder | None = None
+    """It exists only with private files, or if the runner ``records_files``."""
+    writes: CallWrites | None = None
     logs: LogCapture | None = None
     """Captures what calls write to files that the program already had open, such as a log."""
     turns: Turns | None = None
@@ -109,11 +112,8 @@ class _ProcessState:
     generators: list[tuple[GeneratorAdapter, str]] = field(default_factory=list)
     """The random generators that exist only in this process, for example because the initializer
     created them, each with the digest of its state."""
-    variables: WorkerVariables = field(default_factory=WorkerVariables)
     find_warnings: Callable[[], list[str]] = list
     """Returns warnings about how a process that has imported the script differs from a fork."""
-    differs_from_program: bool = False
-    """Whether the process may have other code or settings than the cache key assumes."""
 
 
 @dataclass
@@ -143,8 +143,11 @@ class LocalRunner:
     logs_last_call = False
     """Whether even a job's last or only call is logged, because its output may be lost."""
 
+    records_files = False
+    """Whether the files that each call reads and writes are recorded, even if they are real."""
+
     is_trial = False
-    """Whether the reads decide what is sent to hosts, rather than when a result is stale."""
+    """Whether the reads decide what is sent to hosts."""
 
     was_interrupted = False
     """Whether a trial has reached its time limit."""
@@ -166,10 +169,7 @@ class LocalRunner:
             job.alter_output = None
             records = [_alter_result(record, alter) for record in records]
 
-        file_changes = self._take_changes(view)
-        if file_changes and not self.is_trial:
-            records[-1] = self._without_reads_of_own_output(records[-1], file_changes)
-        self._return_output(job, records, file_changes)
+        self._return_output(job, records, self._take_changes(view))
         return 0
 
     def _earlier_records(self, instance: str) -> list[CallRecord]:
@@ -185,25 +185,6 @@ class LocalRunner:
 
     def _take_changes(self, view: PrivateView | None) -> list[Change]:
         return view.take_changes() if view else []
-
-    def _without_reads_of_own_output(self, record: CallRecord, changes: list[Change]) -> CallRecord:
-        """Drop the reads of private files that the call's own subprocess had written."""
-        root = os.path.join(os.path.dirname(self.state_directory), "")
-        outputs = {
-            Dependency(
-                ReadKind.PATH,
-                f"{self.writable_directories[change.root]}/{change.name}".removeprefix(root),
-            )
-            for change in changes
-            if change.kind == "file" and change.basis == "unobserved" and not change.is_append
-        }
-        # If the call has found the file missing, it may act differently once the file exists.
-        reads = {
-            dependency: state
-            for dependency, state in record.reads.items()
-            if dependency not in outputs or state.startswith(MISSING)
-        }
-        return record._replace(dependencies=as_record(reads))
 
     def _return_output(self, job: slave.Instance, records: list[CallRecord], changes: Any) -> None:
         """Write the job's output: a list of plain values if possible, or else a signed pickle.
@@ -238,7 +219,7 @@ class LocalRunner:
         Those calls may have changed real files, so they must not run again.  Return False if the
         process had finished no call.
         """
-        records = CallLogReader(Path(self._call_logs.path_for(request.name, pid))).read_all()
+        records = CallLogReader(Path(self._call_logs.path_for(request.name, pid))).read_new()
         with suppress(OSError):
             if records:
                 job = slave.Instance(request.slot, slave.ModuleRegistry(()), request.max_output)
@@ -281,31 +262,44 @@ class LocalRunner:
         streams.digests.update({name: digests[name] for name in digests.keys() & streams.digests})
         return replace(self, function=function, random_streams=streams, databases=databases)
 
-    def _begin_process(self, view: PrivateView | None) -> CallRecorder:
-        """Start to record, and call the initializer; this is done once in each process."""
-        self.process.logs = logs = view.logs if view else None
-        # Capture writes to the program's open files, so that a cached result can repeat them.
+    def _begin_process(self, view: PrivateView | None) -> None:
+        """Prepare this process for its first job, and call the initializer."""
+        process = self.process
+        process.has_begun = True
+        LISTENER.recorder = None  # a fork has inherited that of the program
+        process.logs = view.logs if view else None
+        # Capture writes to the program's open files, so that a stored result can repeat them.
         if not self.private_files:
-            self.process.logs = logs = LogCapture(self.state_directory)
-            logs.start()
-        recorder = CallRecorder(os.path.dirname(self.state_directory), view, self.is_trial)
-        if logs and not self.private_files:
-            # A lock must be taken on the real file, so stop capturing a file that a call locks.
-            for event in ("fcntl.flock", "fcntl.lockf"):
-                recorder.events.audit_hooks[event] = lambda descriptor, *_: logs.restore(descriptor)
+            process.logs = LogCapture(self.state_directory)
+            process.logs.start()
+            process_hooks.subscribe(self._before_lock, "fcntl.flock", "fcntl.lockf")
+        if view or self.records_files:
+            job_directory = os.path.dirname(self.state_directory)
+            process.recorder = CallRecorder(job_directory, view, self.is_trial)
+        if self.logs_calls:
+            process.writes = CallWrites(self.state_directory)
         if self.initializer is not None:
             modules = {name for name in list(sys.modules) if is_users_module(name)}
             self.random_streams.run_initializer(self.initializer, modules)
-            recorder.end_initializer()
+            if process.recorder and not self.private_files:
+                process.recorder.events.reset()
         if self.takes_turns:
-            self.process.turns = Turns(self.state_directory)
-        return recorder
+            process.turns = Turns(self.state_directory)
+
+    def _before_lock(self, _event: str, arguments: tuple[Any, ...]) -> None:
+        """A lock must be taken on the real file, so stop capturing a file that a call locks."""
+        if self.process.logs:
+            with suppress(OSError):  # the call's own operation reports a bad descriptor
+                self.process.logs.restore(arguments[0])
+
+    def _unrecorded(self) -> AbstractContextManager[None]:
+        return self.process.recorder.paused() if self.process.recorder else nullcontext()
 
     def initialize(self) -> None:
         """Call the initializer in a worker that has no job yet, and perhaps no function."""
         streams = Streams({})
         streams.local_generators = self.process.generators
-        self.process.recorder = replace(self, random_streams=streams)._begin_process(view=None)
+        replace(self, random_streams=streams)._begin_process(view=None)
 
     def end_process(self) -> None:
         """Let the exit handlers of a worker write to the program's open files."""
@@ -344,7 +338,11 @@ class LocalRunner:
         shares_function = self.private_files or SHARED_FUNCTION in attachments
         load = lru_cache(maxsize=None if shares_function else 0)(self._load_function)
         self.random_streams.local_generators = self.process.generators
-        recorder = self.process.recorder = self.process.recorder or self._begin_process(view)
+        if not self.process.has_begun:
+            self._begin_process(view)
+        if self.process.writes:
+            with self._unrecorded():
+                self.process.writes.begin_job()
         call_log = self._open_call_log(instance, len(calls))
 
         output_bytes = 0
@@ -352,8 +350,16 @@ class LocalRunner:
             self._begin_call(job, position, len(calls), key)
             if self.kept_states is None:
                 self.random_streams.begin(key)
-            outcome = self._execute_call(content, key, recorder, load)
-            record = self._end_call(recorder, view, outcome)
+            if simulation_hooks.around_call:
+                simulation_hooks.around_call()
+            started_at = perf_counter()
+            outcome = self._execute_call(content, key, load)
+            seconds = round(perf_counter() - started_at, 2)
+            record = self._end_call(view, outcome)
+            if seconds:
+                record = record._replace(seconds=seconds)
+            if simulation_hooks.around_call:
+                simulation_hooks.around_call()
             if self.process.turns:
                 self.process.turns.end_call()
             if len(calls) > 1:
@@ -378,17 +384,13 @@ class LocalRunner:
     def _must_stop(self, call_log: CallLogWriter) -> bool:
         return call_log.must_stop()
 
-    def _end_call(
-        self, recorder: CallRecorder, view: PrivateView | None, outcome: CallOutcome
-    ) -> CallRecord:
+    def _end_call(self, view: PrivateView | None, outcome: CallOutcome) -> CallRecord:
         printed = self._take_printed()
         logged = self.process.logs.take() if self.process.logs else {}
         seeds = self.random_streams.used_seeds()
-        reads, effect, uncertain_writes = recorder.end_call()
-        with recorder.paused():
+        reads = self.process.recorder.end_call() if self.process.recorder else {}
+        with self._unrecorded():
             warnings = self.process.find_warnings()
-        if self.process.differs_from_program and not self.is_trial:
-            reads[Dependency(ReadKind.UNKNOWN, "what the workers imported")] = UNKNOWN
         return CallRecord(
             kind=outcome.kind,
             value=outcome.value,
@@ -396,27 +398,17 @@ class LocalRunner:
             seeds_drawn=seeds,
             printed=printed,
             logged=logged,
-            effect=effect,
-            has_initializer_written=recorder.has_initializer_written,
             unhandled_lock=outcome.unhandled_lock,
             lock_warning=view.hook.lock_warning if view else "",
             warnings=tuple(warnings),
-            uncertain_writes=uncertain_writes,
         )
 
     def _open_call_log(self, instance: str, call_count: int) -> CallLogWriter:
         is_logged = self.logs_calls and (call_count > 1 or self.logs_last_call)
         path = self._call_logs.path_for(instance, os.getpid()) if is_logged else None
-        if self.private_files:  # the process ends with the job, and so do its variables
-            return CallLogWriter(path, lambda: None)
-        variables = self.process.variables
-        # Fix the list of modules now, so that a call may import further ones.
-        fingerprint = partial(variables.own_state, self.function, variables.namespaces())
-        return CallLogWriter(path, fingerprint, self.logs_last_call)
+        return CallLogWriter(path, self.logs_last_call)
 
-    def _execute_call(
-        self, content: Any, key: bytes, recorder: CallRecorder, load: _Loader
-    ) -> CallOutcome:
+    def _execute_call(self, content: Any, key: bytes, load: _Loader) -> CallOutcome:
         """Execute one call.  *content* is the pickled call, or a tuple of plain arguments."""
         try:
             if type(content) is bytes:
@@ -425,8 +417,9 @@ class LocalRunner:
                 function = load("")  # the runner's own function
                 arguments = content
                 keywords = {}
-            recorder.begin_call(self.databases)
-            self._prepare_arguments(recorder, [function, *arguments, *keywords.values()])
+            if recorder := self.process.recorder:
+                recorder.begin_call(self.databases)
+                self._prepare_arguments(recorder, [function, *arguments, *keywords.values()])
             result = function(*arguments, **keywords)
             if is_plain(result):
                 return CallOutcome("plain", result)
@@ -469,6 +462,7 @@ class TrialRunner(LocalRunner):
     """Runs a *trial*: a local test, under a time limit, of calls that are meant for volunteers."""
 
     is_trial = True
+    records_files = True
     logs_calls = False
 
     _writes: TrialWrites
@@ -497,9 +491,6 @@ class TrialRunner(LocalRunner):
 
     def _on_error(self, error: BaseException) -> None:
         self._symptoms.watch.on_exception(error)
-
-    def _unrecorded(self) -> AbstractContextManager[None]:
-        return self.process.recorder.paused() if self.process.recorder else nullcontext()
 
     def _has_written(self, view: PrivateView | None) -> bool:
         with self._unrecorded():

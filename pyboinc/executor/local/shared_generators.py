@@ -9,17 +9,16 @@ as they would in a loop.
 *Bound* generators are those in the object of a method, the arguments of a partial, or a closure.
 All calls share the generators in global variables, which ``slave/random_streams.py`` reseeds.
 
-A generator's *digest* identifies its state, and shows the seed if the program has chosen one.
+A generator's *digest* identifies its state.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from pyboinc.executor.program_calls import split_callable
 from pyboinc.slave.random_generators import captured_generators, generators_in, module_of_generator
-from pyboinc.slave.random_streams import Streams, chosen_seed, state_digest
+from pyboinc.slave.random_streams import Streams, state_digest
 
 
 class Reseeding(NamedTuple):
@@ -48,8 +47,8 @@ class SharedGenerators:
         self._received: dict[int, Any] = {}
         self._bound_digests = streams.digests_of(self._bound.values())
         self._is_first_submission = True
-        self.has_reseeded_chosen_seed = False
-        """Whether a generator that the program has seeded is reseeded for any call so far."""
+        self.has_reseeded = False
+        """Whether a generator of the program's own is reseeded for any call so far."""
 
     def can_use_program_copy(self, function: Any, is_single_call: bool) -> bool:
         """Whether calls of *function* may use its bound generators as the program copy has them.
@@ -66,16 +65,11 @@ class SharedGenerators:
         if not self._bound.keys() >= set(map(id, bound)):
             return False
         # A single call shares them with no other, so it should get the seed that the user chose.
-        return not (is_only_call and any(map(self._is_seeded_by_user, bound)))
-
-    def _is_seeded_by_user(self, generator: Any) -> bool:
-        """Whether the program has seeded *generator*, and it is not a library's global one."""
-        is_seeded = bool(chosen_seed(self._bound_digests.get(id(generator), "")))
-        return is_seeded and module_of_generator(generator) is None
+        return not (is_only_call and any(map(_is_own, bound)))
 
     def share_bound(self) -> dict[int, str]:
         """Return the digests of the bound generators, for calls that use the program copy's."""
-        self._note_reseeded(self._bound_digests.values())
+        self.has_reseeded |= any(_is_own(self._bound[key]) for key in self._bound_digests)
         return self._bound_digests
 
     def receive(self, generators: list[Any]) -> Reseeding:
@@ -86,14 +80,13 @@ class SharedGenerators:
         shared = {key: state for key, state in states.items() if key in self._received}
         if not self._keeps_generators:
             self._received.update({id(generator): generator for generator in generators})
-        self._note_reseeded(shared.values())
-        seeds = list(map(chosen_seed, states.values()))
-        identity = f"{seeds} {bool(shared)}"
-        # If only some of a call's generators are shared, earlier releases reseeded the seeded
-        # others too.  Change the key, so that their wrong results are not reused.
-        if shared and any(chosen_seed(states[key]) for key in states.keys() - shared.keys()):
+        self.has_reseeded |= any(_is_own(self._received[key]) for key in shared)
+        identity = f"{list(states.values())} {bool(shared)}"
+        if shared and len(shared) < len(states):
             identity += str([key in shared for key in states])
         return Reseeding(shared, identity.encode())
 
-    def _note_reseeded(self, digests: Iterable[str]) -> None:
-        self.has_reseeded_chosen_seed |= any(map(chosen_seed, digests))
+
+def _is_own(generator: Any) -> bool:
+    """Whether *generator* is not the global one of a library."""
+    return module_of_generator(generator) is None

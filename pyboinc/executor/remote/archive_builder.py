@@ -51,7 +51,6 @@ from pyboinc.jobs.jobdir.paths import JobPaths
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.reuse.record import ReadKind
 from pyboinc.shipping.analysis.send_policy import RequestedBy, SendRules
-from pyboinc.slave.random_streams import chosen_seed
 from pyboinc.utils.messages.formatting import Alert
 
 _MANY_ARCHIVES = 50  # the user is told once a function's values have needed this many
@@ -180,8 +179,7 @@ class ArchiveBuilder:
             return None
         if changed_modules(requirements):
             return None
-        digests = stored.manifest["generator_states"]
-        if {name: chosen_seed(digests[name]) for name in digests} != function.seeds:
+        if stored.manifest["generator_states"] != function.seeds:
             return None
 
         self.needs.add(Observation(input_patterns=set(requirements.input_patterns)))

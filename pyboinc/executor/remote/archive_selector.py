@@ -35,7 +35,7 @@ class ArchiveSelector:
         self._builder = builder
         self._updates = builder.updates
         self._trials = trials
-        self._searches = earlier.changes.searches
+        self._searches = earlier.searches
         self._waiting_calls = waiting_calls
         # An archive without a manifest (the description of the program) was made for local jobs,
         # and lacks the program's code.  One with the large files of a call suits only that call.

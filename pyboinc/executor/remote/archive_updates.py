@@ -16,7 +16,7 @@ from pathlib import Path
 
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
-from pyboinc.executor.cache.earlier_results import EarlierResults
+from pyboinc.executor.cache.result_matcher import ReusePolicy
 from pyboinc.executor.call_reads import first_change, state_of, without_kind
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.needs import Needs
@@ -139,7 +139,7 @@ class ArchiveUpdates:
         job: SpooledCall,
         requirements: Requirements,
         call: RemoteCall,
-        earlier: EarlierResults,
+        policy: ReusePolicy,
     ) -> bool:
         """Whether *call* would now get included files that its *job* of an earlier run did not.
 
@@ -154,7 +154,7 @@ class ArchiveUpdates:
         has_missed = self.reports.doubts_about(job.bundle).may_lack_inputs
         # Unlike a resumed run, a new run starts with all the files that the previous one created.
         # A subprocess might read them, and its reads cannot be observed.
-        may_find_later_files = requirements.starts_program and earlier.has_last_run_finished
+        may_find_later_files = requirements.starts_program and not policy.run.resumable
 
         def is_new_input(name: str) -> bool:
             """Whether the file *name*, which the earlier job lacked, could change the result."""
@@ -165,7 +165,9 @@ class ArchiveUpdates:
                 if not requirements.included_files:
                     # Users usually add `include` to fix failed calls, so other results stay valid.
                     return False
-                is_later = earlier.stored.was_for_other_calls(name, job, self.function.version)
+                is_later = policy.earlier.stored.was_for_other_calls(
+                    name, job, self.function.version
+                )
                 return may_find_later_files or not is_later
             # The file is another call's output.  It counts if it was returned before this call was
             # submitted, and the earlier job either missed an input, or is older than the file's.

@@ -135,7 +135,7 @@ class HostOnlyFailures:
 
     def _symptoms_of(self, returned: ReturnedCall, job: Job | None = None) -> list[Symptom]:
         """Return the symptoms of a call that must be compared with a local run."""
-        if self.comparer.context.hosts.are_simulated or returned.call.is_spot_check:
+        if self.comparer.context.hosts.are_simulated:
             return []
         encoded = returned.report.symptoms[: MAX_IN_CALL + 1]  # one more for its duration
         reported = list(filter(None, map(Symptom.decode, encoded)))

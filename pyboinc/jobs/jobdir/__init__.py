@@ -20,10 +20,10 @@ The directory has this layout, where a job's *sequence* is its number in the bat
     .pyboinc/invocation    the master's arguments and working directory, for its owner only
     .pyboinc/spool         the calls, with their inputs
     .pyboinc/journal       what is committed, and the order in which outcomes were handled
-    .pyboinc/changed_by_handlers  a log of the user's files that handlers read or wrote
+    .pyboinc/runs/         a record of each run: its time, command, code, packages and data
     .pyboinc/read_by_slaves/  digests of users' files that slaves read outside their directories
     .pyboinc/variables/    the variables that the master set in each phase
-    .pyboinc/pool_runs     which of a pool's jobs belong to finished runs, and which are rejected
+    .pyboinc/pool_runs     which of a pool's results must not be reused
     .pyboinc/calls/        the calls that a pool's running or killed jobs have finished
     .pyboinc/parts/        a pool's large values, and its records about functions
     .pyboinc/sockets/      where a running pool's program copies listen
@@ -56,6 +56,7 @@ from pyboinc.jobs.jobdir.outcomes import (
     OutcomeFile,
     read_outcome,
 )
+from pyboinc.jobs.jobdir.paths import RUNS_DIRECTORY
 from pyboinc.jobs.jobdir.quarantine import Quarantine
 from pyboinc.jobs.jobdir.run_record import (
     EXECUTOR_ORIGIN,
@@ -202,6 +203,9 @@ class JobDirectory(OutcomeDirectories):
         paths = self.paths
         for folder in (paths.state, paths.archives, paths.quarantine, paths.variables):
             disk.remove_temporaries(folder)
+        runs = self.state / RUNS_DIRECTORY
+        for name in (os.curdir, *filter(str.isdecimal, disk.listing_if_any(runs))):
+            disk.remove_temporaries(runs / name)
         for batch in self.batches:
             disk.remove_temporaries(self.new, f"{batch}_*")
 

@@ -10,7 +10,6 @@ import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
-from itertools import chain
 from pathlib import Path, PurePath
 from typing import overload
 
@@ -90,11 +89,9 @@ def require_declared(directory: JobDirectory, sequence: int, names: Collection[s
         return
     record = directory.run_record
     original = directory.spool.call(sequence).bundle
-    archives = {original, record.archive_to_run(original)}
+    # The job may have run with a version in between, whose results were trusted.
+    archives = {original, record.archive_to_run(original), *record.mixed_archives.get(original, ())}
     undeclared = _undeclared(directory, archives, names)
-    if undeclared:  # the job may have run with a version in between, whose results were accepted
-        groups = filter(archives.intersection, record.equivalent_archives)
-        undeclared = _undeclared(directory, chain.from_iterable(groups), undeclared)
     if undeclared:
         raise RejectedResult(f"its file {undeclared[0]!r} does not match the setting outputs")
 
@@ -113,7 +110,7 @@ def files_of_job(directory: JobDirectory, sequence: int) -> OutputFiles:
     max_output = directory.run_record.max_output or MAX_OUTPUT
 
     def load() -> dict[str, Path]:
-        data = read_outcome(directory.path, outcome.file, max_output)
+        data = read_outcome(directory.new.parent, outcome.file, max_output)
         if data is None:
             raise DirectoryDamaged(
                 f"{directory.old / outcome.file} is gone, and with it the files of its job; run "

@@ -18,6 +18,9 @@ CALL_LOGS_DIRECTORY = "calls"
 PARTS_DIRECTORY = "parts"
 """The one with a pool's large values, and its records about functions."""
 
+RUNS_DIRECTORY = "runs"
+"""The one with the records of the batch's runs."""
+
 ARCHIVES_DIRECTORY = "bundles"
 """The name of a directory of slaves' archives: in the state directory, a lab or a slot."""
 

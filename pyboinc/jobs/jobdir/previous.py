@@ -11,19 +11,23 @@ from pathlib import Path
 
 from pyboinc.jobs.jobdir.outcomes import OutcomeFile
 from pyboinc.jobs.jobdir.ownership import OUTCOME_DIRECTORIES, names_of_outcomes
-from pyboinc.jobs.jobdir.paths import ARCHIVES_DIRECTORY, CALL_LOGS_DIRECTORY, JobPaths
+from pyboinc.jobs.jobdir.paths import (
+    ARCHIVES_DIRECTORY,
+    CALL_LOGS_DIRECTORY,
+    RUNS_DIRECTORY,
+    JobPaths,
+)
 from pyboinc.jobs.state_names import CHECKPOINT_FILE
 from pyboinc.slave.files import READ_BY_SLAVES
 from pyboinc.utils.filesystem import disk
 
-# Files in .pyboinc that other packages write, and that belong to the batch.  They record the files
-# that handlers have changed, the files that a pool's calls have written, and the states of the
-# random generators at the program's start.
-CHANGED_BY_HANDLERS_FILE = "changed_by_handlers"
+# Files in .pyboinc that other packages write, and that belong to the batch: the private files that
+# a pool has applied, and the history of a pool's results.
 WRITTEN_BY_EXECUTORS_FILE = "written"
-RANDOM_AT_START_FILE = "random_at_start"
-# Which runs of a pool have finished.
 POOL_RUNS_FILE = "pool_runs"
+# Only earlier releases wrote these two.
+CHANGED_BY_HANDLERS_FILE = "changed_by_handlers"
+RANDOM_AT_START_FILE = "random_at_start"
 
 
 def move_batch(job_directory: Path, batches: set[str]) -> Path | None:
@@ -90,7 +94,7 @@ def _files_of_batch(job_directory: Path) -> list[Path]:
         WRITTEN_BY_EXECUTORS_FILE,
     ]
     names += [RANDOM_AT_START_FILE, POOL_RUNS_FILE, CALL_LOGS_DIRECTORY, "wrong_outputs"]
-    names += ["raised_limits"]
+    names += ["raised_limits", RUNS_DIRECTORY]
     names += [READ_BY_SLAVES, "variables", "outputs", "searches", "creators", "run.json"]
     return [
         state_directory / "journal",

@@ -24,7 +24,7 @@ JobRanges: TypeAlias = list[list[int]]
 """Jobs as ``[first, count]`` pairs: ``[[0, 3], [7, 1]]`` are the jobs 0, 1, 2 and 7."""
 
 Origin: TypeAlias = dict[str, Any]
-"""A master's fingerprint: digests of the code, arguments and files that its calls depend on."""
+"""What is known about the program that made an edition of the calls."""
 
 # The key in ``RunRecord.origins`` that a pool uses instead of an edition's number.
 EXECUTOR_ORIGIN = "executor"
@@ -37,7 +37,6 @@ _JSON_KEYS = {
     "serve_settings": "serving",
     "directory_inode": "place",
     "replacements": "replaced",
-    "equivalent_archives": "accepted",
     "reruns": "again",
     "failing_archives": "hopeless",
 }
@@ -101,8 +100,9 @@ class RunRecord:
     #: maps an archive to the newer one that runs its jobs instead; when the user reverts an edit,
     #: the entry is removed, so no cycle forms
     replacements: dict[Digest, Digest] = field(default_factory=dict)
-    #: groups of archives that may use each other's results, as after --trust-old-results
-    equivalent_archives: list[list[Digest]] = field(default_factory=list)
+    #: for an archive whose results --trust-old-results has kept, all the archives that may have
+    #: computed its jobs
+    mixed_archives: dict[Digest, list[Digest]] = field(default_factory=dict)
     # The archives whose first jobs all failed; see master/reporting/first_jobs.py.
     failing_archives: list[Digest] = field(default_factory=list)
 
@@ -115,7 +115,7 @@ class RunRecord:
 
     def to_json(self) -> str:
         fields = {_JSON_KEYS.get(name, name): value for name, value in asdict(self).items()}
-        for name in "outputs", "programs":
+        for name in "outputs", "programs", "mixed_archives":
             if not fields[name]:  # earlier releases, such as a project's validator, refuse the key
                 del fields[name]
         return json.dumps(fields, indent=1, sort_keys=True) + "\n"
@@ -169,6 +169,9 @@ def parse_record(path: Path, text: bytes) -> RunRecord:
         stored = json.loads(text)
         check_format(path, stored["format"])
         stored["format"] = FORMAT
+        # Earlier releases listed groups of archives that used each other's results for good.
+        for group in stored.pop("accepted", ()):
+            stored.setdefault("mixed_archives", {}).update(dict.fromkeys(group, group))
         stored["backend"] = _BACKEND_NAMES.get(stored["backend"], stored["backend"])
         return RunRecord(**{field_names.get(key, key): value for key, value in stored.items()})
     except (json.JSONDecodeError, UnicodeDecodeError, KeyError, TypeError):

@@ -9,6 +9,7 @@ place.  :func:`with_settings` adds settings to either form.
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -31,6 +32,8 @@ from pyboinc.master.caller import (
     relative_program_name,
 )
 from pyboinc.master.program_runner import needs_public_names
+from pyboinc.reuse.runs.conditions import imported_sources, read_code
+from pyboinc.reuse.runs.start import AT_IMPORT
 from pyboinc.shipping.analysis.program_modules import package_name_of
 from pyboinc.utils.messages.formatting import shell_quote
 from pyboinc.utils.messages.log import replace_in_log
@@ -48,6 +51,11 @@ LENDING_SETTINGS = ("ssh", "ssh_cores", "slurm", "slurm_address", "run_in_place"
 
 LOCATION_SETTINGS = ("backend", "lab", *LENDING_SETTINGS, "project_dir", *SERVING_SETTINGS)
 """The settings that determine where jobs run.  The next command must repeat them."""
+
+
+_PARSING_PATTERN = re.compile(
+    rb"\b(argv|argparse|optparse|getopt|click|typer|docopt|fire|hydra|absl)\b"
+)
 
 
 class Command(str):
@@ -81,6 +89,10 @@ class Command(str):
             # If the command is ever logged, the log shows "..." in place of the arguments.
             replace_in_log(command, line("...", *flags))
         return command
+
+    def with_variable(self, assignment: str) -> Command:
+        launcher, arguments, flags, directory = self._parts
+        return Command([assignment, *launcher], arguments, flags, directory)
 
     def with_flags(self, more_flags: Iterable[str]) -> Command:
         launcher, arguments, flags, directory = self._parts
@@ -189,6 +201,33 @@ def with_settings(command: str, settings: Mapping[str, object]) -> str:
         return command.with_flags(flags)
     separator = ", with " if command in (MASTERS_COMMAND, UNKNOWN_COMMAND) else " "
     return f"{command}{separator}{shell_quote(*flags)}" if flags else command
+
+
+def with_setting(command: str, switch: str) -> str:
+    """Return *command* with the setting *switch* on, in a form that the program will accept."""
+    if isinstance(command, Command) and _may_reject_flags():
+        return command.with_variable(f"{BY_NAME[switch].variables[0]}=1")
+    return with_settings(command, {switch: True})
+
+
+def setting_to_add(switch: str, program: Path | None) -> str:
+    """Return the flag, variable or keyword with which the user of *program* turns *switch* on."""
+    if program is None:
+        return f"{switch}=True"
+    setting = BY_NAME[switch]
+    return f"{setting.variables[0]}=1" if _may_reject_flags() else setting.flag
+
+
+def _may_reject_flags() -> bool:
+    """Whether the program has a command line of its own, from which no master hides our flags."""
+    # At exit, Python has forgotten the program's file.
+    files = {AT_IMPORT.program, *imported_sources()} - {""}
+    source = b"\n".join(data for _, data in read_code(files, Path()))
+    return b"pyboinc_master" not in source and _PARSING_PATTERN.search(source) is not None
+
+
+def list_choices(effects_by_command: Mapping[str, str]) -> str:
+    return "\n".join(f"  {each}\n      {effect}" for each, effect in effects_by_command.items())
 
 
 def command_for_new_batch(command: str, record: RunRecord) -> str:

@@ -19,7 +19,8 @@ A job's ``bundle`` is the digest of its archive.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container, Mapping, Set
+from collections.abc import Container, Iterable, Mapping, Set
+from functools import cache
 from itertools import chain
 from pathlib import Path
 
@@ -27,7 +28,7 @@ from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobs.jobdir import ERROR, JobDirectory, OutcomeFile
 from pyboinc.jobs.jobdir.compact import as_ranges, jobs_in
 from pyboinc.jobs.jobdir.run_record import OUTDATED
-from pyboinc.master.caller import program_arguments, pseudo_file_name
+from pyboinc.master.caller import pseudo_file_name
 from pyboinc.master.reporting.failure_advice import is_safe_relative_path
 from pyboinc.master.reporting.next_command import (
     command_for_new_batch,
@@ -35,22 +36,21 @@ from pyboinc.master.reporting.next_command import (
     master_command,
     with_settings,
 )
-from pyboinc.master.slave_archives import SlaveArchives
+from pyboinc.master.slave_archives import SlaveArchives, program_versions
 from pyboinc.reuse.decisions import SLAVE_CASES, Decision, SlaveFacts, decide
-from pyboinc.reuse.fingerprint import (
-    files_written_by_program,
-    recorded_fingerprint,
-    take_fingerprint,
-)
-from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.keys.package_versions import installed_versions
 from pyboinc.reuse.read_by_slaves import SlaveReads
-from pyboinc.reuse.record import DependencyChange, ReadKind, find_changes
+from pyboinc.reuse.record import DependencyChange
+from pyboinc.reuse.runs.current import files_written_by_program
+from pyboinc.reuse.runs.write_log import Write
 from pyboinc.reuse.slave_versions import SlaveVersions
 from pyboinc.shipping.analysis.program_files import describe_changes_since
 from pyboinc.shipping.archive.job_kind import JobKind
 from pyboinc.shipping.archive.packing import SlavePacker
 from pyboinc.utils.messages.formatting import Alert, pluralize, shorten_list
+
+_MIXED_VERSIONS = " or "
+"""Joins the versions of a package with which trusted results may have been computed."""
 
 ArchivesByPhase = dict[int, set[str]]
 """The digests of the archives with which each phase called a slave."""
@@ -70,6 +70,10 @@ def update_slaves(
     # the program makes its calls again, and the new calls are compared with the earlier jobs.
     generated = files_written_by_program(directory)
     changes = find_slave_changes(directory, phase, ignored_files=generated)
+    if phase == 1 and len(directory.journal.phases) > 1:
+        # A new run replaces the later phases' calls, so ask now.  Their data may be yet to come.
+        later = _find_changes(directory, None, generated)
+        changes = sorted({*changes, *(str(each) for each in later if each.subject.endswith(".py"))})
     outcomes = outcomes_in_use(directory) if changes else []
     output_count = sum(outcome.kind != ERROR for outcome in outcomes)
     facts = SlaveFacts(
@@ -85,17 +89,15 @@ def update_slaves(
     if case.decision is Decision.ASK:
         # Save this run's limits, so that the user's next command need not repeat them.
         directory.save(directory.run_record)
-        input_changes = _find_input_changes(directory, program) if phase == 1 else []
-        if input_changes:
-            changes_text += f". Inputs may differ too: {join_changes(input_changes)}"
-        choices = _describe_choices(directory, command, inputs_may_differ=bool(input_changes))
+        choices = _describe_choices(directory, command)
         raise CheckpointMismatch(case.message.format(changes=changes_text, choices=choices))
     if case.decision is Decision.RETRY_FAILED:
         _withdraw_failed_jobs(directory)
     about_new_files = ""
     if case.decision in (Decision.USE_SLAVE, Decision.RETRY_FAILED):
         replacements = dict(directory.run_record.replacements)
-        switched = _use_current_slaves(directory, packer, phase, accept, generated)
+        keeps_results = accept and output_count > 0
+        switched = _use_current_slaves(directory, packer, phase, keeps_results, generated)
         if not (changes or accept):
             about_new_files = _note_on_new_files(directory, replacements, generated)
         if changes and SlaveReads(directory).changes():
@@ -104,7 +106,7 @@ def update_slaves(
             _mark_as_outdated(directory, switched)
         # Store the new hashes of the data files that slaves read outside their archives.  This
         # comes last, because afterwards those files no longer count as changed.
-        SlaveReads(directory).update(accept)
+        SlaveReads(directory).update(keeps_results)
     note = case.message.format(
         changes=changes_text,
         results=pluralize(output_count, "result"),
@@ -135,22 +137,7 @@ def _note_on_new_files(
     )
 
 
-def _find_input_changes(directory: JobDirectory, program: Path | None) -> list[str]:
-    """Return the changes, other than to slaves, that affect the recorded calls of *program*."""
-    recorded = recorded_fingerprint(directory)
-    edition = directory.journal.edition
-    if recorded is None or program is None:
-        return []
-    current = take_fingerprint(directory.path, program, program_arguments(), recorded, edition)
-    return recorded.changes(current)
-
-
-def _describe_choices(directory: JobDirectory, command: str, inputs_may_differ: bool) -> str:
-    flags = {"trust_old_results": True}
-    effect = "keep the existing results; the changed slave does the remaining jobs"
-    if inputs_may_differ:
-        flags["run_new_calls"] = True
-        effect = "keep the results of unchanged inputs; the changed slave does all other jobs"
+def _describe_choices(directory: JobDirectory, command: str) -> str:
     choices = []
     if failed := sum(outcome.kind == ERROR for outcome in outcomes_in_use(directory)):
         choices += [
@@ -159,8 +146,8 @@ def _describe_choices(directory: JobDirectory, command: str, inputs_may_differ: 
             "      it prints the command to run next",
         ]
     choices += [
-        f"  {with_settings(command, flags)}",
-        f"      {effect}",
+        f"  {with_settings(command, {'trust_old_results': True})}",
+        "      use the existing results in this run; the changed slave does the remaining jobs",
         f"  {command_for_new_batch(command, directory.run_record)}",
         "      set all results aside; the changed slave does every job",
         "  or put the files back as they were, and run the same command",
@@ -169,12 +156,12 @@ def _describe_choices(directory: JobDirectory, command: str, inputs_may_differ: 
 
 
 def _use_current_slaves(
-    directory: JobDirectory, packer: SlaveArchives, phase: int, accept: bool, generated: Set[str]
+    directory: JobDirectory, packer: SlaveArchives, phase: int, trusts: bool, generated: Set[str]
 ) -> set[str]:
     """Make the unfinished jobs of *phase* run the current version of their slaves.
 
-    With *accept*, earlier results stay valid for that version.  The version then also runs the jobs
-    of other phases that ``pyboinc rerun`` has selected.  *generated* are the files that the program
+    With *trusts*, this run keeps earlier results.  The version then also runs the jobs of other
+    phases that ``pyboinc rerun`` has selected.  *generated* are the files that the program
     itself writes for its slaves.
 
     Return the digests of the archives whose jobs were switched.  These are the digests that the
@@ -189,8 +176,9 @@ def _use_current_slaves(
         old: record.archive_to_run(old) for old in chain(*directory.spool.archives.values())
     }
     current_archives = set()
+    unfinished = cache(lambda: _archives_of_unfinished_jobs(directory))
     phases = {phase}
-    if accept:
+    if trusts:
         phases.update(filter(None, map(directory.program.phase_of, record.jobs_to_redo())))
     for slave, archives_by_phase in archives_in_use(directory).items():
         old_archives = {old for number in phases for old in archives_by_phase.get(number, ())}
@@ -200,14 +188,27 @@ def _use_current_slaves(
             current = packer.pack_like(slave, old).digest
             current_archives.add(current)
             changes = versions.changes(old, current, renames={})
-            if changes and accept:
-                versions.accept(old, current)
-            elif changes and all(change.is_write_to(generated) for change in changes):
+            if changes and all(change.is_write_to(generated) for change in changes):
                 continue  # these jobs need the files that were generated for them
+            if changes and trusts:
+                if old not in unfinished():
+                    continue  # all its results stay those of the old version
+                versions.mix(old, current)
+            elif changes:  # no result of it is in use
+                record.mixed_archives.pop(old, None)
             versions.replace(old, current)
-    record.packages |= packer.local_packages()
+    for name, version in packer.local_packages().items():
+        earlier = record.packages.get(name, version).split(_MIXED_VERSIONS) if trusts else []
+        record.packages[name] = _MIXED_VERSIONS.join(dict.fromkeys([*earlier, version]))
     switched = {old for old in ran_before if ran_before[old] != record.archive_to_run(old)}
     return switched or {old for old in ran_before if ran_before[old] in current_archives}
+
+
+def _archives_of_unfinished_jobs(directory: JobDirectory) -> set[str]:
+    done = {outcome.sequence for outcome in directory.outcomes() if outcome.kind != ERROR}
+    done -= directory.run_record.jobs_to_redo()
+    spool = directory.spool
+    return {job.bundle for job in spool.calls(0, len(spool)) if job.sequence not in done}
 
 
 def _mark_as_outdated(directory: JobDirectory, archives: Set[str]) -> None:
@@ -264,9 +265,9 @@ def _can_retry_every_job(directory: JobDirectory) -> bool:
     )
 
 
-def join_changes(changes: list[str]) -> str:
+def join_changes(changes: list[str], max_shown: int = 3) -> str:
     """Join the first few *changes* for a message."""
-    return shorten_list(changes, 3, "; ")
+    return shorten_list(changes, max_shown, "; ")
 
 
 def find_relevant_slave_changes(directory: JobDirectory, phase: int | None = None) -> list[str]:
@@ -283,10 +284,31 @@ def find_slave_changes(
     If *phase* is None, a slave counts as unchanged if it matches the archives of any one phase.
     Writes to *ignored_files*, and those by the program's result handlers, do not count.
     """
+    return sorted(set(map(str, _find_changes(directory, phase, ignored_files))))
+
+
+def changed_files_of_slaves(directory: JobDirectory, phase: int) -> set[str]:
+    """Return the names of what has changed for the slaves of *phase*, whoever has changed it."""
+    return {change.subject for change in _find_all_changes(directory, phase)}
+
+
+def _find_changes(
+    directory: JobDirectory, phase: int | None, ignored_files: Container[str]
+) -> list[DependencyChange]:
+    changes = _find_all_changes(directory, phase)
+    kinds = Write.BY_HANDLER, Write.AFTER_CALLS
+    by_handlers = files_written_by_program(directory, kinds) if changes else ()
+    return [
+        change
+        for change in changes
+        if not (change.is_write_to(by_handlers) or change.is_write_to(ignored_files))
+    ]
+
+
+def _find_all_changes(directory: JobDirectory, phase: int | None) -> list[DependencyChange]:
     record = directory.run_record
     versions = SlaveVersions(directory)
     changes = SlaveReads(directory).changes()
-    phrases = set()
     # Job directories of format version 1 packed slaves differently, so their archives would always
     # seem changed.
     is_unchanged_format_1 = record.files and not compare_format_1_hashes(directory)
@@ -306,20 +328,26 @@ def find_slave_changes(
             versions.add(packed.digest, packed.data)
             current[old] = packed.digest
         if record.packages:
-            phrases.update(_describe_upgrades(record.packages, installed_versions(packed.external)))
+            changes += _find_upgrades(record.packages, packed.external, record.programs)
         changes += _compare_with_phases(versions, compared, current, renames={slave: name})
-
-    if changes:
-        by_handlers = HandlerLog(directory.path, directory.journal.edition).changed_files
-        for change in changes:
-            if not (change.is_write_to(by_handlers) or change.is_write_to(ignored_files)):
-                phrases.add(str(change))
-    return sorted(phrases)
+    return changes
 
 
-def _describe_upgrades(recorded: dict[str, str], installed: dict[str, str]) -> set[str]:
-    record = {ReadKind.PACKAGE_VERSION: recorded}
-    return set(map(str, find_changes(record, lambda _, name: installed.get(name))))
+def _find_upgrades(
+    recorded: Mapping[str, str], packages: Iterable[str], programs: Iterable[str]
+) -> list[DependencyChange]:
+    """Return the changes to those of the *packages* and *programs* that are still installed."""
+    changes = [
+        DependencyChange(name)
+        for name, version in program_versions(programs).items()
+        if recorded.get(name, version) != version
+    ]
+    for name, version in installed_versions(packages).items():
+        if (old := recorded.get(name, version)) != version:
+            changes.append(
+                DependencyChange(f"the package {name}", f"changed from {old} to {version}")
+            )
+    return changes
 
 
 def _compare_with_phases(

@@ -2,7 +2,7 @@
 
 A restarted master passes all earlier results to its handlers again.  A handler that appends them to
 a file, inserts them into a table or adds them to a stored sum then counts them twice.
-``PROGRAM_READS`` records which files and databases the handlers change.  This module decides which
+``PROGRAM_FILES`` records which files and databases the handlers change.  This module decides which
 of those changes look like duplicates.
 
 SQLite databases are examined only up to 16 MB.  A column of ``time.time()`` values causes a false
@@ -18,7 +18,7 @@ from pathlib import Path
 from pyboinc.master.reporting.next_command import path_from_here
 from pyboinc.reuse.databases import RowHashes, committed_rows
 from pyboinc.reuse.listener import LISTENER
-from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.program_files import PROGRAM_FILES
 from pyboinc.shipping.analysis.file_digests import file_fingerprint
 from pyboinc.slave.files_left import is_log_file
 from pyboinc.utils.messages.formatting import shorten_list
@@ -56,7 +56,7 @@ class DoubledResultsCheck:
         A later check would be wrong, because new results may legitimately add rows.
         """
         self.check_replay()
-        PROGRAM_READS.databases.stop_keeping_rows()
+        PROGRAM_FILES.databases.stop_keeping_rows()
 
     def check_replay(self) -> None:
         """Warn about files and tables that changed merely because results were replayed.
@@ -76,7 +76,7 @@ class DoubledResultsCheck:
 
     def check_appended_files(self) -> None:
         """Warn about the first few files from earlier runs that handlers opened for appending."""
-        appended = PROGRAM_READS.earlier_contents.appended_files
+        appended = PROGRAM_FILES.earlier_contents.appended_files
         while appended:
             path = appended.pop()
             if _is_log(path):
@@ -89,14 +89,14 @@ class DoubledResultsCheck:
 
     def _check_rewritten_files(self) -> None:
         """Warn about files that a handler read and then overwrote, if their content has changed."""
-        old_hashes = PROGRAM_READS.earlier_contents.rewritten_files
+        old_hashes = PROGRAM_FILES.earlier_contents.rewritten_files
         files = [path for path in old_hashes if not _is_log(path)]
         changed = [path for path in files if file_fingerprint(path) not in (None, old_hashes[path])]
         old_hashes.clear()
         self._warn_about(changed, _SUMMED)
 
     def _check_databases(self) -> None:
-        initial_rows = PROGRAM_READS.databases.initial_rows
+        initial_rows = PROGRAM_FILES.databases.initial_rows
         # LISTENER records which files the program reads.  Pause it, or it would take this check's
         # reads of the databases for the program's own.
         with LISTENER.paused():

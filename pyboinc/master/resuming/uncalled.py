@@ -118,6 +118,15 @@ class UncalledJobs:
         return self._directory.program.call_of(job) is None
 
 
+def jobs_on_hosts(directory: JobDirectory, backend: Backend) -> list[int]:
+    """Return the unfinished jobs, if other computers go on with them while no master runs."""
+    if not (backend.continues_at() or backend.left_at_clients()):
+        return []
+    ended = {outcome.sequence for outcome in directory.outcomes()}
+    ended.update(jobs_in(directory.run_record.withdrawn))
+    return [job for job in range(directory.journal.job_count) if job not in ended]
+
+
 def withdraw_jobs(directory: JobDirectory, backend: Backend, jobs: Sequence[int]) -> None:
     """Cancel the unfinished *jobs* until a master calls them again.
 

@@ -15,7 +15,6 @@ from typing import Any
 
 from pyboinc.reuse.keys.object_keys import OWN_PART, Dependencies, key_of
 from pyboinc.reuse.variables.process_settings import settings_of
-from pyboinc.slave.random_streams import Streams
 
 OWN_OBJECT = "its object"
 """The name of the part that is a method's object.  Messages show it."""
@@ -61,19 +60,12 @@ def display_name(part: str) -> str:
     return name.removeprefix("__main__").lstrip(".:").replace(":", ".")
 
 
-def hash_function(function: Callable[..., object]) -> tuple[dict[str, str], bool]:
-    """Return a hash of each thing that *function* depends on, and whether the list is complete.
-
-    It is not complete if the function uses an open file or a cache, which may hold data that was
-    read from a file earlier.  A random generator's state is hashed only if the program has seeded
-    it.
-    """
+def hash_function(function: Callable[..., object]) -> dict[str, str]:
+    """Return a hash of each thing that *function* depends on, by the name that the user knows."""
     dependencies = function_dependencies(function)
-    dependencies.keys.pop(OWN_PART, None)  # stored records lack it
+    dependencies.keys.pop(OWN_PART, None)
     hashes: dict[str, str] = defaultdict(str)
     # Several parts may have the same display name, so their hashes are concatenated.
     for part, part_hash in sorted(dependencies.keys.items()):
         hashes[display_name(part)] += part_hash.hex()
-    for name, seed in Streams(dependencies.special.generators).seeds.items():
-        hashes[f"the seed of {name}"] = seed
-    return dict(hashes), not dependencies.special.may_hold_file_data
+    return dict(hashes)

@@ -476,8 +476,6 @@ class SpecialObjects:
         """Whether an open connection to an SQLite database was reached."""
         self.may_hold_file_data = False
         """Whether a ``functools.cache`` or an open file was reached, whose data is not hashed."""
-        self.has_opaque_objects = False
-        """Whether an object of a package has custom pickling, which may omit a file's data."""
         self.held_modules: dict[int, types.ModuleType] = {}
         """The modules inside values, such as closures.  Any code may read their variables."""
         self._generators_by_name: dict[str, dict[int, Any]] = defaultdict(dict)
@@ -542,7 +540,6 @@ class SpecialObjects:
         if cls.__module__ == "argparse":
             self.argparse_objects.append(value)
             return (b"arguments",)
-        self.has_opaque_objects = self.has_opaque_objects or _is_opaque(cls)
         if (content := stand_ins.content_of(value)) is not None:
             return content
         class_name = f"{cls.__module__}.{cls.__qualname__}"
@@ -614,16 +611,6 @@ def _own_attributes(wrapper: Any) -> list[tuple[str, Any]]:
         for name, value in vars(wrapper).items()
         if name not in standard and (name not in copied or copied[name] is not value)
     ]
-
-
-def _is_opaque(cls: type[Any]) -> bool:
-    """Whether *cls* belongs to an installed package, and customizes how it is pickled."""
-    package = str(cls.__module__).partition(".")[0]
-    is_known = package in sys.stdlib_module_names or package in ("numpy", "pyboinc")
-    if is_known or is_users_module(cls.__module__):
-        return False
-    methods = "__reduce__", "__reduce_ex__", "__getstate__"
-    return any(getattr(cls, name) is not getattr(object, name) for name in methods)
 
 
 def _reduce_generator(generator: Any) -> tuple[Any, ...]:

@@ -25,22 +25,25 @@ from pathlib import Path
 from pyboinc.reuse.keys.hashing import digest
 from pyboinc.utils.introspection.user_code import is_users_file
 
-_USED_BY_PYBOINC = frozenset(
-    ["pyboinc", "pyboinc_simulator", "click", "rich", "markdown_it", "mdurl", "pygments"]
+USED_BY_PYBOINC = frozenset(
+    {
+        "pyboinc",
+        "pyboinc_simulator",
+        "click",
+        "rich",
+        "markdown_it",
+        "markdown_it_py",
+        "mdurl",
+        "pygments",
+    }
 )
 """PyBOINC itself, and the packages that it imports for its own use.  Results do not depend on them.
 """
 
 
-def imported_packages() -> set[str]:
-    """Return the top-level names of the imported modules, except those that PyBOINC itself uses."""
-    names = {name.partition(".")[0] for name in list(sys.modules)}
-    return {name for name in names - _USED_BY_PYBOINC if not name.startswith("_")}
-
-
 def is_installed_package(name: str) -> bool:
     """Whether *name* in ``sys.modules`` is a top-level package that the user has installed."""
-    if "." in name or name in sys.stdlib_module_names or name in _USED_BY_PYBOINC:
+    if "." in name or name in sys.stdlib_module_names or name in USED_BY_PYBOINC:
         return False
     spec = getattr(sys.modules.get(name), "__spec__", None)
     # Aliases and generated modules can't be found again by their name.

@@ -84,8 +84,6 @@ _SETTINGS = {
     ),
 }
 
-MODULES_WITH_SETTINGS = frozenset(setting.module for setting in _SETTINGS.values())
-
 
 def settings_as_variables() -> dict[str, Variable]:
     """Return each setting as a ``Variable``, which is ``UNSET`` if its module is not imported.

@@ -1,15 +1,11 @@
-"""Saves and restores the states of the random number generators that a master program uses.
+"""Saves and restores the states of the random number generators that a program uses.
 
-A resumed master keeps its recorded calls, but runs the code before them again.  That code may draw
-random numbers, for example to choose a test set.  So the master restores the generators to their
-states in the first run.  Otherwise the recorded calls would be based on the first run's random
-numbers, and the variables on different ones.
+A resumed program runs the code before its calls again.  That code may draw random numbers, for
+example to choose a test set, and must get the same ones as before.
 """
 
 from __future__ import annotations
 
-import json
-import os
 import random
 import sys
 from array import array
@@ -17,22 +13,13 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from contextlib import suppress
 from importlib import import_module
-from pathlib import Path
 from types import BuiltinFunctionType, MethodType
 from typing import Any
 
 from pyboinc import codec
-from pyboinc.config import original_arguments
-from pyboinc.config.table import BY_NAME
 from pyboinc.errors import EncodeError
-from pyboinc.jobs.jobdir.archive_store import write_if_changed
-from pyboinc.jobs.jobdir.paths import JobPaths
-from pyboinc.jobs.jobdir.previous import RANDOM_AT_START_FILE
 from pyboinc.reuse.variables.reachable_variables import users_modules
 from pyboinc.slave.random_generators import adapt, is_generator, module_of_generator
-from pyboinc.utils.introspection.user_code import users_file
-
-_initial_states: dict[str, Any] = {}
 
 
 def random_states() -> dict[str, Any]:
@@ -58,6 +45,8 @@ def random_states() -> dict[str, Any]:
 
 
 def restore_random_states(states: dict[str, Any]) -> None:
+    if not states:
+        return
     version, words, gauss = states["python"]
     random.setstate((version, tuple(_decode_words(words)), gauss))
     if "numpy" in states:
@@ -94,45 +83,3 @@ def _encode_words(words: Any) -> str:
 
 def _decode_words(text: str) -> array[int]:
     return array("I", b64decode(text))
-
-
-def restore_initial_random_states() -> None:
-    """Restore ``random`` and ``numpy.random`` to their states at the program's first start.
-
-    This runs when the program imports PyBOINC, before it draws any numbers.  The program has not
-    told ``pyboinc_master`` its job directory yet, so the states are found only if that is the
-    directory of the program's file.
-    """
-    program = Path(users_file(sys.modules["__main__"]))
-    if program.name and not _asks_for_new_draws():
-        states = _recorded_states(JobPaths(program.parent).state).get(program.name)
-        if states is not None:
-            restore_random_states(states)
-    _initial_states.clear()
-    _initial_states.update(random_states())
-
-
-def _asks_for_new_draws() -> bool:
-    """Whether a flag or an environment variable asks for ``--fresh`` or ``--run-new-calls``."""
-    for setting in (BY_NAME["fresh"], BY_NAME["run_new_calls"]):
-        text = os.environ.get(setting.variables[0], "0")
-        with suppress(ValueError):  # an invalid value is reported when the settings are loaded
-            if setting.flag in original_arguments() or setting.read(text):
-                return True
-    return False
-
-
-def record_initial_random_states(state_directory: Path) -> None:
-    """Save the states with which this run started, so that the next run can restore them."""
-    program = Path(users_file(sys.modules["__main__"])).name
-    if program and _initial_states:
-        states = _recorded_states(state_directory) | {program: _initial_states}
-        write_if_changed(state_directory / RANDOM_AT_START_FILE, json.dumps(states).encode())
-
-
-def _recorded_states(state_directory: Path) -> dict[str, Any]:
-    try:
-        states: dict[str, Any] = json.loads((state_directory / RANDOM_AT_START_FILE).read_bytes())
-    except (OSError, ValueError):
-        return {}
-    return states

@@ -130,6 +130,7 @@ class BatchEngine:
     def cancel(self, sequences: Collection[int] | None = None) -> set[int]:
         """Cancel the unfinished jobs among *sequences* (default: all), and return their IDs."""
         self._make_all_jobs()
+        self.commit()  # or the query would miss the jobs that `recover` has just reissued
         return self.jobs.cancel(sequences)
 
     def stop_early(self, sequences: Collection[int]) -> None:

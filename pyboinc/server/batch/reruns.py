@@ -32,6 +32,8 @@ def recover(jobs: BatchJobs) -> None:
         sequence
         for sequence, has_succeeded in jobs.store.delivered_jobs(jobs.batch)
         if outcome_name(f"{jobs.batch}_{sequence}", has_succeeded) not in present
+        # `pyboinc clean` replaces an output by a failure report, until a program needs it again.
+        and outcome_name(f"{jobs.batch}_{sequence}", False) not in present
     ]
     reissue(jobs, lost_sequences)
 

@@ -37,9 +37,6 @@ _RECENT_NANOSECONDS = 2_000_000_000
 Some file systems have timestamps this coarse, so the file could change again unnoticed.
 """
 
-_TICK_SECONDS = 0.01
-"""The coarsest resolution of the clock that Linux uses for timestamps on its own file systems."""
-
 _CACHE_FILE = "large_files.json"
 
 
@@ -168,19 +165,6 @@ def wal_file_of(path: Path) -> Path | None:
         return None
     wal = Path(f"{os.path.realpath(path)}-wal")
     return wal if os.path.isfile(wal) else None
-
-
-def wait_for_clock_tick(*paths: str) -> None:
-    """Wait until a change to any of *paths* would alter its modification time.
-
-    Timestamps advance in ticks, so two writes within one tick get the same timestamp.  Call this
-    before running code whose writes are to be detected by comparing timestamps.
-    """
-    for path in paths:
-        with suppress(OSError):
-            seconds_left = os.stat(path).st_mtime + _TICK_SECONDS - time.time()
-            if 0 < seconds_left <= _TICK_SECONDS:  # otherwise the timestamp is old or in the future
-                time.sleep(seconds_left)
 
 
 @lru_cache(maxsize=512)

@@ -54,10 +54,10 @@ class UserClasses:
         self._modules.add(self.added)
         self._registry = None
 
-    def add_installed(self, classes: Iterable[type]) -> None:
-        """Allow *classes* from installed packages, which the program's own calls use."""
+    def add_installed(self, classes: Iterable[type], module: str = "") -> None:
+        """Allow *classes* that the program's own calls use, as those of *module* if it is given."""
         for cls in classes:
-            name = cls.__module__, cls.__qualname__
+            name = module or cls.__module__, cls.__qualname__
             if self._installed_classes.get(name) is not cls:
                 self._installed_classes[name] = cls
                 self._registry = None

@@ -33,7 +33,7 @@ _NO_CONTENT = "is gone"
 class ReadEntry:
     """A read of the path or pattern *name*, with the valid *states* of each file that it found.
 
-    ``{entry.kind: entry.states}`` is a ``Record``, in which None is the state of a missing file.
+    None is the state of a missing file.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Defines the kinds of things that a program, a slave or a pool's call can depend on.
+"""Defines the kinds of things that a slave or a pool's call can depend on.
 
 PyBOINC records each dependency with its kind, and checks it in the next run to detect stale
 results.  Every local job imports this module.  To keep their start fast, it imports only modules
@@ -20,24 +20,17 @@ class ReadKind(StrEnum):
     LINK_TARGET = "links"
     LISTING = "folders"
     MATCHES = "patterns"  # the files that a glob pattern matches
-    PACKAGE_VERSION = "packages"
 
-    # Only slaves record this.  Masters and pool calls record an existence test as MATCHES.
+    # Only slaves record this.  A pool's calls record an existence test as MATCHES.
     EXISTENCE = "existence"
 
     # Only the calls of a pool record these.
     PATH = "paths"  # LISTING if the path is a directory, otherwise CONTENT
-    # The sizes or dates of a directory's entries.  The name is the directory and then the entries
-    # to leave out, joined by NUL characters.
-    SIZES = "entry sizes"
-    DATES = "entry dates"
     WRITTEN = "written"  # a file as the call has left it
     OPENED = "opened"  # a file that C code or a subprocess has opened
-    PRESENT = "present"  # one that they may have opened, on a system that cannot watch files
     UNOPENED = "unopened"  # a file that an argument names, but that was never opened
     COMMAND_DIRECTORY = "command directories"  # the LISTING of a subprocess's working directory
     INHERITED_VARIABLE = "inherited variables"  # one that was only listed, copied or passed on
-    EARLIER_READS = "earlier reads"  # the state names a file with what the worker had read before
     UNKNOWN = "unknown"  # something that could not be observed, and never counts as unchanged
     # The first SIZE bytes of a file that may grow.  The dependency is stored as "SIZE PATH".
     BEGINNING = "beginnings"
@@ -45,3 +38,9 @@ class ReadKind(StrEnum):
     PROGRAM = "programs"  # an executable: its path, or a command to search for
     ARGUMENTS = "arguments"
     WORKING_DIRECTORY = "working directory"
+
+    # Only the stored results of earlier releases have these.
+    SIZES = "entry sizes"
+    DATES = "entry dates"
+    PRESENT = "present"
+    EARLIER_READS = "earlier reads"

@@ -6,25 +6,21 @@ Every job runs this code, so it imports only modules that jobs load anyway.
 
 from __future__ import annotations
 
-import gc
 import os
 import sys
 import time
 from hashlib import blake2b
-from itertools import chain
 
 from pyboinc import file_events, process_hooks
 from pyboinc.shipping.analysis.content_key import content_key
 from pyboinc.slave.files import READ_BY_SLAVES, write_bytes
 from pyboinc.system import KERNEL_DIRECTORIES
 from pyboinc.system.storage import file_clock_ns
+from pyboinc.utils.introspection.paths_in_values import find_paths
 from pyboinc.utils.introspection.user_code import is_stdlib_file
 from pyboinc.worker.reads.call_stack import LOOKUPS, CallStack, Requester
 from pyboinc.worker.reads.read_entries import LOOKUPS_DIRECTORY, WRITTEN_SUFFIX, ReadEntry, look_up
 from pyboinc.worker.reads.read_kinds import ReadKind
-
-_MAX_VALUES_SEARCHED = 1000
-"""The search for paths in an input gives up after this many values, unless it has found one."""
 
 _SYSTEM_PATHS = (*KERNEL_DIRECTORIES, "/etc/", "/dev/null", f"{sys.prefix}/lib/", "/usr/lib/")
 """Paths that are never recorded.  Other system files may be, and the master filters those out."""
@@ -71,7 +67,7 @@ class ReadRecorder:
         subprocesses have created.
         """
         self._pause.depth += 1  # for good, since the job has ended
-        input_paths = set(filter(self._is_data, map(os.path.abspath, _find_paths(job_input))))
+        input_paths = set(filter(self._is_data, find_paths(job_input, os.path.isabs)))
         unobserved = (input_paths | self._examined_by_packages) - self._seen_paths
         for path in unobserved | self._databases:
             try:
@@ -183,29 +179,3 @@ class ReadRecorder:
 
 def _digest(name: str) -> str:
     return blake2b(os.fsencode(name), digest_size=16).hexdigest()
-
-
-def _find_paths(job_input: object) -> list[str]:
-    """Return the absolute paths in *job_input*."""
-    paths: list[str] = []
-    seen: set[int] = set()  # an input may contain itself
-    queue: list[list[object]] = [[job_input]]
-    for count, value in enumerate(chain.from_iterable(queue)):  # the queue grows meanwhile
-        if count >= _MAX_VALUES_SEARCHED and not paths:
-            break
-        if isinstance(value, str | os.PathLike):
-            if str(value).startswith("/"):
-                paths.append(str(value))
-        elif not callable(value) and id(value) not in seen:
-            seen.add(id(value))
-            queue.append(_parts_of(value))
-    return paths
-
-
-def _parts_of(value: object) -> list[object]:
-    """Return the objects that *value* refers to, without running its code.
-
-    Return [] if they are all numbers, which cannot contain a path.
-    """
-    parts = [*value, *value.values()] if type(value) is dict else gc.get_referents(value)
-    return [] if {int, float}.issuperset(map(type, parts)) else parts

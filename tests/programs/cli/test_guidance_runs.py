@@ -35,10 +35,9 @@ def test_old_inputs_are_used_only_on_request_and_always_with_a_reminder(tmp_path
     Workdir(tmp_path, {"app_master.py": MASTER.format(600), "app_slave.py": SLAVE}).run()
     workdir = Workdir(tmp_path, {"app_master.py": MASTER.format(60), "app_slave.py": SLAVE})
     assert workdir.run("--trust-old-results").code == 4
-    for flags in (["--use-old-calls"], []):
-        run = workdir.run("--quiet", *flags)
-        assert run.stdout == "600\n"
-        assert "add --run-new-calls" in run.stderr
+    run = workdir.run("--quiet", "--use-old-calls")
+    assert run.stdout == "600\n"
+    assert "add --run-new-calls" in run.stderr
     assert "inputs that the program no longer makes" in run_cli("status", tmp_path).stdout
     run = workdir.run("--run-new-calls")
     assert run.stdout == "60\n", run.stderr
@@ -50,7 +49,7 @@ def test_quiet_run_tells_of_an_old_slaves_results(tmp_path):
     workdir.run()
     (workdir / "app_slave.py").write_text(f"{SLAVE}edited = True\n")
     run = workdir.run("--quiet", "--trust-old-results")
-    assert "keeping 1 result from before the slave changed" in run.stderr
+    assert "trusting 1 result in this run, although app_slave.py changed" in run.stderr
 
 
 def test_value_that_is_too_small_for_a_setting_is_only_the_programs(tmp_path):

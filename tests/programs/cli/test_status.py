@@ -53,12 +53,15 @@ def unfinished_app(finished_app: Path, tmp_path: Path) -> Path:
 def test_status_summarizes_finished_batch(finished_app: Path) -> None:
     result = run_cli("status", finished_app)
     assert result.exit_code == 1
-    assert re.sub(r"[\d.]+ (s|MB)\b", r"N \1", result.stdout).splitlines() == [
+    text = re.sub(r"[\d-]{10} [\d:]{5}", "TIME", result.stdout)
+    assert re.sub(r"[\d.]+ (s|MB)\b", r"N \1", text).splitlines() == [
         f"app_master.py in {finished_app} (not running)",
         "  batch 1, backend local, seed 1, started once",
         "  8 of 8 handled: 7 done, 1 failed, 2 retries",
         "  CPU time: N s",
         "  largest peak memory: N MB; the default limit is N MB, and grows if needed",
+        "  run 1  TIME  app_master.py  (interrupted, 7 jobs made)",
+        "  the present code made the last run's results",
         f"  what failed:  pyboinc errors {os.path.relpath(finished_app)}",
     ]
 
@@ -107,9 +110,11 @@ def test_status_as_json_has_the_documented_keys(finished_app: Path) -> None:
         "has_wrong_outputs": False,
         "longest_running": None,
         "trickle": None,
+        "runs": [ANY],
+        "result_origins": [{"run": 1, "jobs": 7, "code_changes": [], "data_changes": []}],
     }
     document = ROOT / "docs" / "command_line.md"
-    for key in [*data, *data["jobs"]]:
+    for key in [*data, *data["jobs"], *data["runs"][0]]:
         assert f"`{key}`" in document.read_text("utf-8"), f"{key} is not documented"
 
 
@@ -263,7 +268,7 @@ def test_watch_exits_when_all_jobs_are_handled(
 ) -> None:
     result = run_cli("status", finished_app, "--watch")
     assert result.exit_code == 0
-    assert result.stdout.splitlines()[-1] == "  10 of 10 handled: 10 done, 0 failed, 0 retries"
+    assert "  10 of 10 handled: 10 done, 0 failed, 0 retries" in result.stdout.splitlines()
     assert len(watch_pauses) == 10
     assert min(watch_pauses) >= status_module.MIN_PERIOD_SECONDS
 

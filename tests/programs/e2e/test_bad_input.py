@@ -22,7 +22,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from runs.masters import MASTER, PROGRAM, Run, Workdir, crash, finish
+from runs.masters import MASTER, PROGRAM, Run, Workdir, crash, finish, mark_as_interrupted
 
 LOGGING_MASTER = """
 from app_types import Input
@@ -413,6 +413,7 @@ def test_invalid_file_in_old_is_quarantined_and_replaced(workdir: Workdir, case:
     assert_finishes(workdir)
     OUTCOME_DAMAGES[case](workdir / "old/1_1.out")
     order = workdir.handled()
+    mark_as_interrupted(workdir.path)
     assert_finishes(workdir)
     assert workdir.handled() == order
     assert list(workdir.quarantined()) == ["1_1.out"]
@@ -598,7 +599,7 @@ def test_changed_slave_on_resume_lists_files_and_options(half_done: Workdir) -> 
     for choice in ("--trust-old-results", "--fresh", "put the files back"):
         assert choice in run.stderr
     assert_finishes(half_done, "--trust-old-results")
-    assert half_done.run().code == 0
+    assert half_done.run().code == 4
 
 
 def test_other_master_in_directory_reuses_matching_results(half_done: Workdir) -> None:
@@ -617,12 +618,11 @@ def test_rejected_program_does_not_change_resume_command(workdir: Workdir) -> No
     squares = (workdir / "app_master.py").read_text()
     (workdir / "other_master.py").write_text(squares.replace("range(4)", "range(50, 54)"))
     other = (sys.executable, "other_master.py", "--workers=1")
-    assert_stops(
-        workdir.run(command=other), 4, "the program was app_master.py, now other_master.py"
-    )
+    (workdir / "app_slave.py").write_text((workdir / "app_slave.py").read_text() + "print()\n")
+    assert_stops(workdir.run(command=other), 4, "app_slave.py changed")
     status = workdir.run("status", command=(sys.executable, "-m", "pyboinc")).stdout
     assert status.startswith(f"app_master.py in {workdir.path} (not running)\n")
-    assert "to resume:    python app_master.py\n" in status
+    assert "to resume:    python app_master.py" in status
 
 
 def test_accepted_changes_survive_kill(half_done: Workdir) -> None:
@@ -678,7 +678,7 @@ def handle_result(output):
     global total
     total += output.value
     if output.value < 10:
-        again = "again" in os.popen("ls").read()  # what another program reads is not heard
+        again = "again" in os.popen("ls").read()
         pyboinc_call("app_slave.py", Input(5 if again else 4))
 
 pyboinc_master(make_calls, handle_result)
@@ -690,7 +690,7 @@ def test_nondeterministic_replay_stops_master(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path / "job", {"app_master.py": REPLAYED})
     assert_finishes(workdir, answer=20)
     (workdir / "again").touch()
-    assert_stops(workdir.run(), 4, "call 1 differs", "has changed", "--fresh")
+    assert_stops(workdir.resume(), 4, "call 1 differs", "has changed", "--fresh")
     # The rejected run changed nothing, so the batch resumes once the file is gone.
     (workdir / "again").unlink()
     assert_finishes(workdir, answer=20)
@@ -783,7 +783,7 @@ def test_fresh_with_invalid_project_keeps_results(half_done: Workdir) -> None:
     ):
         assert_stops(half_done.run("--fresh", flag), 2, why)
     assert not (half_done / ".pyboinc/previous").exists()
-    assert re.search("resume: [1-4] of 4 handled", half_done.run().stderr)
+    assert re.search("resuming run 1 .*: [1-4] of 4 handled", half_done.run().stderr)
 
 
 def test_simulated_backend_requires_simulate_command(workdir: Workdir) -> None:

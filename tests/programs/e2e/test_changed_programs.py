@@ -1,9 +1,8 @@
 """Tests that an edited program never gets stale results and never recomputes valid ones.
 
-Each test runs a master, changes its code, arguments or files, and runs it again.  A file is
-"tracked" if a change to it makes the master make its calls again.  Exit code 4 means that PyBOINC
-stopped to ask the user what to do about a change.  ``crash(step)`` kills the master just before a
-named step.
+Each test runs a master, changes its code, arguments or files, and runs it again.  Exit code 4 means
+that PyBOINC stopped to ask the user what to do about a change.  ``crash(step)`` kills the master
+just before a named step.
 
 The steps used here are "make calls", "begin batch" and "make jobs", which start a phase, and
 "load", "handle" and "handled", which each outcome passes in turn.  With ``number=4``, the kill
@@ -271,32 +270,8 @@ EXISTENCE_CHECKS = {
 }
 
 
-@pytest.mark.parametrize("between", ["another label", "a job done again"])
-def test_files_stay_tracked_after_run_that_skips_make_calls(tmp_path: Path, between: str) -> None:
-    """The middle run reuses the recorded calls, so it does not read the files itself.
-
-    *between* is what precedes that run: an edit that only changes what is printed, or a rerun.
-    """
-    (tmp_path / "data").mkdir()
-    (tmp_path / "data" / "2").touch()
-    (tmp_path / "more").write_text("3")
-    listed = "[*map(int, os.listdir('data')), int(open('more').read())]"
-    study = Study(tmp_path, listed)
-    assert study.run_and_collect()[:2] == (squares([2, 3]), [2, 3])
-    if between == "another label":
-        study.write(listed, "sum")
-    else:
-        study.run(command=[sys.executable, "-m", "pyboinc", "rerun", "--job", "0"])
-    study.run_and_collect()
-    (tmp_path / "data" / "4").touch()
-    (tmp_path / "more").write_text("5")
-    printed, computed, stderr = study.run_and_collect()
-    assert (printed.split(maxsplit=1)[1], computed) == ("4 16 25", [4, 5]), stderr
-    assert "more changed; data changed" in stderr
-
-
 @pytest.mark.parametrize("place", EXISTENCE_CHECKS)
-def test_file_existence_check_is_tracked(tmp_path: Path, place: str) -> None:
+def test_new_run_notices_whether_a_file_exists(tmp_path: Path, place: str) -> None:
     """With "names", the master skips a call if a file exists.
 
     With "module", a module that it imports adds a call if a file exists.
@@ -311,14 +286,13 @@ def test_file_existence_check_is_tracked(tmp_path: Path, place: str) -> None:
     study = Workdir(tmp_path / "job", files)
     (study / "done").mkdir()
     name = "done/2.txt" if place == "names" else "extra"
-    for is_there in (False, True, True, False):
+    printed = []
+    for is_there in (place == "names", place != "names"):
         (study / name).unlink(missing_ok=True)
         if is_there:
             (study / name).touch()
-        run = study.run()
-        all_three = is_there != (place == "names")
-        assert (run.code, run.stdout) == (0, "0 1 4\n" if all_three else "0 1\n"), run.stderr
-    assert f"{name} is gone" in run.stderr
+        printed.append(study.run().stdout)
+    assert printed == ["0 1\n", "0 1 4\n"]
 
 
 def test_existence_check_of_own_output_keeps_inputs(tmp_path: Path) -> None:
@@ -326,7 +300,7 @@ def test_existence_check_of_own_output_keeps_inputs(tmp_path: Path) -> None:
     program = CHECKS_FOR_FILE.format(**parts, input="10 * random.random()")
     study = Workdir(tmp_path / "job", {"app_master.py": program, "app_slave.py": SQUARE})
     first = study.run()
-    second = study.run()
+    second = study.resume()
     assert (second.code, second.stdout) == (0, first.stdout), second.stderr
 
 
@@ -415,18 +389,15 @@ def test_new_data_file_for_new_input_keeps_results(tmp_path: Path) -> None:
         assert study.run_and_collect()[:2] == (squares(range(number + 1)), [number])
 
 
-def test_file_created_by_program_counts_only_when_edited(tmp_path: Path) -> None:
+def test_file_created_by_program_is_not_its_data(tmp_path: Path) -> None:
     before = "cache = Path('cache')\nif not cache.exists(): cache.write_text('5')\n"
     before += "scale = int(cache.read_text())"
     parts = {"imports": "", "before": before, "asks": "True", "input": "scale + random.random()"}
     files = {"app_master.py": CHECKS_FOR_FILE.format(**parts), "app_slave.py": SQUARE}
     study = Workdir(tmp_path / "job", files)
     first = study.run()
-    second = study.run()
+    second = study.resume()
     assert (second.code, second.stdout) == (0, first.stdout), second.stderr
-    (study / "cache").write_text("50")
-    third = study.run()
-    assert (third.code, "cache changed" in third.stderr) == (4, True), third.stderr
 
 
 def test_changed_result_handling_recomputes_nothing(tmp_path: Path) -> None:
@@ -445,14 +416,12 @@ def test_equal_calls_stay_separate_jobs_after_change(tmp_path: Path) -> None:
     assert study.run_and_collect()[:2] == (squares([1, 1, 1]), [1])
 
 
-def test_random_inputs_are_kept_unless_generation_changes(tmp_path: Path) -> None:
+def test_random_inputs_are_kept_on_resume_or_request(tmp_path: Path) -> None:
     draw = "[__import__('random').randrange(10**9) for _ in range(3)]"
     study = Study(tmp_path, draw)
     first = study.run_and_collect()[0]
-    assert study.run_and_collect()[:2] == (first, [])
+    assert study.resume().stdout.strip() == first
     study.write(draw, "label")
-    assert study.run_and_collect()[:2] == (first.replace("squares", "label"), [])
-    study.write(draw.replace("10**9", "10**8"), "label")
     printed, computed, stderr = study.run_and_collect()
     assert (printed, computed) == ("", [])
     assert "none of the 3 calls that the program makes now matches an earlier result" in stderr
@@ -460,7 +429,7 @@ def test_random_inputs_are_kept_unless_generation_changes(tmp_path: Path) -> Non
         first.replace("squares", "label"),
         [],
     )
-    assert study.run_and_collect()[:2] == (first.replace("squares", "label"), [])
+    assert study.run().code == 4
 
 
 RESULTS = """
@@ -470,7 +439,7 @@ from pyboinc import pyboinc_call, pyboinc_master
 
 def make_calls():
     for _ in range(2):
-        pyboinc_call("app_slave.py", random.SystemRandom().random())
+        pyboinc_call("app_slave.py", random.random())
 
 def save(results, path):
     with open(path, "w") as file:
@@ -502,13 +471,13 @@ def test_writing_to_existing_output_files_is_not_change(tmp_path: Path) -> None:
     files = {"app_master.py": RESULTS, "app_slave.py": slave, "settings.py": settings}
     workdir = Workdir(tmp_path, files)
     for name in "table", "a", "b":
-        (workdir / name).write_text("")
+        (workdir / name).write_text("0")
     ran = workdir.run("table", "a", "-o", "b")
     assert (workdir / "a").read_text() == (workdir / "b").read_text() != ""
-    assert workdir.run("table", "a", "-o", "b").stdout == ran.stdout != ""
+    assert workdir.resume("table", "a", "-o", "b").stdout == ran.stdout != ""
     (workdir / "table").write_text("1")
-    prompted = workdir.run("table", "a", "-o", "b")
-    assert "now matches an earlier result: table changed. Choose" in prompted.stderr
+    prompted = workdir.resume("table", "a", "-o", "b")
+    assert "its data has changed since: table changed. Choose" in prompted.stderr
 
 
 POOL_BEFORE_MASTER = """
@@ -539,7 +508,7 @@ def test_earlier_pool_counts_as_change_only_if_results_differ(tmp_path: Path) ->
     (study / "rate.txt").write_text("3")
     first = study.run()
     (study / "a_new_file.txt").touch()
-    again = study.run()
+    again = study.resume()
     assert (again.code, again.stdout) == (0, first.stdout), again
     (study / "rate.txt").write_text("5")
     other = study.run()
@@ -555,13 +524,12 @@ def test_changed_slave_requires_confirmation(tmp_path: Path) -> None:
     assert (printed, computed) == ("", [])
     assert "app_slave.py changed" in stderr
     assert study.run_and_collect("--trust-old-results")[:2] == (squares(range(3)), [])
-    assert study.run_and_collect()[:2] == (squares(range(3)), [])
+    assert "app_slave.py changed" in study.run_and_collect()[2]
     (tmp_path / "app_slave.py").write_text(study.slave + "# as it was")
     assert study.run_and_collect()[:2] == (squares(range(3)), [])
     (tmp_path / "app_slave.py").write_text(study.slave.replace("** 2", "** 4"))
     assert "app_slave.py changed" in study.run_and_collect()[2]
     (tmp_path / "app_slave.py").write_text(study.slave.replace("** 2", "** 3"))
-    assert study.run_and_collect()[:2] == (squares(range(3)), [])
     assert study.run_and_collect("--fresh")[:2] == ("squares 0 1 8", [0, 1, 2])
 
 
@@ -680,8 +648,8 @@ def test_changed_slave_of_later_phase_requires_confirmation(tmp_path: Path) -> N
     assert (computed, "slave_2.py changed" in prompted) == ([], True), prompted
     with closing(sqlite3.connect(tmp_path / ".pyboinc/local/project.sqlite")) as project:
         assert project.execute("select count(*) from workunit").fetchone() == (2,)
-    for flags in (["--trust-old-results"], []):
-        assert study.run_and_collect(*flags)[0] == "first 4 9\nsecond 4 27 64 125"
+    assert study.run_and_collect("--trust-old-results")[0] == "first 4 9\nsecond 4 27 64 125"
+    assert "slave_2.py changed" in study.run_and_collect()[2]
 
 
 @pytest.mark.parametrize("inputs", ["(2, 3)", "(2, 4)"])
@@ -875,8 +843,9 @@ def test_run_resumes_with_file_written_by_handlers(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path / "job", {"app_slave.py": SCALED, "app_master.py": HANDLERS_WRITE})
     (workdir / "scale.txt").write_text("1.0")
     assert workdir.run("--include=scale.txt", environ=crash("load", "1_4.out")).killed
+    assert workdir.crashed()
     for _ in range(2):
-        run = workdir.run()
+        run = workdir.resume()
         assert (run.stdout, run.code) == ("3.0\n15.0\n63.0\n", 0), run
     assert len(workdir.workunits("1")) == 9
 
@@ -1028,9 +997,8 @@ def test_changed_handler_calls_keep_random_inputs(tmp_path: Path) -> None:
     answers = []
     for best in (5, 6, 5):
         (workdir / "app_master.py").write_text(SEARCHING.format(best=best))
-        run = workdir.run()
+        run = workdir.run(*["--use-old-calls"] * bool(answers))
         assert run.code == 0, run
-        assert ("its calls are made again" in run.stderr) == bool(answers)
         answers.append(run.stdout.split())
         assert answers[-1][3] == str(2 * best)
     assert answers[0] == answers[2] and answers[0][:3] == answers[1][:3]
@@ -1216,7 +1184,7 @@ def test_handler_writes_to_already_open_file_are_not_changes(
         assert workdir.run(command=[sys.executable, "first.py"]).code == 0
     assert workdir.run(environ=crash("handled", number=4)).killed
     for _ in range(2):
-        run = workdir.run()
+        run = workdir.resume()
         assert (run.code, run.stdout) == (0, "6 [0, 1, 2, 3, 4, 5]\n"), run
 
 
@@ -1245,12 +1213,11 @@ def test_deleted_answer_file_is_recomputed(tmp_path: Path) -> None:
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())\n"
     workdir = Workdir(tmp_path / "job", {"app_slave.py": slave, "app_master.py": SAVES_ANSWERS})
     (workdir / "done.json").write_text('{"0": 100}')
-    for _ in range(2):
-        assert workdir.run().stdout == "1 2 100\n"
+    assert [workdir.run().stdout, workdir.resume().stdout] == ["1 2 100\n"] * 2
     (workdir / "done.json").unlink()
     again = workdir.run()
     assert again.stdout == "0 1 2\n", again
-    assert "done.json is gone: 2 of 3 calls were made before" in again.stderr
+    assert "2 of 3 calls were made before" in again.stderr
 
 
 def test_files_changed_by_handlers_do_not_drop_results(tmp_path: Path) -> None:
@@ -1262,11 +1229,11 @@ def test_files_changed_by_handlers_do_not_drop_results(tmp_path: Path) -> None:
     assert workdir.run(environ=crash("handled", number=4)).killed
     assert len(list((workdir / "done").iterdir())) == 4
     for _ in range(2):
-        run = workdir.run()
+        run = workdir.resume()
         assert (run.code, run.stdout) == (0, "6 [0, 1, 2, 3, 4, 5]\n"), run
     assert len(workdir.workunits("1")) == 6
-    (workdir / "waiting/7").touch()
-    assert "waiting changed" in workdir.run().stderr
+    again = workdir.run()
+    assert (again.code, "makes only 0 of its 6 calls" in again.stderr) == (4, True), again
 
 
 def test_slave_reading_master_environment_warns(tmp_path: Path) -> None:
@@ -1461,7 +1428,7 @@ def test_phase_depending_on_recomputed_results_remakes_calls(
             report.unlink()
     run = workdir.run("--trust-old-results")
     assert (run.code, run.stdout) == (0, answers[1]), run.stderr
-    assert workdir.run().stdout == run.stdout
+    assert workdir.run("--trust-old-results").stdout == run.stdout
 
 
 GAIN = """

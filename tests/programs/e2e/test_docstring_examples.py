@@ -60,6 +60,8 @@ print("The answer is", sum(squares))
 CONTEXTS = {
     "pyboinc.pyboinc_call": "{}\npyboinc_master(make_calls, handle_result)",
     "pyboinc.load_results": "pyboinc_master(make_calls, handle_result)\n{}",
+    "pyboinc.stored_results.StoredResult": "pyboinc_master(make_calls, handle_result)\n{}",
+    "pyboinc.stored_results.ResultRun": "pyboinc_master(make_calls, handle_result)\n{}",
     "pyboinc.backends.Attempt": (
         "{}\npyboinc_master(lambda: pyboinc_call('app_slave.py', None), print, handle_error)"
     ),

@@ -17,11 +17,11 @@ from typing import Any
 
 import pytest
 from pools import served_pools
+from pyboinc_simulator.campaign.masters.worker_variables import WorkerVariables
 from runs.masters import Workdir
 
 from pyboinc import codec
 from pyboinc.config.parsers import _fire_flags
-from pyboinc.executor.local.recording.worker_variables import WorkerVariables
 from pyboinc.executor.remote.program.remote_function import _positional_parameters
 from pyboinc.master.outcome_handling import _check_function, wants_job
 from pyboinc.reuse.keys.object_keys import Dependencies

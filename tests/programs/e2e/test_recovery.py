@@ -35,7 +35,6 @@ from app_types import Input
 from pyboinc import pyboinc_call, pyboinc_master
 
 total = 0
-phases = os.environ.get("PHASES")
 handled = []
 
 def call(number, **limits):
@@ -58,11 +57,11 @@ def make_more_calls():
     call(20)
 
 pyboinc_master(make_calls, handle_result)
-if phases == "2":
+if os.path.exists(".two_phases"):
     pyboinc_master(make_more_calls, handle_result)
 print("handled", sorted(handled), "answer", total)
 """
-"""A master with four jobs, one submitted by a handler.  PHASES=2 adds a phase with one job."""
+"""A master with four jobs, one submitted by a handler.  ``.two_phases`` adds a phase with one."""
 
 
 # ---------------------------------------------------------------- the tables
@@ -156,6 +155,15 @@ def half_done(workdir: Workdir) -> None:
         journal.write(b"handled 3 ou")
 
 
+def finished(workdir: Workdir) -> None:
+    assert workdir.run().code == 0
+
+
+def with_second_phase(workdir: Workdir) -> None:
+    (workdir / ".two_phases").touch()
+    half_done(workdir)
+
+
 def with_foreign_files(workdir: Workdir) -> None:
     """A run was killed, and then an outcome was cut short and another file put beside it."""
     killed = workdir.run(environ=crash("load", "*_3.out"))
@@ -174,12 +182,12 @@ class Scenario:
 
     prepare: Callable[[Workdir], None] = prepare_nothing
     flags: tuple[str, ...] = ()
-    environ: Mapping[str, str] = field(default_factory=dict)
 
 
 SCENARIOS = {
     "The first run": Scenario(),
-    "A resumed run": Scenario(half_done, environ={"PHASES": "2"}),
+    "A resumed run": Scenario(with_second_phase),
+    "A new run": Scenario(finished),
     "A file that is refused": Scenario(with_foreign_files),
     "--fresh": Scenario(half_done, flags=("--fresh",)),
     "The emulated project": Scenario(),
@@ -213,12 +221,11 @@ class Stage:
 
     def run(self, workdir: Workdir, environ: Mapping[str, str] | None = None) -> Run:
         """Run the master with the scenario's flags and the additional variables *environ*."""
-        merged = {**self.scenario.environ, **(environ or {})}
-        return workdir.run(*self.scenario.flags, environ=merged)
+        return workdir.run(*self.scenario.flags, environ=environ)
 
     def run_again(self, workdir: Workdir) -> Run:
         """Resume after a kill, without the scenario's flags."""
-        return workdir.run(environ=self.scenario.environ)
+        return workdir.run()
 
     def occurrences(self, row: Row) -> int:
         """How often a run that nobody kills reaches the step of *row*."""

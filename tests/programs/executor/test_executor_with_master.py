@@ -5,7 +5,8 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from runs.masters import Workdir, crash
+import pytest
+from runs.masters import Workdir
 
 SLAVE = """
 from pyboinc import pyboinc_get_input, pyboinc_return_output
@@ -45,6 +46,7 @@ def workdir_with(path: Path, *steps: str) -> Workdir:
     return Workdir(path / "job", {"tens.py": SLAVE, "both.py": text})
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_pool_and_master_each_get_their_own_results(tmp_path: Path) -> None:
     pool = "pool = Executor()", "print(pool.submit(square, 3).result())"
     workdir = workdir_with(
@@ -70,6 +72,7 @@ def point(x):
 """
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_pool_can_stay_open_across_a_phase(tmp_path: Path) -> None:
     """The two equal calls around the phase are computed separately, and each is cached.
 
@@ -116,18 +119,6 @@ def test_later_phase_with_changing_inputs_needs_no_confirmation(tmp_path: Path) 
         run = workdir.run(command=[sys.executable, "both.py"])
         first, _, last = run.stdout.splitlines()
         assert run.code == 0 and float(first) < float(last), run
-
-
-def test_pool_killed_before_first_job_keeps_other_programs_calls(tmp_path: Path) -> None:
-    """The master's input is the time, so it prints the same only if its recorded call is kept."""
-    workdir = workdir_with(tmp_path, "with_a_master(time.time())")
-    (workdir / "pool.py").write_text(POOL_AND_MASTER.format(steps="with_the_pool()"))
-    command = [sys.executable, "both.py"]
-    first = workdir.run(command=command)
-    before_the_journal = crash("append", ".pyboinc/journal")
-    assert workdir.run(command=[sys.executable, "pool.py"], environ=before_the_journal).killed
-    again = workdir.run(command=command)
-    assert (again.code, again.stdout) == (0, first.stdout), again
 
 
 CONCURRENT_POOL_AND_MASTER = """

@@ -163,6 +163,7 @@ with ProcessPoolExecutor(1, max_output="100kB") as pool:
 """
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_results_and_output_of_any_size_are_delivered_and_reused(tmp_path: Path) -> None:
     workdir = workdir_with(tmp_path, LARGE)
     assert printed_lines(workdir) == ["x" * 2_000_000, "4000000"]

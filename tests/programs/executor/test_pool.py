@@ -261,6 +261,7 @@ with Pool(2) as pool:
     assert not re.search("[1-9] failed", stderr)
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_imap_reuses_the_results_of_an_earlier_map(tmp_path: Path) -> None:
     body = "with Pool(2) as pool:\n    print(*getattr(pool, sys.argv[1])(square, range(4)))"
     workdir = Workdir(tmp_path, {"app.py": script(f"import sys\n{body}")})

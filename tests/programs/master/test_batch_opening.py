@@ -127,7 +127,7 @@ def test_banner_shows_the_seed_only_if_it_matters(
     assert first == f"pyboinc {__version__}  {hosts}  a new batch"
     run(directory, two_calls, ignore, seed=7)
     again = capsys.readouterr().err.splitlines()[0]
-    assert again.endswith("seed=7  resume: 2 of 2 handled")
+    assert again.endswith("seed=7  a new run")
 
 
 @pytest.mark.parametrize(
@@ -299,16 +299,16 @@ def test_changed_program_stops_master(project: Project, directory: Path) -> None
     program = path_from_here(Path(scripted_program.__file__))
     assert advice == (
         f"  python {program} --trust-old-results\n"
-        "      keep the existing results; the changed slave does the remaining jobs\n"
+        "      use the existing results in this run; the changed slave does the remaining jobs\n"
         f"  python {program} --fresh\n"
         "      set all results aside; the changed slave does every job\n"
         "  or put the files back as they were, and run the same command"
     )
     project.log.clear()
     run(directory, two_calls, ignore, trust_old_results=True)
-    run(directory, two_calls, ignore)
-    # Each run has only told the project which archive to use; neither has made a new job.
-    assert project.log == [("use archives",)] * 2
+    assert project.log == [("use archives",)]  # it has made no new job
+    with pytest.raises(CheckpointMismatch):
+        run(directory, two_calls, ignore)
 
 
 def test_upgraded_package_is_named_as_slave_change(project: Project, directory: Path) -> None:
@@ -378,25 +378,14 @@ def test_two_masters_in_directory_share_only_common_calls(
     )
     assert outputs == [1, 2]
     assert (
-        "the program was one.py, now two.py: "
+        "the recorded calls are those of one.py: "
         "1 of 2 calls were made before, 1 is a new job" in capsys.readouterr().err
     )
     assert load_record(directory).program == "two.py"
     monkeypatch.setattr(main, "__file__", str(directory / "three.py"), raising=False)
-    with pytest.raises(CheckpointMismatch) as caught:
-        run(directory, lambda: pyboinc_call("app_slave.py", 9), ignore)
-    message = str(caught.value)
-    expected = (
-        "the program was two.py, now three.py. Choose:\n  put three.py, and its slave, into a"
-    )
-    assert expected in message and "\n  python three.py --fresh\n" in message
-    # With that flag, three.py would get the results of the calls that two.py has made.
-    assert "--use-old-calls" not in message
-    with pytest.raises(CheckpointMismatch, match="put three.py, and its slave"):
-        run(directory, lambda: pyboinc_call("app_slave.py", 9), ignore, trust_old_results=True)
-    (directory / "two.py").unlink()
-    with pytest.raises(CheckpointMismatch, match="  python three.py --use-old-calls\n"):
-        run(directory, lambda: pyboinc_call("app_slave.py", 9), ignore)
+    # With this setting, three.py must not get the results of the calls that two.py has made.
+    run(directory, lambda: pyboinc_call("app_slave.py", 9), outputs.append, use_old_calls=True)
+    assert outputs == [1, 2, 9]
 
 
 # ---------------------------------------------------------------- --fresh

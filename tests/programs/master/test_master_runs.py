@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 from fakes import scripted
 from fakes.scripted import Project, calls, must_not_be_called, open_read_only, run, sorted_names
+from runs.masters import mark_as_interrupted
 
 from pyboinc import Failure, JobsFailed, codec, pyboinc_call, pyboinc_master
 from pyboinc.backends import Counts, Job
@@ -30,7 +31,7 @@ from pyboinc.jobs.jobdir import JobDirectory, OutcomeFile, previous
 from pyboinc.master import master
 from pyboinc.master.batch import OUTCOMES_PER_COMMIT
 from pyboinc.master.reporting.progress import Display
-from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.program_files import PROGRAM_FILES
 from pyboinc.reuse.variables import reachable_variables
 from pyboinc.worker import import_probe
 
@@ -99,6 +100,7 @@ def test_progress_is_reported_for_replay_and_handling(
     assert [handled for _, handled in shown] == [0, OUTCOMES_PER_COMMIT, total]
     assert shown[-1][0] == Counts(total, done=total)
     del display_calls[:]
+    mark_as_interrupted(directory)
     run(directory, must_not_be_called, lambda output: None)
     replayed = [entry[1:] for entry in display_calls if entry[0] == "show_replay"]
     assert replayed == [(number, total) for number in range(1, total + 1)]
@@ -121,6 +123,7 @@ def test_phases_follow_each_other_and_replay(project: Project, directory: Path) 
             directory=directory,
         )
         scripted.forget()
+        mark_as_interrupted(directory)
         runs.append(log)
     assert runs[0] == [("first", 0), ("first", 1), ("second", 0), ("second", 1)]
     assert runs[1] == runs[0]
@@ -172,13 +175,14 @@ def test_rerun_job_of_earlier_phase_appends_its_calls(project: Project, director
 
     def phases(make_calls_function: Callable[[], None]) -> list[tuple[int, int]]:
         log.clear()
-        PROGRAM_READS.forget()
+        PROGRAM_FILES.forget()
         settings = {"backend": "scripted", "directory": directory}
         pyboinc_master(make_calls_function, handle_result, lambda failure: None, **settings)
         pyboinc_master(
             make_calls_function, lambda output: log.append((2, output)), directory=directory
         )
         scripted.forget()
+        mark_as_interrupted(directory)
         return list(log)
 
     assert phases(calls(3)) == [(1, 0), (1, 2), (2, 0), (2, 1), (2, 2)]
@@ -232,6 +236,7 @@ def test_handler_traceback_omits_pyboinc_frames(
 
 def test_replay_with_different_input_is_reported(project: Project, directory: Path) -> None:
     run(directory, calls(1), lambda output: output == 0 and pyboinc_call("app_slave.py", 7))
+    mark_as_interrupted(directory)
     advice = (
         "A restarted master must make the same calls again: seed random numbers, and do not read "
         "the clock in handle_result. Fix that, or start over with --fresh"
@@ -276,10 +281,12 @@ def test_replay_accepts_reordered_calls(project: Project, directory: Path) -> No
         return handle
 
     run(directory, calls(1), handler_calling([7, 8, 8, 9, 10]))
+    mark_as_interrupted(directory)
     first = dict(outputs)
     _ = outputs.clear()
     run(directory, must_not_be_called, handler_calling([9, 8, 10, 7, 8]))
     assert outputs == first == {7: 7, 8: 8, 9: 9, 10: 10}
+    mark_as_interrupted(directory)
     with pytest.raises(ReplayMismatch, match="call 4 differs"):
         run(directory, must_not_be_called, handler_calling([9, 8, 7, 7, 8]))
 
@@ -290,6 +297,7 @@ def test_replay_compares_inputs_by_value(project: Project, directory: Path) -> N
         calls(1),
         lambda output: output == 0 and pyboinc_call("app_slave.py", {8, 0}),
     )
+    mark_as_interrupted(directory)
     spool = open_read_only(directory).spool
     assert spool.data(spool.call(1)) == codec.encode({8, 0})
     # Build an equal set that iterates in the other order: 0 and 8 compete for one place in the hash
@@ -330,6 +338,7 @@ def test_lost_outcome_is_recomputed(project: Project, directory: Path) -> None:
     (directory / "old/1_2.out").unlink()
     (directory / "old/1_3.out").write_bytes(b"nonsense")
     again: list[int] = []
+    mark_as_interrupted(directory)
     run(directory, must_not_be_called, again.append)
     assert again == first
     assert [entry for entry in project.log if entry[0] == "reissue"] == [
@@ -344,6 +353,7 @@ def test_lost_outcome_is_reported_if_recomputation_fails(
     run(directory, calls(1), print)
     (directory / "old/1_0.out").unlink()
     project.answer = lambda sequence, value: Failure(0, "1_0", "too many errors")
+    mark_as_interrupted(directory)
     with pytest.raises(DirectoryDamaged) as caught:
         run(directory, must_not_be_called, print)
     assert str(caught.value) == (
@@ -362,6 +372,7 @@ def test_deleting_failure_file_reruns_job(project: Project, directory: Path) -> 
     (directory / "old/1_1.error").unlink()
     project.answer = lambda sequence, value: value
     outcomes.clear()
+    mark_as_interrupted(directory)
     run(directory, must_not_be_called, outcomes.append, print)
     assert outcomes == [0, 1]
 

@@ -18,12 +18,12 @@ from itertools import product
 from pathlib import Path
 
 import pytest
-from released.released_data import FIRST
-from released.released_directory import Released
+from fakes import scripted
 from runs.masters import Workdir
 from source import ROOT
 
-from pyboinc.reuse.decisions import CALL_CASES, PROGRAM_CASES, SLAVE_CASES, CallFacts, Decision
+from pyboinc.errors import CheckpointMismatch
+from pyboinc.reuse.decisions import CALL_CASES, SLAVE_CASES, CallFacts, Decision
 
 PAGE = ROOT / "docs/internals/protocol.md"
 _TABLES_PATTERN = re.compile(r"(?s)(<!-- the cases begin -->\n).*(<!-- the cases end -->)")
@@ -58,6 +58,11 @@ SAVE_AND_KILL = "Path('kept/answer').touch(); os.kill(os.getpid(), 9)"
 
 A program that also lists that folder finds it changed in its next run, by its own doing.  It might
 then skip the finished phase, so its first phase need not be the recorded one.
+"""
+
+SAVE_AND_KILL_IN_SECOND_PHASE = """
+Path("kept/answer").touch()
+pyboinc_master(make_calls, lambda output: os.kill(os.getpid(), 9))
 """
 
 Step = Callable[[Workdir], object]
@@ -123,74 +128,46 @@ STEPS: dict[str, list[Step]] = {
     ],
     "changed slave": [run_program(FOUR), write_slave(CUBE), run_again()],
     "new calls are wanted": [run_program(FOUR), run_again("--run-new-calls")],
-    "not comparable": [
-        run_program("map(int, subprocess.check_output(['echo', '3']).split())"),
-        run_again(),
-    ],
-    "recorded calls were accepted": [
-        run_program("[1]"),
-        run_program("[2]"),
-        run_again("--use-old-calls"),
-        run_again(),
-    ],
-    "nothing changed": [run_program(FOUR), run_again()],
-    "the same calls": [run_program(FOUR, LIST_SAVED_ANSWERS, SAVE_AND_KILL), run_again()],
-    "no calls": [run_program(UNFINISHED_NUMBERS, LIST_SAVED_ANSWERS, SAVE_AND_KILL), run_again()],
-    "another phase": [
-        run_program("[level]", f"level = len({LIST_SAVED_ANSWERS})", SAVE_AND_KILL),
-        run_again(),
-    ],
-    "other inputs were drawn": [
-        run_program(
-            "[draw()]", f"{LIST_SAVED_ANSWERS}; draw = random.Random().random", SAVE_AND_KILL
-        ),
-        run_again(),
-    ],
+    "the calls to resume": [run_program(FOUR, LIST_SAVED_ANSWERS, SAVE_AND_KILL), run_again()],
     "old calls are wanted": [
         run_program(FOUR),
         write_master("range(5)"),
         run_again("--use-old-calls"),
     ],
+    "files of a later phase": [
+        lambda workdir: (workdir / "scale.txt").write_text("1"),
+        lambda workdir: (workdir / "pyboinc.toml").write_text('include = ["scale.txt"]'),
+        run_program(FOUR, end=f"Path('scale.txt').write_text('2'); {SAVE_AND_KILL}"),
+        run_again(),
+    ],
+    "calls that cannot be repeated": [
+        run_program("[random.Random().random()]", end=SAVE_AND_KILL_IN_SECOND_PHASE),
+        run_again(),
+    ],
+    "the same calls": [run_program(FOUR), run_again()],
+    "only some of the calls": [
+        run_program(UNFINISHED_NUMBERS, LIST_SAVED_ANSWERS, SAVE_AND_KILL.partition("os.kill")[0]),
+        run_again(),
+    ],
     "fewer calls": [run_program(FOUR), run_program("range(2)")],
     "some results fit, or none has to": [run_program(FOUR), run_program("range(5)")],
-    "recorded calls are wanted": [
-        run_program("[int(subprocess.check_output(['sh', '-c', 'echo $$']))]"),
-        run_again("--use-old-calls"),
-    ],
     "no result fits": [run_program("[1]"), run_program("[2]")],
 }
 """The steps that reach each case, by its name.  The case applies in the last step."""
 
-ALSO_REACHED = {
-    "nothing changed": "slave unchanged, or no result yet",
-    "some results fit, or none has to": "something changed",
-    "the same calls": "may begin elsewhere",
-}
+ALSO_REACHED = {"the same calls": "slave unchanged, or no result yet"}
 """For some cases, another case that applies in the same run, and so needs no steps of its own."""
 
-FIRST_RELEASE_CASES = {
-    "recorded by the first release": "range(12)",
-    "more than the first release recorded": "range(14)",
-    "fewer than the first release recorded": "range(3, 15)",
-}
-"""The cases that need a job directory of PyBOINC's first release, which recorded calls for
-``range(12)``.  Each has the numbers that the program submits now."""
+TESTED_SEPARATELY = {"jobs on hosts"}  # it needs another backend
+
+CASES = {case.name: case for case in (*SLAVE_CASES, *CALL_CASES)}
 
 
-CASES = {case.name: case for case in (*SLAVE_CASES, *PROGRAM_CASES, *CALL_CASES)}
-
-
-@pytest.mark.parametrize("name", [name for name in CASES if name not in ALSO_REACHED.values()])
+@pytest.mark.parametrize("name", sorted(CASES.keys() - ALSO_REACHED.values() - TESTED_SEPARATELY))
 def test_each_decision_row_is_reached_and_logged(tmp_path: Path, name: str) -> None:
-    if name in FIRST_RELEASE_CASES:
-        released = Released(FIRST, "killed_before_jobs", tmp_path)
-        released.had({"range(12)": FIRST_RELEASE_CASES[name]})  # edit it, but record no change
-        last_run = released.run()
-        path = released.path
-    else:
-        workdir = Workdir(tmp_path / "job", {"app_slave.py": SQUARE})
-        path = tmp_path / "job"
-        *_, last_run = [step(workdir) for step in STEPS[name]]
+    path = tmp_path / "job"
+    workdir = Workdir(path, {"app_slave.py": SQUARE})
+    *_, last_run = [step(workdir) for step in STEPS[name]]
     log = (path / ".pyboinc/log").read_text().rpartition("begins phase 1")[2]
     assert "AssertionError" not in log, log
     for case in (CASES[name], CASES[ALSO_REACHED.get(name, name)]):
@@ -199,14 +176,25 @@ def test_each_decision_row_is_reached_and_logged(tmp_path: Path, name: str) -> N
             assert fragment in last_run.stderr
 
 
-def test_run_new_calls_takes_new_calls_when_inputs_are_random(tmp_path: Path) -> None:
-    workdir = Workdir(tmp_path, {"app_slave.py": SQUARE})
-    draw, _ = STEPS["other inputs were drawn"]
-    draw(workdir)
-    workdir.run("--run-new-calls")
-    assert (
-        "some results fit, or none has to, so TAKE_NEW" in (tmp_path / ".pyboinc/log").read_text()
-    )
+def test_master_asks_before_it_gives_up_jobs_on_hosts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    project = scripted.install(scripted.Project(), monkeypatch)
+    project.at_once = 1
+    withdrawn: list[int] = []
+    monkeypatch.setattr(scripted.Backend, "continues_at", lambda backend: "the project")
+    monkeypatch.setattr(scripted.Backend, "withdraw", lambda backend, jobs: withdrawn.extend(jobs))
+    directory = scripted.make_directory(tmp_path / "job")
+    with pytest.raises(SystemExit):
+        scripted.run(directory, scripted.calls(4), sys.exit)
+    monkeypatch.setattr(sys, "argv", ["scripted_program.py", "fewer"])
+
+    with pytest.raises(CheckpointMismatch, match="would cancel 2 jobs that are still on hosts"):
+        scripted.run(directory, scripted.calls(2), print)
+    assert withdrawn == []
+
+    scripted.run(directory, scripted.calls(2), print, run_new_calls=True)
+    assert withdrawn == [2, 3]
 
 
 def markdown_tables() -> str:
@@ -214,12 +202,11 @@ def markdown_tables() -> str:
     lines = []
     for question, subject, cases in (
         ("Are the cached results valid?", "If the slave", SLAVE_CASES),
-        ("Is `make_calls` called again?", "If the program", PROGRAM_CASES),
-        ("If so, which calls are used?", "If the program", CALL_CASES),
+        ("If `make_calls` runs again, which calls are used?", "If the program", CALL_CASES),
     ):
         lines += ["", f"### {question}", ""]
         lines += [f"| {subject} | The run | Log name |", "| --- | --- | --- |"]
-        lines += [f"| {case.when} | {case.then} | {case.name} |" for case in cases if case.when]
+        lines += [f"| {case.when} | {case.then} | {case.name} |" for case in cases]
     return "\n".join(lines) + "\n\n"
 
 
@@ -232,7 +219,7 @@ def test_documented_decision_table_matches_code() -> None:
 
 
 def test_variables_are_saved_if_calls_may_be_discarded() -> None:
-    """Check ``may_discard_new_calls`` against the table, for every combination of facts.
+    """Check ``RunComparison.may_discard_new_calls`` against the table, for all facts.
 
     If that property is true, the master saves the program's variables before ``make_calls``, so
     that it can undo the changes to them if it discards the new calls.
@@ -242,7 +229,7 @@ def test_variables_are_saved_if_calls_may_be_discarded() -> None:
         facts = CallFacts(**dict(zip(names, values, strict=True)))
         case = next(case for case in CALL_CASES if case.applies(facts))
         if case.decision is Decision.KEEP_RECORDED and not facts.makes_same_calls:
-            assert facts.may_discard_new_calls, case.name
+            assert facts.may_skip_phases or facts.asks_for_recorded_calls, case.name
 
 
 if __name__ == "__main__":

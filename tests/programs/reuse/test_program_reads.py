@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from runs.masters import Workdir
+from runs.masters import Workdir, mark_as_interrupted
 
 SQUARE = """
 from pyboinc import pyboinc_get_input, pyboinc_return_output
@@ -220,10 +220,11 @@ def test_nondeterministic_inputs_are_kept_on_resume(tmp_path: Path, case: str) -
     program = PROGRAM.format(numbers=f"[{number}]").replace("squares = []", f"squares = []\n{top}")
     workdir = Workdir(tmp_path / "job", {"app_master.py": program, "app_slave.py": SQUARE})
     first = workdir.run()
-    again = workdir.run(environ={"WINDOWID": "7"})
+    again = workdir.resume(environ={"WINDOWID": "7"})
     assert (again.code, again.stdout) == (0, first.stdout), again
     (workdir / "app_master.py").write_text(program.replace("print(", "print('squares', "))
-    last = workdir.run()
+    assert workdir.run().code == 4
+    last = workdir.run("--use-old-calls")
     assert (last.code, last.stdout) == (0, f"squares {first.stdout}"), last
 
 
@@ -239,20 +240,7 @@ def test_variable_read_by_python_itself_is_ignored(tmp_path: Path) -> None:
     for name in ("job_1", "job_2"):
         (tmp_path / name).mkdir()
         answers.add(workdir.run(environ={"TMPDIR": str(tmp_path / name)}).stdout)
-    assert len(answers) == 1 and answers != {""}, answers
-
-
-def test_file_read_by_package_on_import_is_ignored(tmp_path: Path) -> None:
-    package = tmp_path / "site-packages/settled.py"
-    package.parent.mkdir()
-    package.write_text("import os\nopen('.settled').read(), os.environ.get('SETTLED')\n")
-    imports = f"sys.path.append({str(package.parent)!r})\nimport settled\nsquares = []"
-    program = PROGRAM.format(numbers="[random.random()]").replace("squares = []", imports)
-    workdir = Workdir(tmp_path / "job", {"app_master.py": program, "app_slave.py": SQUARE})
-    answers = set()
-    for text in ("1", "2"):
-        (workdir / ".settled").write_text(text)
-        answers.add(workdir.run(environ={"SETTLED": text}).stdout)
+        mark_as_interrupted(workdir.path)
     assert len(answers) == 1 and answers != {""}, answers
 
 
@@ -281,7 +269,7 @@ def test_upgraded_master_package_is_detected(tmp_path: Path) -> None:
         runs.append(workdir.run())
     assert [run.stdout for run in runs] == ["0 1\n", "0 1\n", "0 1 4\n"]
     assert "made before" not in runs[1].stderr
-    assert "the package pendulum changed from 1.0 to 2.0: 2 of 3 calls" in runs[2].stderr
+    assert "the package swinging_things changed from 1.0 to 2.0: 2 of 3 calls" in runs[2].stderr
 
 
 def test_upgraded_slave_package_counts_as_slave_change(tmp_path: Path) -> None:
@@ -299,7 +287,7 @@ def test_upgraded_slave_package_counts_as_slave_change(tmp_path: Path) -> None:
         and "computed: the package pendulum changed from 1.0 to 2.0" in stopped.stderr
     )
     assert workdir.run("--trust-old-results", environ=environ).stdout == "0 2 4\n"
-    assert workdir.run(environ=environ).stdout == "0 2 4\n"
+    assert workdir.run(environ=environ).code == 4
 
 
 INBOX = """
@@ -339,13 +327,13 @@ def test_new_data_at_path_moved_by_handler_is_detected(
         tmp_path, {"app_master.py": INBOX.format(given=slave_input), "app_slave.py": slave}
     )
     file_writer("inbox/a", "2")(workdir)
-    assert [workdir.run().stdout, workdir.run().stdout] == ["4\n", "4\n"]
+    assert [workdir.run().stdout, workdir.resume().stdout] == ["4\n", "4\n"]
     # Put the same file back, as if the master had been killed just before moving it.
     file_writer("inbox/a", "2")(workdir)
-    assert workdir.run().stdout == "4\n"
+    assert workdir.resume().stdout == "4\n"
     file_writer("inbox/a", "3")(workdir)
     stopped = workdir.run()
-    assert stopped.code == 4 and "inbox/a changed" in stopped.stderr, stopped
+    assert (stopped.code, stopped.stdout) == (4, ""), stopped
     assert workdir.run("--fresh").stdout == "9\n"
 
 
@@ -375,4 +363,4 @@ def test_removed_results_database_resubmits_calls(tmp_path: Path) -> None:
     assert workdir.run("3").stdout == "5\n"
     assert workdir.run("4", "--run-new-calls").stdout == "14\n"
     (workdir / "results.db").unlink()
-    assert [workdir.run("4").stdout, workdir.run("4").stdout] == ["14\n", "14\n"]
+    assert [workdir.run("4").stdout, workdir.resume("4").stdout] == ["14\n", "14\n"]

@@ -5,14 +5,12 @@ The program prints "called" whenever its ``make_calls`` runs, instead of being s
 
 from __future__ import annotations
 
-import json
 import shlex
-from hashlib import sha256
 from pathlib import Path
 
 import pytest
 from runs.masters import PROGRAM as COMMAND
-from runs.masters import Workdir
+from runs.masters import Workdir, mark_as_interrupted
 
 PROGRAM = """
 import os, sys
@@ -31,7 +29,7 @@ print(max(seen))
 """
 
 # Shell commands, with placeholders for the number to pass and for the program.
-FROM_FILE = "echo {} > given; {} < given"
+FROM_FILE = "echo {} > .given; {} < .given"
 FROM_PIPE = "echo {} | {}"
 
 
@@ -44,17 +42,22 @@ def workdir_that_reads(path: Path, read: str, early: str = "") -> Workdir:
 
 
 def run_in_shell(workdir: Workdir, line: str, number: int) -> str:
-    """Run the program with the shell command *line*, which passes *number*; return its output."""
+    """Run the program with the shell command *line*, which passes *number*; return its output.
+
+    An earlier run counts as interrupted.
+    """
+    if (workdir / ".pyboinc").exists():
+        mark_as_interrupted(workdir.path)
     ran = workdir.run(command=("sh", "-c", line.format(number, shlex.join(COMMAND))))
     assert ran.code == 0, ran.stderr
     return " ".join(ran.stdout.split())
 
 
 @pytest.mark.parametrize("read", ["input()", "open('/dev/stdin').read()", "os.read(0, 9)"])
-def test_redirected_file_is_compared_by_content(tmp_path: Path, read: str) -> None:
+def test_redirected_file_is_read_again(tmp_path: Path, read: str) -> None:
     workdir = workdir_that_reads(tmp_path, read)
     runs = [run_in_shell(workdir, FROM_FILE, number) for number in (5, 5, 6)]
-    assert runs == ["called 25", "25", "called 36"]
+    assert runs == ["called 25", "called 25", "called 36"]
 
 
 @pytest.mark.parametrize(
@@ -81,8 +84,8 @@ def test_pipe_named_by_argument_reruns_calls(tmp_path: Path) -> None:
     assert [run_in_shell(workdir, line, number) for number in (5, 6)] == ["called 25", "called 36"]
 
 
-def test_pipe_read_before_import_is_compared_by_variable(tmp_path: Path) -> None:
-    """The read itself is not observed, but the global variable that holds its data is compared."""
+def test_pipe_read_before_import_reruns_calls(tmp_path: Path) -> None:
+    """The read itself is not observed, but the source shows that there may be one."""
     workdir = workdir_that_reads(tmp_path, "given", early="given = sys.stdin.read()")
     assert [run_in_shell(workdir, FROM_PIPE, number) for number in (5, 6)] == [
         "called 25",
@@ -94,19 +97,3 @@ def test_unread_stdin_is_ignored(tmp_path: Path) -> None:
     workdir = workdir_that_reads(tmp_path, "3 + sys.stdin.isatty()")
     runs = [run_in_shell(workdir, *run) for run in ((FROM_FILE, 5), (FROM_FILE, 6), (FROM_PIPE, 7))]
     assert runs == ["called 9", "9", "9"]
-
-
-def test_digest_from_earlier_version_is_honoured(tmp_path: Path) -> None:
-    """Earlier versions stored the hash of standard input as if it were the last line typed.
-
-    In ``run.json``, each of the ``origins`` describes what the program had read when it made its
-    calls: ``files`` has the hashes of files, and ``typed`` the answers to ``input()``.
-    """
-    workdir = workdir_that_reads(tmp_path, "sys.stdin.read()")
-    run_in_shell(workdir, FROM_FILE, 5)
-    path = workdir / ".pyboinc/run.json"
-    record = json.loads(path.read_text())
-    for origin in record["origins"].values():
-        origin.update(files={}, typed=[sha256(b"5\n").hexdigest()])
-    path.write_text(json.dumps(record))
-    assert [run_in_shell(workdir, FROM_FILE, number) for number in (5, 6)] == ["25", "called 36"]

@@ -15,7 +15,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from runs.masters import Workdir
+from runs.masters import Workdir, mark_as_interrupted
 
 from pyboinc.shipping.analysis.file_digests import file_fingerprint
 
@@ -111,15 +111,13 @@ def test_changed_file_counts_as_slave_change(data: Path, slave: str, slave_input
     assert workdir.run().stdout == "0 5 10\n"
 
 
-def test_accepted_change_is_remembered_but_next_one_prompts(data: Path) -> None:
+def test_trust_in_changed_data_holds_for_one_run(data: Path) -> None:
     workdir = run_first_time(data, READS)
     data.write_text("5")
     assert_keeps_results(workdir, "--trust-old-results")
-    assert_keeps_results(workdir)
+    assert_reports_change(workdir, f"{data} changed")
     data.unlink()
     assert_reports_change(workdir, f"{data} is gone")
-    data.write_text("3")
-    assert_keeps_results(workdir)
 
 
 def test_retargeted_symlink_is_a_change(data: Path) -> None:
@@ -136,6 +134,7 @@ def test_files_are_compared_in_moved_job_directory(data: Path) -> None:
     data.rename(data.parent.parent / "job" / "data")
     workdir = run_first_time(data, READS, "os.path.abspath('da' + 'ta')")
     workdir.path = workdir.path.rename(workdir.path.with_name("moved"))
+    mark_as_interrupted(workdir.path)
     assert_keeps_results(workdir)
     (workdir / "data").write_text("5")
     assert_reports_change(workdir, "data changed")
@@ -216,9 +215,11 @@ def test_new_file_where_a_slave_has_looked_is_a_change(data: Path, slave: str) -
     more.touch()
     assert_reports_change(workdir, f"{more} is new")
     assert_reports_change(workdir, f"{more} is new")
-    assert_keeps_results(workdir, "--trust-old-results")
     more.unlink()
     assert_keeps_results(workdir)
+    more.touch()
+    assert_keeps_results(workdir, "--trust-old-results")
+    assert workdir.run().code == 4
 
 
 # A slave that lists and tests for files in many places, and creates some of its own.

@@ -6,8 +6,6 @@ The quick tests are in ``test_random_streams.py``.
 from __future__ import annotations
 
 import random
-import subprocess
-import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -73,26 +71,3 @@ def test_bootstrap_with_global_generator_is_correct() -> None:
     assert runs[0] == runs[1]
     low, high = np.quantile(runs[0], [0.025, 0.975])
     assert high - low == pytest.approx(2 * 1.96 * weights.std() / 10, rel=0.05)
-
-
-@pytest.mark.parametrize(
-    ("before", "after", "seeded"),
-    [
-        ("", "", []),
-        ("", "random.shuffle([*range(9999)]); np.random.shuffle([*range(9999)])", []),
-        ("random.seed(1); np.random.seed(1)", "", ["numpy", "random"]),
-        ("", "random.seed('one'); random.random()", ["random"]),
-        ("", "np.random.seed(1); np.random.normal()", ["numpy"]),
-    ],
-)
-def test_module_level_seeds_are_recorded(before: str, after: str, seeded: list[str]) -> None:
-    """The code *before* runs before PyBOINC is imported, and the code *after* afterwards."""
-    program = f"""
-import random, numpy as np
-{before}
-from pyboinc.slave.random_streams import Streams
-{after}
-print(*sorted(name for name, seed in Streams({{}}).seeds.items() if seed))
-"""
-    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
-    assert (ended.stdout.split(), ended.stderr) == (seeded, "")

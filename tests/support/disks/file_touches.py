@@ -13,6 +13,7 @@ import os
 import shutil
 import sqlite3
 import sys
+import time
 import traceback
 from collections.abc import Callable
 from contextlib import chdir, suppress
@@ -34,12 +35,10 @@ from pyboinc.executor.call_reads import first_change, of_kind
 from pyboinc.executor.local.recording.call_recorder import CallRecorder
 from pyboinc.jobs.jobdir.paths import JobPaths
 from pyboinc.reuse import read_by_slaves
-from pyboinc.reuse.handler_log import HandlerLog, HandlerRecorder
 from pyboinc.reuse.listener import LISTENER
-from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.program_files import PROGRAM_FILES
 from pyboinc.reuse.read_by_slaves import SlaveReads
-from pyboinc.reuse.record import ReadKind, StateReader, find_changes
-from pyboinc.shipping.analysis.file_digests import wait_for_clock_tick
+from pyboinc.reuse.record import ReadKind
 from pyboinc.worker.reads.read_recorder import ReadRecorder
 
 HERE = os.path.dirname(__file__)
@@ -167,28 +166,9 @@ def edit(way: Way, file: Path) -> None:
 
 def check_master(way: Way, file: Path, job: Path) -> bool:
     LISTENER.install()
-    with LISTENER.reporting_to(PROGRAM_READS):
+    with LISTENER.reporting_to(PROGRAM_FILES):
         way.touch(file)
-    if way.use in CHANGING:
-        return str(file) in PROGRAM_READS.written
-    reader = StateReader(job, {})
-    record = {kind: reader.states(kind, names) for kind, names in PROGRAM_READS.names.items()}
-    assert list(find_changes(record, reader.state)) == []
-    edit(way, file)
-    return any(find_changes(record, reader.state))
-
-
-def check_handler(way: Way, file: Path, job: Path) -> bool:
-    LISTENER.install()
-    log = HandlerLog(job, 0)
-    with HandlerRecorder(log).recording():
-        way.touch(file)
-    log.close()
-    if way.use in CHANGING:
-        return str(file) in HandlerLog(job, 0).changed_files
-    assert not HandlerLog(job, 0).have_inputs_changed()
-    edit(way, file)
-    return HandlerLog(job, 0).have_inputs_changed()
+    return (str(file) in PROGRAM_FILES.written) == (way.use in CHANGING)
 
 
 def check_slave(way: Way, file: Path, job: Path) -> bool:
@@ -213,7 +193,7 @@ def check_pool_call(way: Way, file: Path, job: Path) -> bool:
     recorder.begin_call(databases=[])
     way.touch(file)
     is_known_as_own = str(file) in recorder.events.written
-    reads = recorder.end_call().reads
+    reads = recorder.end_call()
     if way.use in CHANGING:
         return is_known_as_own and (
             way.use is Use.REMOVES or bool(of_kind(reads, ReadKind.WRITTEN))
@@ -255,7 +235,6 @@ def check_foreign_host(way: Way, file: Path, job: Path) -> bool:
 
 CHECKS = {
     "master": check_master,
-    "handler": check_handler,
     "slave": check_slave,
     "pool call": check_pool_call,
     "write guard": check_write_guard,
@@ -289,7 +268,7 @@ def passes(observer: str, way: Way, file: Path) -> bool:
 
 def main(observer: str, directory: str) -> None:
     files = [make_files(way, Path(directory, str(n))) for n, way in enumerate(WAYS.values())]
-    wait_for_clock_tick(str(files[-1]))  # a slave takes a file that is as new as itself for its own
+    time.sleep(0.01)  # a slave takes a file of the same clock tick as its start for its own
     for (name, way), file in zip(WAYS.items(), files, strict=True):
         if not passes(observer, way, file):
             print(name, flush=True)

@@ -25,9 +25,9 @@ from pyboinc.config import Settings
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.master import exits, functions
 from pyboinc.master.caller import Caller, find_caller
-from pyboinc.reuse import fingerprint
 from pyboinc.reuse.listener import LISTENER
-from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.program_files import PROGRAM_FILES
+from pyboinc.reuse.runs import conditions, current
 from pyboinc.utils.introspection.user_code import users_file
 
 
@@ -156,11 +156,13 @@ def install(project: Project, monkeypatch: pytest.MonkeyPatch) -> Project:
     monkeypatch.setattr(sys, "excepthook", sys.__excepthook__)
     monkeypatch.setattr(exits, "_earlier_hook", [])
     monkeypatch.setattr(functions, "_masters", {})
+    monkeypatch.setattr(current, "_runs", {})
+    monkeypatch.delattr(sys, "last_value", raising=False)  # pytest sets it when a test fails
     monkeypatch.setattr(functions, "find_caller", _caller)
-    PROGRAM_READS.forget()  # forget the files that earlier tests in this process have read
-    monkeypatch.setattr(LISTENER, "recorder", PROGRAM_READS)
+    PROGRAM_FILES.forget()  # forget the files that earlier tests in this process have written
+    monkeypatch.setattr(LISTENER, "recorder", PROGRAM_FILES)
     # Do not count the test modules as part of the program when runs are compared.
-    monkeypatch.setattr(fingerprint, "users_file", lambda module: "")
+    monkeypatch.setattr(conditions, "users_file", lambda module: "")
     _hide_other_tests(monkeypatch)
     return project
 
@@ -193,7 +195,9 @@ def forget() -> None:
     """Close the masters of this process and clear their state, as if the process had ended."""
     while functions._masters:
         functions._masters.popitem()[1].directory.close()
-    PROGRAM_READS.forget()
+    for job_directory in list(current._runs):
+        current.end_run(job_directory)
+    PROGRAM_FILES.forget()
 
 
 def make_directory(path: Path, slaves: Sequence[str] = ("app_slave.py",)) -> Path:
@@ -212,7 +216,7 @@ def run(
     **settings: Any,
 ) -> None:
     """Run a master with one phase on the scripted backend, as if in a process of its own."""
-    PROGRAM_READS.forget()  # files that the test has read must not count as read by the program
+    PROGRAM_FILES.forget()  # files that the test has read must not count as read by the program
     try:
         functions.pyboinc_master(
             make_calls,

@@ -150,7 +150,7 @@ def _reset_interpreter(command: Sequence[str], import_directory: str) -> None:
 
     The crash hook is imported before that directory is added.
     """
-    from pyboinc.reuse.program_reads import PROGRAM_READS
+    from pyboinc.reuse.program_files import PROGRAM_FILES
     from pyboinc.utils.filesystem import disk
 
     sys.orig_argv[:] = [sys.executable, *command[1:]]
@@ -164,7 +164,7 @@ def _reset_interpreter(command: Sequence[str], import_directory: str) -> None:
     sys.excepthook = sys.__excepthook__
     disk.before_step = disk._ignore_step
     # Otherwise each master would track every file that the warm process has read.
-    PROGRAM_READS.forget()
+    PROGRAM_FILES.forget()
     sys.modules.pop("sitecustomize", None)
     __import__("sitecustomize")
     # A master would otherwise scan the source of these modules.
@@ -176,8 +176,7 @@ def _reset_interpreter(command: Sequence[str], import_directory: str) -> None:
 def program(command: Sequence[str]) -> Callable[[], object]:
     """Return a function that runs *command*'s script, or its ``-m`` module, as ``__main__``."""
     from pyboinc import config
-    from pyboinc.reuse.listener import LISTENER
-    from pyboinc.reuse.variables.random_states import restore_initial_random_states
+    from pyboinc.reuse.runs.start import prepare_run
 
     sys.modules["__main__"] = main = ModuleType("__main__")
     if command[1] == "-m":
@@ -192,12 +191,10 @@ def program(command: Sequence[str]) -> Callable[[], object]:
 
     def run() -> None:
         source = Path(path).read_bytes()
+        # Repeat the side effects of importing PyBOINC, since that import happened before the fork.
+        prepare_run()
         if b"pyboinc_master" in source:
-            # Repeat the side effects of importing the master, since that import happened before the
-            # fork.
-            restore_initial_random_states()
             config.strip_flags_from_argv()
-            LISTENER.watch_folder(os.path.dirname(path))
         exec(compile(source, path, "exec", dont_inherit=True), main.__dict__)
 
     return run

@@ -6,40 +6,13 @@ import json
 import os
 import subprocess
 import sys
-import zipfile
 from hashlib import sha256
 from pathlib import Path
 from subprocess import CompletedProcess
 
 from runs.cli_apps import python, run_process
 
-from pyboinc.executor.call_reads import Dependency, reads_in, state_of
-from pyboinc.executor.local.function_snapshot import IMPORTS_FILE
-from pyboinc.reuse.record import ReadKind
-from pyboinc.shipping.archive.zip_writer import uncompressed_zip
 from released.released_data import unpack
-
-
-def _adopt_installed_packages(archive: Path) -> None:
-    """Rewrite a pool's archive as if it had been made with the packages installed here.
-
-    A pool recomputes its results if a package differs, and the recording's environment is gone.
-    ``test_package_versions.py`` checks that a package's hash is still the released one.
-    """
-    with zipfile.ZipFile(archive) as old:
-        files = {name: old.read(name) for name in old.namelist()}
-    if IMPORTS_FILE not in files:
-        return
-    imports = json.loads(files[IMPORTS_FILE])
-    for name in imports:
-        (dependency,) = reads_in({name: ""})
-        if dependency.kind is ReadKind.PACKAGE_FILES:
-            imports[name] = state_of(dependency, "")
-    packages = imports.get(ReadKind.PACKAGE_FILES.value, {})  # grouped by kind since f9a1ada7
-    for name in packages:
-        packages[name] = state_of(Dependency(ReadKind.PACKAGE_FILES, name), "")
-    files[IMPORTS_FILE] = json.dumps(imports).encode()
-    archive.write_bytes(uncompressed_zip(files))
 
 
 class Released:
@@ -48,8 +21,6 @@ class Released:
     def __init__(self, commit: str, name: str, workdir: Path) -> None:
         self.path = unpack(commit, name, workdir)
         self._earlier = len(self._runs())
-        for archive in self.path.glob(".pyboinc/bundles/*.zip"):
-            _adopt_installed_packages(archive)
 
     def _runs(self) -> list[str]:
         return Path(f"{self.path}.runs").read_text().splitlines()
@@ -70,9 +41,10 @@ class Released:
         """Run the command that began the batch."""
         return python(script, "--workers=1", *flags, cwd=self.path)
 
-    def run_pool(self, *flags: str) -> CompletedProcess[str]:
-        """Run ``measure.py`` in a new interpreter; test modules would count as an edit."""
+    def run_pool(self, *flags: str, trusts: bool = True) -> CompletedProcess[str]:
+        """Run ``measure.py``, which reuses the release's results only if it *trusts* them."""
         command = [sys.executable, "measure.py", "--workers=1", *flags]
+        command += ["--trust-old-results"] if trusts else []
         return subprocess.run(command, cwd=self.path, capture_output=True, text=True, check=False)
 
     def sources(self) -> dict[str, str]:

@@ -42,6 +42,8 @@ KNOWN_FILE_PATTERNS = (
     r"invocation|random_at_start|wrong_outputs|read_by_slaves(/.*)?",
     r"create_work|large_files\.json|previous(/.*)?|quarantine(/.*)?",
     r"variables(/[0-9a-f]{64})?",
+    r"runs(/turns\.json|/\d+(/(record|data|outputs)\.json|/named|/writes|/alive|/phase_ended)?)?",
+    r"runs/\d+/code(/.*)?",
     r"bundles(/[0-9a-f]{64}\.(zip|signed|imports)|/[0-9a-f]{64}(/.*)?)?",
     r"local/(address|page\.html|incoming|keys(/code_sign|/upload|/archive\.(pem|public))?)",
     r"local/apps(/pyb_slave_[0-9a-f]{32}\.zip|/pyboinc_[0-9a-f]{32}|/sealed_[0-9a-f]{32})?",
@@ -98,11 +100,15 @@ def check(workdir: Workdir, run: Run | None = None, expected: str | None = None)
 
 
 def check_again(workdir: Workdir, expected: str) -> None:
-    """Check I12: two more runs, which only replay results, leave every byte unchanged."""
+    """Check I12: a replay leaves every byte unchanged, and a new run only adds to the journal."""
     before = contents(workdir)
     for _ in range(2):
-        check(workdir, workdir.run(), expected)
+        check(workdir, workdir.resume(), expected)
         assert contents(workdir) == before, "I12: a replay has changed something"
+    check(workdir, workdir.run(), expected)
+    after = contents(workdir)
+    changed = {name for name in before | after if before.get(name) != after.get(name)}
+    assert changed <= {".pyboinc/journal"}, f"I12: a new run has changed {changed}"
 
 
 def check_at_rest(workdir: Workdir) -> None:

@@ -23,6 +23,8 @@ from launching import starter
 from launching.forks import HOOKS
 
 from pyboinc.jobs.jobdir import JobDirectory
+from pyboinc.jobs.jobdir.paths import JobPaths
+from pyboinc.reuse.runs.history import RunHistory
 from runs import invariants, other_processes
 
 TIMEOUT = 120.0
@@ -170,6 +172,11 @@ class Workdir:
         """Run the program, or another command, and return how it ended."""
         return finish(self.start(*flags, environ=environ, command=command), self.timeout)
 
+    def resume(self, *flags: str, environ: Mapping[str, str] | None = None) -> Run:
+        """Run the program as if its last run had been killed just before its end."""
+        mark_as_interrupted(self.path)
+        return self.run(*flags, environ=environ)
+
     def crashed(self) -> bool:
         """Return whether a :func:`crash` has struck since this method was last called."""
         try:
@@ -278,6 +285,14 @@ class Workdir:
     def check_at_rest(self) -> None:
         """Check the invariants that hold at any instant, also just after a crash."""
         invariants.check_at_rest(self)
+
+
+def mark_as_interrupted(job_directory: Path) -> None:
+    """Give the last run the record that a kill just before its end would have left."""
+    history = RunHistory(JobPaths(job_directory).state)
+    assert history.latest is not None, "there is no run"
+    history.latest.has_finished = False
+    history.save(history.latest)
 
 
 def finish(process: starter.Process, timeout: float = TIMEOUT) -> Run:

@@ -11,7 +11,7 @@ A point counts only if strace says that it struck, and once for the same call of
 
 --only takes one pattern per line.  The number of a call changes with the code, so leave it open:
 
-    python -m sweep syscalls --only 'first: EIO at lseek * of the master (*changed_by_handlers #1)'
+    python -m sweep syscalls --only 'first: EIO at lseek * of the master (*journal #1)'
 """
 
 from __future__ import annotations

@@ -130,7 +130,7 @@ def test_search_with_failures_and_phases_runs_and_replays(program: Program) -> N
     assert (run.stdout, run.code) == (SEARCH_OUTPUT, 0), run
     again = program.run(SEARCH_MASTER)
     assert (again.stdout, again.code) == (SEARCH_OUTPUT, 0), again
-    assert "resume: 9 of 9 handled" in again.stderr
+    assert "(to start over: --fresh): 9 of 9 handled" in again.stderr
 
 
 @pytest.mark.parametrize("program", ["local", "simulated", "boinc"], indirect=True)

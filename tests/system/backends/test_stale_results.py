@@ -68,9 +68,9 @@ def create_jobs_then_edit_slave(workdir: Workdir) -> None:
     (workdir / "app_slave.py").write_text(NEW_SLAVE)
 
 
-def start_and_pause_before_switch(workdir: Workdir) -> Process:
+def start_and_pause_before_switch(workdir: Workdir, *flags: str) -> Process:
     """Start a master that finds no results, and then pauses until ``workdir.crashed()``."""
-    master = workdir.start(environ=PAUSE_BEFORE_SWITCH, command=MASTER_COMMAND)
+    master = workdir.start(*flags, environ=PAUSE_BEFORE_SWITCH, command=MASTER_COMMAND)
     until((workdir / "crashed").exists, master)
     return master
 
@@ -141,7 +141,7 @@ def test_stale_result_is_discarded_after_data_file_edit(tmp_path: Path) -> None:
         )
         until(began.exists, server)
         data.write_text("new")
-        master = start_and_pause_before_switch(workdir)
+        master = start_and_pause_before_switch(workdir, "--run-new-calls")
         gate.touch()
         until(lambda: len(workdir.names("new")) == 2, server)
         assert workdir.crashed()

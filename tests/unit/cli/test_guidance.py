@@ -166,7 +166,7 @@ def test_docs_stops_at_the_end_of_a_section(page, last_heading):
         ("BrokenProcessPool", "Errors"),
         ("pickle", "Arguments"),
         ("seed", "Random numbers"),
-        ("cache", "Cached results of a pool"),
+        ("cache", "Run a program again"),
         ("resume", "Recovery after a crash"),
         ("environment variable", "Environment variables"),
         ("optuna", "SciPy, emcee, Optuna and joblib"),

@@ -84,7 +84,7 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
     "skip_trial": st.booleans(),
     "keep_generators": st.booleans(),
     "allow_credentials": st.lists(st.sampled_from(["fit.py", "TOKEN"]), min_size=1).map(tuple),
-    "reuse": st.sampled_from(["verify", "trust", "resume"]),
+    "reuse": st.sampled_from(["trust", "resume"]),
     "fresh": st.booleans(),
     "run_new_calls": st.booleans(),
     "use_old_calls": st.booleans(),

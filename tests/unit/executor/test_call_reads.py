@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyboinc.executor.call_reads import Dependency, as_record, key_name_of_file, reads_in
+from pyboinc.executor.call_reads import Dependency, as_record, reads_in
 from pyboinc.reuse.record import ReadKind
 
 STORED_NAMES = {
@@ -37,8 +37,3 @@ def test_released_name_is_read_as_its_kind(name: str) -> None:
 def test_file_that_is_named_like_another_kind_stays_a_path() -> None:
     reads = {Dependency(ReadKind.PATH, name): "state" for name in STORED_NAMES}
     assert reads_in(as_record(reads)) == reads
-
-
-def test_keys_name_a_file_as_earlier_releases_did() -> None:
-    names = ["a.csv", "$data", "written notes"]
-    assert list(map(key_name_of_file, names)) == ["a.csv", "./$data", "./written notes"]

@@ -12,11 +12,7 @@ from typing import Any
 import pytest
 from pools.encoded_calls import decode_on_host, new_encoder
 
-from pyboinc.executor import call_reads
-from pyboinc.executor.cache.change_finder import describe_change
-from pyboinc.executor.cache.earlier_results import EarlierResults
-from pyboinc.executor.cache.spot_checks import SpotChecks
-from pyboinc.executor.local.function_snapshot import FunctionSnapshot, LiveFunction
+from pyboinc.executor.local.function_snapshot import LiveFunction
 from pyboinc.executor.local.local_runner import LocalRunner
 from pyboinc.executor.pickles import dumps, loads
 from pyboinc.executor.remote.packing import requirements
@@ -60,19 +56,6 @@ def test_a_freed_argument_is_not_mistaken_for_the_next(tmp_path: Path) -> None:
     assert sent == [1, 1, 2, 2, 3]
 
 
-def test_incomplete_line_in_file_of_passed_checks_is_ignored(tmp_path: Path) -> None:
-    """A kill may leave half a line ("12c"), to which the next line is then appended.
-
-    Each line of the file ``checked`` has the digests of an old and a new version of the program.
-    It means that a cached result of the old one was recomputed by the new one, and was the same.
-    """
-    function = FunctionSnapshot(LiveFunction(abs, None, tmp_path, LocalRunner), 0, Counter())
-    (tmp_path / ".pyboinc").mkdir(exist_ok=True)
-    (tmp_path / ".pyboinc" / "checked").write_text("aa bb\n12cdd bb\nbb cc\n12c")
-    checks = SpotChecks(function, object.__new__(EarlierResults))
-    assert checks._linked_versions("cc") >= {"aa", "bb", "cc"}
-
-
 def test_the_summary_shows_no_truncated_number() -> None:
     """In the list of what is sent, a long number's first digits would look like its value."""
     values = {("__main__", "big"): 2**20_000, ("__main__", "small"): 12}
@@ -109,8 +92,3 @@ def test_archive_lists_only_pickled_definitions(
     assert function.definitions.revision == revision
     function.encode_calls(abs, [((re.compile("b"),), {})])
     assert function.definitions.revision == revision + 2
-
-
-def test_unwatched_folder_is_not_described_as_a_variable() -> None:
-    """``UNWATCHED`` is a pseudo-dependency of calls whose reads could not all be observed."""
-    assert describe_change(call_reads.UNWATCHED).startswith("the last run could not")

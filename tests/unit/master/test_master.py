@@ -17,13 +17,14 @@ import signal
 import sys
 import threading
 from collections.abc import Callable
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
 from fakes import scripted
 from fakes.scripted import Project, calls, must_not_be_called, open_read_only, run, sorted_names
+from runs.masters import mark_as_interrupted
 
 from pyboinc import Failure, JobsFailed, codec, pyboinc_call, pyboinc_master
 from pyboinc.backends import Job, failure_to_bytes
@@ -84,10 +85,11 @@ def test_every_result_is_handled_once(project: Project, directory: Path) -> None
     assert sorted_names(directory / "old") == sorted(f"1_{number}.out" for number in range(200))
 
 
-def test_make_calls_runs_once_per_job_directory(project: Project, directory: Path) -> None:
+def test_resumed_run_skips_make_calls(project: Project, directory: Path) -> None:
     run(directory, calls(3), lambda output: None)
     project.log.clear()
     handled: list[int] = []
+    mark_as_interrupted(directory)
     run(directory, must_not_be_called, handled.append)
     assert sorted(handled) == [0, 1, 2]
     # The resumed master submits nothing.  It only tells the backend which archive the slave has.
@@ -101,6 +103,7 @@ def test_results_are_replayed_in_the_recorded_order(project: Project, directory:
     run(directory, calls(10), first.append)
     assert first != sorted(first)
     again: list[int] = []
+    mark_as_interrupted(directory)
     run(directory, must_not_be_called, again.append)
     assert again == first
 
@@ -178,6 +181,7 @@ def test_slave_called_only_by_handler_is_added_to_run_record(
     record = open_read_only(directory).record
     assert record is not None
     assert record.slaves == ["app_slave.py", "other_slave.py"]
+    mark_as_interrupted(directory)
     run(directory, must_not_be_called, handle)
 
 
@@ -188,6 +192,7 @@ def test_unstarted_phase_begins_after_replay(project: Project, directory: Path) 
     run(directory, calls(2), lambda output: None)
     log: list[int] = []
     settings = {"backend": "scripted", "directory": directory}
+    mark_as_interrupted(directory)
     pyboinc_master(must_not_be_called, log.append, **settings)
     pyboinc_master(calls(3), log.append, directory=directory)
     scripted.forget()
@@ -286,6 +291,7 @@ def test_handle_error_gets_failures(project: Project, directory: Path) -> None:
         good: list[int] = []
         bad: list[Failure] = []
         run(directory, make_calls_function, good.append, bad.append)
+        mark_as_interrupted(directory)
         assert good == [0, 2]
         assert [(failure.index, failure.reason, failure.error_mask) for failure in bad] == [
             (1, "too many errors", 2),
@@ -423,6 +429,7 @@ def test_pyboinc_call_returns_job_index(project: Project, directory: Path) -> No
 
 def test_replay_with_fewer_calls_is_reported(project: Project, directory: Path) -> None:
     run(directory, calls(1), lambda output: output == 0 and pyboinc_call("app_slave.py", 7))
+    mark_as_interrupted(directory)
     with pytest.raises(ReplayMismatch) as caught:
         run(directory, must_not_be_called, lambda output: None)
     assert str(caught.value) == (
@@ -644,6 +651,7 @@ def test_second_interrupt_stops_immediately(project: Project, directory: Path) -
 
 def test_interrupt_stops_replay_after_current_result(project: Project, directory: Path) -> None:
     run(directory, calls(3), lambda output: None)
+    mark_as_interrupted(directory)
     with pytest.raises(Interrupted, match="stopped with 1 of 3"):
         run(directory, must_not_be_called, lambda output: os.kill(os.getpid(), signal.SIGINT))
 
@@ -733,23 +741,3 @@ def test_disk_error_before_directory_is_opened_has_advice(
 def test_failed_stat_in_user_code_is_not_a_disk_error(project: Project, directory: Path) -> None:
     with pytest.raises(FileNotFoundError):
         run(directory, lambda: os.stat(directory / "missing"), print)
-
-
-def test_disk_error_at_exit_is_reported_without_traceback(
-    project: Project,
-    directory: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    """At exit, a master writes to the job directory that its program has ended without an error."""
-    at_exit: list[Callable[[], None]] = []
-    monkeypatch.setattr("atexit.register", lambda *call: at_exit.append(partial(*call)))
-    run(directory, calls(1), print)
-    monkeypatch.setattr(disk, "before_step", lambda step, subject: os.close(-1))  # EBADF
-    # Python sets sys.last_value after an uncaught exception.
-    monkeypatch.setattr(sys, "last_value", ValueError(), raising=False)
-    at_exit[-1]()  # the program has failed, so nothing is written and no disk error occurs
-    assert "cannot" not in capsys.readouterr().err
-    monkeypatch.delattr(sys, "last_value")
-    at_exit[-1]()
-    assert "pyboinc: cannot " in capsys.readouterr().err

@@ -71,6 +71,7 @@ GUIDES = sorted({page.stem for page in ROOT.glob("docs/*.md")} - PAGES_WITHOUT_G
 
 GUIDE_ENDS = {
     **dict.fromkeys(("libraries", "notebooks", "testing", "debugging", "planning"), "<!-- tested"),
+    "reruns": "<!-- tested",
     "pytest": "## The fixtures in detail",
     "lab": "## Hosts",
     "volunteers": "## Jobs on a project",

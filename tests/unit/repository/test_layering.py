@@ -39,6 +39,7 @@ ABOVE_THE_CORE = (
     *POOLS,
     "pyboinc.public_names",
     "pyboinc.cli",
+    "pyboinc.stored_results",
     "pyboinc.joblib_backend",
     "pyboinc.multiprocessing",
     "pyboinc.concurrent",

@@ -1,9 +1,4 @@
-"""Tests that PyBOINC notices what a master program reads, in whatever way the program does that.
-
-``LISTENER`` observes the reads, and passes them to a recorder.  It learns of reads by Python code
-through hooks, and of reads by C code from the kernel (inotify).  A `HandlerLog` stores which files
-the master's handlers read and change, in ``.pyboinc/changed_by_handlers``.
-"""
+"""Tests the listener, which observes a process's files, and the digests of those files."""
 
 from __future__ import annotations
 
@@ -12,21 +7,18 @@ import shutil
 import sqlite3
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from contextlib import closing
 from hashlib import file_digest, sha256
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
 from pyboinc.executor.local.recording.call_recorder import _ReportingArgv
 from pyboinc.reuse.databases import committed_rows
-from pyboinc.reuse.handler_log import HandlerLog
-from pyboinc.reuse.listener import LISTENER, Listener
-from pyboinc.reuse.program_reads import ProgramReads
+from pyboinc.reuse.listener import LISTENER
+from pyboinc.reuse.program_files import ProgramFileLog
 from pyboinc.shipping.analysis import content_key, file_digests
 
 
@@ -77,34 +69,6 @@ def test_recently_modified_file_is_read_again(
     assert len(hashed_files) == 2
 
 
-def test_recording_a_just_modified_database_waits_for_the_clock(tmp_path: Path) -> None:
-    """Recording waits until the clock has passed the file's timestamp.
-
-    A handler's write could otherwise get the same timestamp, and go unnoticed.
-    """
-    path = tmp_path / "done.db"
-    (tmp_path / ".pyboinc").mkdir()
-    log = HandlerLog(tmp_path, 0)
-    path.touch()
-    log.record_database(str(path))
-    assert time.time() - path.stat().st_mtime >= 0.01
-    log.close()
-
-
-@pytest.mark.parametrize("is_replaced", [False, True])
-def test_writes_after_directory_move_are_not_recorded(tmp_path: Path, is_replaced: bool) -> None:
-    """Another batch may now be at the old path, and its log must not get these lines."""
-    batch = tmp_path / "batch"
-    (batch / ".pyboinc").mkdir(parents=True)
-    log = HandlerLog(batch, 0)
-    batch.rename(tmp_path / "moved")
-    if is_replaced:
-        (batch / ".pyboinc").mkdir(parents=True)
-    log.record_change_between_phases(str(tmp_path / "answer"))
-    log.close()
-    assert [*tmp_path.rglob("changed_by_handlers")] == []
-
-
 def test_tracking_database_does_not_release_its_lock(tmp_path: Path) -> None:
     path = tmp_path / "done.db"
     with closing(sqlite3.connect(path, isolation_level=None)) as database:
@@ -132,7 +96,7 @@ def test_rmtree_is_recorded_with_correct_paths(tmp_path: Path) -> None:
     """``shutil.rmtree`` names each file relative to its directory, not the working directory."""
     (tmp_path / "scratch").mkdir()
     (tmp_path / "scratch/data.csv").touch()
-    recorder = ProgramReads()
+    recorder = ProgramFileLog()
     with LISTENER.reporting_to(recorder):
         shutil.rmtree(tmp_path / "scratch")
     assert recorder.written == {str(tmp_path / "scratch"), str(tmp_path / "scratch/data.csv")}
@@ -153,16 +117,3 @@ def test_counting_or_searching_argv_is_tracked(
     reports: list[bool] = []
     use(_ReportingArgv(["program.py"], lambda: reports.append(True)))
     assert bool(reports) == is_read
-
-
-@pytest.mark.linux
-def test_discarded_kernel_events_reach_no_recorder(tmp_path: Path) -> None:
-    listener = Listener()
-    listener.recorder = recorder = Mock()
-    listener.watch_folder(str(tmp_path))
-    (tmp_path / "earlier").touch()
-    listener.discard_kernel_events()
-    (tmp_path / "later").touch()
-    with listener.paused():
-        ((events,), _) = recorder.on_kernel_events.call_args
-    assert {path for path, _ in events} == {str(tmp_path / "later")}

@@ -8,7 +8,6 @@
 
 from __future__ import annotations
 
-import copy
 import importlib.util
 import random
 import subprocess
@@ -103,7 +102,7 @@ def test_generators_used_by_call_are_recorded() -> None:
         streams.begin(call_key(number))
         assert streams.used_seeds() == {}
         generator.random()
-        assert streams.used_seeds() == {kind: streams.seeds[kind]}
+        assert streams.used_seeds() == {kind: streams.digests[kind]}
     generators["PCG64"].spawn(1)
     assert "PCG64" in streams.used_seeds()
 
@@ -173,38 +172,6 @@ def test_stateful_generators_are_recognized() -> None:
     assert not any(map(is_generator, others))
 
 
-@pytest.mark.parametrize("kind", FACTORIES)
-def test_unseeded_generators_are_told_from_seeded_ones(kind: str) -> None:
-    factory = FACTORIES[kind]
-    drawn_from = factory()
-    drawn_from_seeded = factory(1)
-    for generator in (drawn_from, drawn_from_seeded):
-        [generator.random() for _ in range(1000)]
-    given_a_state = factory()
-    if kind in BIT_GENERATORS:
-        given_a_state.bit_generator.state = factory(1).bit_generator.state
-    elif kind != "random.Random":
-        given_a_state.set_state(factory(1).get_state(legacy=False))
-    else:
-        given_a_state.setstate(factory(1).getstate())
-    generators = {
-        "nobody's": factory(),
-        "drawn from": drawn_from,
-        "seeded": factory(1),
-        "seeded, drawn from": drawn_from_seeded,
-        "of 128 bits": factory(122807528840384100672342137672332424406)
-        if kind != "RandomState"
-        else factory([1, 2, 3, 4]),
-        "copied": copy.deepcopy(factory(1)),
-        "given a state": given_a_state,
-    }
-    seeds = Streams(generators).seeds
-    # A random.Random that has been drawn from is mistaken for a seeded one; see random_seeds.py.
-    unknown = {"drawn from"} if kind == "random.Random" else set()
-    # "nobody's" is the generator that nobody has seeded or used.
-    assert {name for name in generators if not seeds[name]} == {"nobody's", "drawn from"} - unknown
-
-
 OPTIONAL_LIBRARIES = {
     "torch": """
 import torch
@@ -229,7 +196,6 @@ import os
 from pyboinc.slave.random_streams import Streams
 draw()
 name = {{"torch": "torch", "numba": "numba.numpy"}}["{package}"]
-assert Streams({{}}).seeds[name] == ""
 seed()
 streams = Streams({{}})
 for call in (b"1", b"2", b"1"):

@@ -1,4 +1,4 @@
-"""Receives what Python reports about the running call: its files, sockets and subprocesses."""
+"""Receives what Python reports about the running call: its files and subprocesses."""
 
 from __future__ import annotations
 
@@ -6,17 +6,13 @@ import os
 import re
 import shutil
 import time
-from collections.abc import Container
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 from pyboinc import process_events
-from pyboinc.executor import call_reads, effects
-from pyboinc.executor.call_reads import Dependency
-from pyboinc.executor.inherited_files import list_open_files
+from pyboinc.executor import call_reads
 from pyboinc.executor.local.private_files.lock_files import is_named_like_lock
 from pyboinc.executor.local.private_files.private_view import PrivateView
-from pyboinc.executor.local.recording.file_journal import FileJournal
 from pyboinc.executor.local.recording.native_use import NativeFileUse
 from pyboinc.executor.local.recording.read_set import ReadSet, unescape
 from pyboinc.executor.local.recording.write_set import Removals, WriteSet
@@ -26,7 +22,6 @@ from pyboinc.reuse import os_hooks
 from pyboinc.reuse.record import ReadKind
 from pyboinc.reuse.recorder import Recorder, may_be_data
 from pyboinc.slave.files_left import is_log_file
-from pyboinc.system.descriptors import is_shared_memory
 
 _SHELL_SEPARATOR_PATTERN = re.compile(r"[\s'\"=<>|;&()]+")
 
@@ -34,35 +29,28 @@ _SHELL_SEPARATOR_PATTERN = re.compile(r"[\s'\"=<>|;&()]+")
 class CallEvents(Recorder):
     """Sorts Python's events into the running call's ``reads``, ``writes`` and ``removals``.
 
-    *overlay* is the job's private view of the files, or None if it uses the real ones.  *journal*
-    is the log of all workers' writes, and *native* finds the files of C code and subprocesses.
+    *overlay* is the job's private view of the files, or None if it uses the real ones.  *native*
+    finds the files of C code and subprocesses.
     """
 
     def __init__(
         self,
         job_directory: str,
         overlay: PrivateView | None,
-        journal: FileJournal,
         native: NativeFileUse,
         is_trial: bool,
     ) -> None:
         super().__init__()
         self._root = os.path.join(job_directory, "")
         self._overlay = overlay
-        self._journal = journal
         self._native = native
         self._is_trial = is_trial
         # Save these now, because a call may change them.
         self._initial_directory = call_reads.state_of(call_reads.WORKING_DIRECTORY, self._root)
         self._initial_search_path = os.get_exec_path()
-        self.channels = OpenChannels()
         self.audit_hooks = {
-            "socket.connect": self.channels.add_socket,
-            "socket.sendto": self.channels.add_socket,
-            "socket.sendmsg": self.channels.add_socket,
             "os.symlink": self._on_link,
             "os.link": self._on_hard_link,
-            "mmap.__new__": self._on_mmap,
             "ctypes.dlopen": self.on_library,
             **{name: partial(self._on_subprocess, name) for name in process_events.START_EVENTS},
         }
@@ -71,7 +59,7 @@ class CallEvents(Recorder):
     def reset(self) -> None:
         """Prepare for the next call."""
         self.reads = ReadSet(self._root)
-        self.writes = WriteSet(self.reads, self._journal, self._overlay)
+        self.writes = WriteSet(self.reads, self._overlay)
         self.removals = Removals()
         self._native.reset(self.reads, self.writes)
         # Reads of files that this process wrote are not recorded.  Other processes may change a
@@ -79,10 +67,6 @@ class CallEvents(Recorder):
         if self._overlay is None:
             self.written = set()
         self.writes.by_python = self.written
-
-    def is_quiet(self) -> bool:
-        """Whether the call has read nothing, written nothing, and has no socket or file open."""
-        return not (self.reads.states or self.written or self.channels.effect())
 
     def on_read(self, kind: ReadKind, name: str) -> None:
         """Record that the call reads *name*: a path, a glob pattern or a variable, by *kind*."""
@@ -103,16 +87,11 @@ class CallEvents(Recorder):
             # The overlay is listing a subprocess's directory, as the subprocess may do too.
             self.reads.add(name, ReadKind.COMMAND_DIRECTORY)
         else:
-            if kind is ReadKind.LISTING and not self._is_trial:  # files lose their dates on hosts
-                self.reads.note_listing(name)
             self.reads.files.add(name)
             self.reads.add(name)
 
     def on_quoted_source(self, path: str) -> None:
         self._native.quoted_sources.add(path)
-
-    def on_inspection(self, path: str) -> None:
-        self.writes.inspected.add(path)
 
     def on_relative_path(self, path: str) -> None:
         """Make the call depend on the working directory, if it has used that to find data."""
@@ -135,7 +114,7 @@ class CallEvents(Recorder):
             self.written.add(path)
             self._native.named_files.pop(path, None)
         else:
-            self.writes.before_write(path, also_reads, appends)
+            self.writes.before_write(path, appends)
             super().on_write(path, also_reads, appends)
 
     def on_new_directory(self, path: str) -> None:
@@ -144,11 +123,9 @@ class CallEvents(Recorder):
         self.on_change(path)
 
     def on_rename(self, source: str, target: str) -> None:
-        self._note_loss(source)
         self.on_write(target, also_reads=False, appends=False)
 
     def on_removal(self, path: str) -> None:
-        self._note_loss(path)
         if path in self.written and is_named_like_lock(path):
             self.writes.released_locks.add(path)
         self.removals.has_link |= os.path.islink(path)
@@ -157,12 +134,6 @@ class CallEvents(Recorder):
         elif self._is_new_file(path):
             self.removals.new_files.add(path)
         super().on_removal(path)
-
-    def _note_loss(self, path: str) -> None:
-        """Record the removal or renaming of *path*, if it is data that is older than the call."""
-        is_own = path in self.written or self.writes.is_recent(path)
-        if not is_own and os.path.lexists(path) and may_be_data(path):
-            self.removals.older_paths.add(path)
 
     def _is_new_file(self, path: str) -> bool:
         """Whether another program has written *path* during the call, and no older one is known."""
@@ -183,12 +154,6 @@ class CallEvents(Recorder):
         if path and path not in self.written and may_be_data(path):
             self.on_read(ReadKind.CONTENT, path)
         self._on_link(source, link, *directories)
-
-    def _on_mmap(self, descriptor: int, *_: Any) -> None:
-        """Record a mapping of named shared memory, whose content may differ next time."""
-        if descriptor != -1 and is_shared_memory(descriptor):  # -1: no file
-            memory = Dependency(ReadKind.UNKNOWN, "the shared memory that a call mapped")
-            self.reads.states[memory] = call_reads.UNKNOWN
 
     def _on_subprocess(self, event: str, *arguments: Any) -> None:
         """Record the programs and files that a command line names, and the environment."""
@@ -232,47 +197,3 @@ def _file_examined(kind: ReadKind, name: str) -> str | None:
     """Return the path if this read only asks for an existing file's existence or status."""
     path = unescape(name) if kind is ReadKind.MATCHES else name
     return path if kind in (ReadKind.MATCHES, ReadKind.METADATA) and os.path.isfile(path) else None
-
-
-class _OpenChannel(NamedTuple):
-    inode: int | None
-    effect: str
-
-
-class OpenChannels:
-    """The sockets that calls have used, and the files that they have left open for writing.
-
-    Python reports no event when a later call uses one, so each call counts as using all open ones.
-    """
-
-    def __init__(self) -> None:
-        self._by_descriptor: dict[int, _OpenChannel] = {}
-
-    def add_socket(self, socket: Any, _address: Any) -> None:
-        self._add(socket.fileno(), effects.SOCKET)
-
-    def add_open_files(self, paths: Container[str]) -> None:
-        for file in list_open_files(os.O_WRONLY, os.O_RDWR):
-            if file.path in paths:
-                self._add(file.descriptor, effects.OPEN_FILE)
-
-    def _add(self, descriptor: int, effect: str) -> None:
-        self._by_descriptor[descriptor] = _OpenChannel(_inode_of(descriptor), effect)
-
-    def forget_closed(self) -> None:
-        for descriptor, channel in list(self._by_descriptor.items()):
-            if _inode_of(descriptor) != channel.inode:
-                del self._by_descriptor[descriptor]
-
-    def effect(self) -> str:
-        if not self._by_descriptor:
-            return ""
-        found = {channel.effect for channel in self._by_descriptor.values()}
-        return effects.SOCKET if effects.SOCKET in found else effects.OPEN_FILE
-
-
-def _inode_of(descriptor: int) -> int | None:
-    try:
-        return os.fstat(descriptor).st_ino
-    except OSError:  # it has been closed
-        return None

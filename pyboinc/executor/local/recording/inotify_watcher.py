@@ -1,9 +1,8 @@
 """Finds the files that C libraries and other programs open during a pool's call.
 
 Python reports no audit event for these opens.  Linux's inotify reports every open in a directory,
-but not which process made it.  So the program and its worker processes announce the opens of their
-Python code in a shared log, the file journal.  Each open that was not announced counts as a read by
-all calls that were running.  Some of those calls may therefore be recomputed needlessly.
+but not which process made it.  So the worker processes announce the opens of their Python code in a
+shared log, the file journal.  Each open that was not announced counts for all running calls.
 """
 
 from __future__ import annotations

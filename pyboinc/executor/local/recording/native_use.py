@@ -21,19 +21,18 @@ from typing import Any
 
 from pyboinc.executor.call_reads import UNKNOWN, UNWATCHED
 from pyboinc.executor.local.private_files.private_view import PrivateView
-from pyboinc.executor.local.recording.file_journal import FileJournal
 from pyboinc.executor.local.recording.inotify_watcher import InotifyWatcher
 from pyboinc.executor.local.recording.polling_watcher import PollingWatcher
 from pyboinc.executor.local.recording.read_set import ReadSet
 from pyboinc.executor.local.recording.write_set import WriteSet
-from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.program_files import PROGRAM_FILES
 from pyboinc.reuse.record import ReadKind, quick_state
 from pyboinc.reuse.recorder import may_be_data
 from pyboinc.slave.stamps import Stamp
 from pyboinc.system.overlays import visible_path
+from pyboinc.utils.introspection.paths_in_values import looks_like_path
 from pyboinc.utils.introspection.user_code import is_shared_folder, is_users_file
 
-_MAX_PATH_LENGTH = 300  # a longer argument is not taken for a file name
 DATABASE_SUFFIXES = ("", "-wal", "-shm", "-journal")
 
 FileWatcher = PrivateView | InotifyWatcher | PollingWatcher
@@ -45,10 +44,9 @@ class NativeFileUse:
     *is_trial* means that the reads will decide which files are sent to hosts.
     """
 
-    def __init__(self, watcher: FileWatcher, journal: FileJournal, is_trial: bool) -> None:
+    def __init__(self, watcher: FileWatcher, is_trial: bool) -> None:
         self.watcher = watcher
         self._has_overlay = isinstance(watcher, PrivateView)
-        self._journal = journal
         self._is_trial = is_trial
         # A call may use these without opening them, as this process may have them cached or open.
         self._ever_opened: set[str] = set()
@@ -62,14 +60,6 @@ class NativeFileUse:
         self._missing_paths: list[str] = []  # named inside an argument, perhaps as an output
         self.quoted_sources: set[str] = set()
         """The source files that Python has opened only to show a line, as in a traceback."""
-        self.uncertain_writes: list[str] = []
-        """The names of the written files whose writer may have been another call."""
-
-    def is_quiet(self) -> bool:
-        """Whether it is certain that :meth:`collect` would find nothing."""
-        if self.named_files or self._databases or self._missing_paths:
-            return False
-        return not isinstance(self.watcher, PrivateView) and self.watcher.is_quiet()
 
     def has_existed(self, path: str) -> bool:
         """Whether *path* is known to be older than the call."""
@@ -174,7 +164,7 @@ class NativeFileUse:
 
     def _was_never_opened(self, path: str) -> bool:
         """Whether it is certain that neither this process nor the program has opened *path*."""
-        opened = self._ever_opened, PROGRAM_READS.names[ReadKind.CONTENT], PROGRAM_READS.written
+        opened = self._ever_opened, PROGRAM_FILES.earlier_contents.read_files, PROGRAM_FILES.written
         return not any(path in paths for paths in opened) and self.watcher.covers(path)
 
     def _add_opened_file(self, path: str, was_written: bool) -> None:
@@ -193,19 +183,9 @@ class NativeFileUse:
                 self._reads.add(path, ReadKind.OPENED)
         elif was_written or self._writes.is_recent(path):
             if may_be_data(path):
-                self._add_write(path)
+                self._writes.changed[path] = None  # although another call may have written it
         elif path not in self._reads:
-            self._journal.append("used", [path])
             self._reads.add(path, ReadKind.OPENED)
-
-    def _add_write(self, path: str) -> None:
-        """Record a write that the watcher has seen, although another call may have made it."""
-        dependency = self._reads.dependency_on(path)
-        if path not in self._writes.changed and path not in self.named_files:
-            self.uncertain_writes.append(dependency.name)
-        self._writes.changed[path] = None
-        if self._reads.is_current(dependency):  # another program wrote it, and the call read that
-            self._writes.log_replacement(path)
 
     def _add_read(self, path: str, kind: ReadKind) -> None:
         """Record a file that the call may have read at any time since it started.
@@ -256,8 +236,3 @@ class _NameFinder(pickle.Pickler):
 
 def is_data_or_script(path: str) -> bool:
     return may_be_data(path) or (path.endswith(".py") and is_users_file(path))
-
-
-def looks_like_path(text: str) -> bool:
-    """Whether *text* is worth looking up in the file system."""
-    return len(text) < _MAX_PATH_LENGTH and "\0" not in text and ("." in text or "/" in text)

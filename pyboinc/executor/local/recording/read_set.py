@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable
 from glob import escape
 
 from pyboinc.executor.call_reads import EXAMINED, Dependency, Reads, state_of
 from pyboinc.reuse import os_hooks
-from pyboinc.reuse.record import ReadKind, StateReader, hash_of_entries
+from pyboinc.reuse.record import ReadKind
 
 _GLOB_ESCAPE_PATTERN = re.compile(r"\[([*?[])\]")
 
@@ -27,8 +26,6 @@ class ReadSet:
         self.states: Reads = {}
         self.files: set[str] = set()
         """The paths that the call has opened, listed or named, rather than only tested for."""
-        self.listings: dict[str, dict[str, os.stat_result]] = {}
-        """For each directory that the call has listed, the status of each entry."""
         self._listed_variables: set[str] = set()  # listed, but not looked up since
 
     def __contains__(self, path: str) -> bool:
@@ -73,20 +70,3 @@ class ReadSet:
             self.add(pattern, ReadKind.MATCHES)
         else:  # a test for the existence of one file, which the call may then create
             self.add(path)
-
-    def note_listing(self, directory: str) -> None:
-        """Remember the entries of *directory* as they are at the call's first listing."""
-        if directory not in self.listings:
-            self.listings[directory] = StateReader(self.root, {}).entries(directory)
-
-    def add_entries(self, changed_paths: Iterable[str]) -> None:
-        """Record the sizes and dates of the listed directories' entries, except *changed_paths*."""
-        for directory, entries in self.listings.items():
-            if directory in self:
-                prefix = os.path.join(directory, "")
-                below = (path[len(prefix) :] for path in changed_paths if path.startswith(prefix))
-                outputs = sorted({name.partition(os.sep)[0] for name in below})
-                for kind in ReadKind.SIZES, ReadKind.DATES:
-                    # The dependency's name lists the entries to ignore, after the directory.
-                    dependency = self.dependency_on("\0".join([directory, *outputs]), kind)
-                    self.states[dependency] = hash_of_entries(kind, entries, outputs)

@@ -238,9 +238,7 @@ class ProgramImporter:
         self._report_differences(differences)
 
     def _report_differences(self, differences: Sequence[str]) -> None:
-        """Warn of the named *differences*, and keep this process's results from being reused."""
         if differences:
-            self._process.differs_from_program = True
             self._warn(
                 "import the script, where {} may not be as in the program, so results may be "
                 "wrong; {}",

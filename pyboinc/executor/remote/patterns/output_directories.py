@@ -18,7 +18,7 @@ from pyboinc.executor.remote.patterns.file_patterns import find_matches
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.jobdir.ownership import OUTCOME_DIRECTORIES
 from pyboinc.reuse.folder_files import is_below
-from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.program_files import PROGRAM_FILES
 from pyboinc.slave.calls.files.output_patterns import JOB_DIRECTORY_ROOT, patterns_by_directory
 from pyboinc.slave.files_left import walk_files
 from pyboinc.slave.output_files import parts_of
@@ -76,7 +76,7 @@ class OutputDirectories:
         return sorted(filter(os.path.isdir, paths))
 
     def _made_by_program(self) -> list[str]:
-        created = sorted(PROGRAM_READS.new_directories.copy())
+        created = sorted(PROGRAM_FILES.new_directories.copy())
         parents = self._directories() if created else ()
         return [path for path in created if any(is_below(path, parent) for parent in parents)]
 

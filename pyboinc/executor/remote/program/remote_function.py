@@ -298,6 +298,7 @@ class RemoteFunction(FunctionSnapshot):
         """
         call = RemoteCall(local.content, local.key, local.future, local_call=local)
         call.array_bytes = local.array_bytes
+        call.identity = local.identity
         if local.future.done():  # it could not even be pickled
             return self._with_clearer_error(call, variant, arguments)
         positional, keywords = arguments

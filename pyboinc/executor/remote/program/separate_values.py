@@ -25,7 +25,6 @@ from weakref import WeakValueDictionary
 from pyboinc import codec
 from pyboinc.codec.class_checks import PLAIN_TYPES, imported_attribute
 from pyboinc.codec.inspection import COLLECTIONS, MAPPINGS
-from pyboinc.executor.local.recording.native_use import looks_like_path
 from pyboinc.executor.named_directories import NamedDirectories
 from pyboinc.executor.paths_in_text import expand_home, home_files_in
 from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES
@@ -40,6 +39,7 @@ from pyboinc.reuse.keys.object_keys import Dependencies
 from pyboinc.slave import portable_paths
 from pyboinc.slave.call_format import CALLS_BUDGET, PICKLE_MARK
 from pyboinc.slave.calls.job_values import NAME_DIGITS
+from pyboinc.utils.introspection.paths_in_values import looks_like_path
 
 SEPARATE_BYTES = 1 << 12
 """A smaller argument stays in its call, unless it needs pickle."""

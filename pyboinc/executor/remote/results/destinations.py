@@ -32,8 +32,7 @@ from pyboinc.executor.remote.results.received_file import ReceivedFile
 from pyboinc.executor.remote.results.sent_jobs import SentJob
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.jobs.jobdir.output_files import has_content
-from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.reuse.record import ReadKind
+from pyboinc.reuse.program_files import PROGRAM_FILES
 from pyboinc.shipping.analysis.file_digests import file_digest
 from pyboinc.shipping.analysis.send_policy import is_program, is_pyboinc_file
 from pyboinc.slave.output_files import parts_of
@@ -115,7 +114,7 @@ class Destinations:
             return Existing.RETURNED
         if is_program(path):
             return Existing.PROGRAM
-        read_by_program = PROGRAM_READS.names[ReadKind.CONTENT]
+        read_by_program = PROGRAM_FILES.earlier_contents.read_files
         is_input = str(path) in self._inputs_of_archives or str(path) in read_by_program
         return Existing.INPUT if is_input or file.is_input_of_calls else Existing.OTHER
 

@@ -11,15 +11,10 @@ import sys
 from importlib import import_module
 from typing import Any
 
-from pyboinc.executor import simulation_hooks
 from pyboinc.utils.introspection.user_code import is_users_file
 
 _STATE_BITS = 624 * 32
-"""The size of a seed, equal to that of a seed from the operating system.
-
-PyBOINC tells from a seed's size whether the program has chosen it, and then treats it as an input
-of a pool's calls.  A smaller seed would be taken for such a one.
-"""
+"""The size of a seed, equal to that of a seed from the operating system."""
 
 
 def fix_entropy(number: int) -> None:
@@ -28,8 +23,6 @@ def fix_entropy(number: int) -> None:
     # Reseed in forks, or all calls of a pool would draw the same numbers.
     os.register_at_fork(after_in_child=source.seed)
     random.seed(source.getrandbits(_STATE_BITS))
-    # A pool derives the seeds for its calls' unseeded generators from this source.
-    simulation_hooks.draw_salt = random.Random(f"salt {number}").randbytes
     real_seed = random.Random.seed
 
     def seed(self: random.Random, a: Any = None, version: int = 2) -> None:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from enum import StrEnum
 from pathlib import Path
-from typing import Any
 
 from pyboinc.executor import simulation_hooks
 
@@ -35,20 +34,19 @@ def changed_variables(log: Path) -> list[str]:
 
 
 def _log_changed_variables(log: Path) -> None:
-    """Whenever a worker takes a fingerprint of all its variables, take one of each as well."""
+    """Have each worker take a fingerprint of each variable before and after each call."""
     # Other masters need not load the pools.
-    from pyboinc.executor.local.recording.worker_variables import WorkerVariables
+    from pyboinc_simulator.campaign.masters.worker_variables import WorkerVariables
 
-    fingerprint_of = WorkerVariables.own_state
+    variables = WorkerVariables()
     first_seen: dict[tuple[int, str], int] = {}
 
-    def own_state(self: WorkerVariables, function: Any, namespaces: list[dict[str, Any]]) -> int:
-        for namespace in namespaces:
+    def compare_variables() -> None:
+        for namespace in variables.namespaces():
             for name, value in list(namespace.items()):
-                state = 0 if name.startswith("__") else fingerprint_of(self, value, [])
+                state = 0 if name.startswith("__") else variables.own_state(value, [])
                 if first_seen.setdefault((id(namespace), name), state) != state:
                     with log.open("a", encoding="utf-8") as file:
                         print(name, file=file)
-        return fingerprint_of(self, function, namespaces)
 
-    WorkerVariables.own_state = own_state  # type: ignore[method-assign]
+    simulation_hooks.around_call = compare_variables

@@ -34,8 +34,7 @@ from pyboinc.master.calls import CallRegistrar
 from pyboinc.master.program_lookup import Program
 from pyboinc.master.program_runner import run_program
 from pyboinc.master.reporting import slave_reports
-from pyboinc.reuse.listener import LISTENER
-from pyboinc.reuse.variables.random_states import restore_initial_random_states
+from pyboinc.reuse.runs.start import prepare_run
 from pyboinc.utils.filesystem import disk
 from pyboinc.worker.channel import Channel
 from pyboinc_simulator.campaign import shared_large_files
@@ -128,8 +127,6 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
 
     On request, the stack trace is written to the file descriptor *stack_descriptor*.
     """
-    # The fork server has watched the repository while the simulator copied it.
-    LISTENER.discard_kernel_events()
     start = MasterStart(*request.start)
     view = View.load(request.view)
     guard.install(view, is_job=False)
@@ -191,7 +188,7 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
         # When a resumed program imports PyBOINC, that resets `random` and `numpy.random` to their
         # states in its first run.  Here the fork server has imported PyBOINC already, so it is
         # given the function that does this.
-        run_program(program, arguments, start.flags, restore_initial_random_states)
+        run_program(program, arguments, start.flags, prepare_run)
         if executor_sessions := sys.modules.get("pyboinc.executor.dispatch.session"):
             executor_sessions.finish_all()  # Python would also wait for their threads at exit
     except SystemExit as exit_:

@@ -50,7 +50,7 @@ def test_exit_code_of_status_agrees_with_that_of_the_last_run(tmp_path):
 
     ran = workdir.run("careful", command=command, environ={"PYBOINC_BACKEND": "local"})
     code, status = status_of(workdir)
-    assert (ran.code, code, status["raised"]) == (0, 0, {"calls": 1, "jobs": 2})
+    assert (ran.code, code, status["raised"]) == (0, 0, {"calls": 1, "jobs": 1})
 
 
 def test_server_counts_the_calls_that_raised_on_a_host(tmp_path):

@@ -38,6 +38,9 @@ from pyboinc.utils.filesystem import disk
 
 FIXED_SLAVE = SLAVE.replace("work.number == 3", "work.number == 33")
 
+# The inputs have absolute paths, so the master makes other calls in a copy of its directory.
+KEEP_RESULTS = "--trust-old-results", "--use-old-calls"
+
 
 @pytest.fixture(scope="module")
 def finished_app(tmp_path_factory: pytest.TempPathFactory) -> Path:
@@ -261,7 +264,7 @@ def test_rerun_failed_uses_fixed_slave(app: Path) -> None:
         "  (app_slave.py changed; to recompute the old results too, use --fresh instead)\n"
     )
     assert (app / ".pyboinc" / "previous" / "1" / "1_3.error").exists()
-    run = python("app_master.py", "--trust-old-results", cwd=app)
+    run = python("app_master.py", *KEEP_RESULTS, cwd=app)
     assert (run.returncode, run.stdout) == (0, ANSWER), run.stderr
     assert run_cli("status", app).exit_code == 0
     assert run_cli("rerun", "--failed", app).stdout.startswith("No job has failed")
@@ -316,7 +319,7 @@ def test_interrupted_rerun_can_be_repeated(app: Path, monkeypatch: pytest.Monkey
     for _ in killed_before_each_step(monkeypatch, "rerun", "--job", "3", "--job", "0", app):
         outcomes = [path for path in app.rglob("1_[03].*") if path.suffix in (".out", ".error")]
         assert len(outcomes) == 2, "each outcome is in old/ or in previous/"
-    run = python("app_master.py", "--trust-old-results", cwd=app)
+    run = python("app_master.py", *KEEP_RESULTS, cwd=app)
     assert (run.returncode, run.stdout) == (0, ANSWER), run.stderr
     status = json.loads(run_cli("status", app, "--json").stdout)
     assert (status["jobs"]["total"], status["jobs"]["handled"]) == (8, 8)
@@ -330,7 +333,7 @@ def test_interrupted_rerun_takes_effect_once_recorded(
     for _ in killed_before_each_step(monkeypatch, "rerun", "--failed", app):
         if json.loads((app / ".pyboinc" / "run.json").read_text())["again"]:
             break
-    run = python("app_master.py", "--trust-old-results", cwd=app)
+    run = python("app_master.py", *KEEP_RESULTS, cwd=app)
     assert (run.returncode, run.stdout) == (0, ANSWER), run.stderr
 
 
@@ -364,7 +367,7 @@ def test_rerun_remakes_calls_made_by_handler(tmp_path: Path) -> None:
         assert run_cli("rerun", job, app).exit_code == 0
     run = python("app_master.py", "--trust-old-results", cwd=app)
     assert (run.returncode, run.stdout) == (0, "1 8 4096\n"), run.stderr
-    assert python("app_master.py", cwd=app).stdout == run.stdout
+    assert python("app_master.py", "--trust-old-results", cwd=app).stdout == run.stdout
 
 
 def test_rerun_with_unknown_job_changes_nothing(app: Path) -> None:

@@ -28,28 +28,30 @@ def program(path, expression, names):
     return workdir
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_call_is_recomputed_once_the_file_in_its_argument_exists(tmp_path):
     workdir = program(tmp_path, "int(path.read_text()) if path.exists() else 0", "ac")
     assert run(workdir, "fit.py").stdout == "[1, 0, 1]\n"
     (workdir / "data/unrelated.txt").write_text("2")
-    assert "recomputed" not in run(workdir, "fit.py").stderr
+    assert "computed again" not in run(workdir, "fit.py").stderr
 
     (workdir / "data/b.txt").write_text("2")
     assert run(workdir, "fit.py").stdout == "[1, 2, 1]\n"
     ran = run(workdir, "fit.py")
-    assert (ran.stdout, "recomputed" in ran.stderr) == ("[1, 2, 1]\n", False)
+    assert (ran.stdout, "computed again" in ran.stderr) == ("[1, 2, 1]\n", False)
 
 
 @pytest.mark.parametrize(
     "expression", ["int(Path(f'{path}.gain').exists())", "len(glob.glob(f'{path}.*'))"]
 )
+@pytest.mark.usefixtures("trusted_cache")
 def test_optional_file_that_is_added_later_is_not_overlooked(tmp_path, expression):
     workdir = program(tmp_path, expression, "abc")
     assert run(workdir, "fit.py").stdout == "[0, 0, 0]\n"
     (workdir / "data/b.txt.gain").write_text("2")
     # The file is sent unasked only if its call is the first of those that are recomputed.
     ran = workdir.run(command=[sys.executable, "fit.py"], environ=SERVED)
-    assert "data/b.txt.gain was changed" in ran.stderr
+    assert "data/b.txt.gain changed" in ran.stderr
     assert (ran.code, ran.stdout) in [
         (0, "[0, 1, 0]\n"),
         (1, ""),
@@ -58,13 +60,14 @@ def test_optional_file_that_is_added_later_is_not_overlooked(tmp_path, expressio
     assert run(workdir, "fit.py", PYBOINC_INCLUDE="data").stdout == "[0, 1, 0]\n"
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_search_that_is_too_long_to_report_gives_a_note_but_keeps_the_results(tmp_path):
     lookups = "any(Path(f'data/{number}.gain').exists() for number in range(500))"
     workdir = program(tmp_path, f"int(path.stem == 'b' and {lookups})", "abc")
     run(workdir, "fit.py")
     (workdir / "data/1_fit.gain").write_text("2")
     stderr = run(workdir, "fit.py").stderr
-    assert "recomputed" not in stderr
+    assert "computed again" not in stderr
     assert stderr.count("data/1_fit.gain is new") == 1
 
 

@@ -1,20 +1,12 @@
-"""Tests that a pool reuses a cached result only while everything that its call used is unchanged.
-
-After an edit, a pool recomputes one cached call as a *spot check*, to test whether the other
-results are still valid.
+"""Tests that a pool reuses a stored result only while its function and its data are unchanged.
 
 ``Script.run`` returns two strings: what the program printed, and the calls that were really
 computed.  An empty second string thus means that all results came from the cache.  A *scratch file*
 is one that each call overwrites for its own use.
-
-The programs disguise some file names in shell commands, as in ``cat in*.dat`` or ``$(echo
-out)put.dat``.  A pool checks the files that a command line names, and these tests need it to find
-the files by watching the directory instead.
 """
 
 from __future__ import annotations
 
-import os
 import sys
 from argparse import Namespace
 from pathlib import Path
@@ -68,91 +60,6 @@ class Script:
 
 
 @pytest.mark.usefixtures("trusted_cache")
-def test_upgraded_packages_are_noticed_however_they_were_imported(tmp_path: Path) -> None:
-    site = tmp_path / "site-packages"
-    site.mkdir()
-    (site / "outer.py").write_text("from inner import FACTOR\ndef factor(): return FACTOR\n")
-    text = """
-import outer
-
-def scale(x):
-    import late
-    note(x)
-    return x * outer.factor() * late.FACTOR
-
-print(*run(scale, [1, 2]))
-"""
-    script = Script(tmp_path, text)
-    for inner, late, expected in (
-        (1, 1, ("1 2", "1 2")),
-        (1, 1, ("1 2", "")),
-        (10, 1, ("10 20", "1 2")),
-        (10, 30, ("300 600", "1 2")),
-    ):
-        (site / "inner.py").write_text(f"FACTOR = {inner}")
-        (site / "late.py").write_text(f"FACTOR = {late}")
-        assert script.run(PYTHONPATH=str(site)) == expected
-    assert "the package late was changed" in script.stderr
-
-
-@pytest.mark.usefixtures("trusted_cache")
-def test_programs_and_files_outside_the_folder_are_tracked(tmp_path: Path) -> None:
-    """Change a program on the PATH, a file named inside an argument, and an included file."""
-    text = """
-class Task:
-    __slots__ = ["paths"]
-
-def solve(task):
-    note("solve")
-    environment = {**os.environ, "INPUT": str(task.paths["input"][0])}
-    return subprocess.check_output("solver", shell=True, env=environment, text=True).split()
-
-task = Task()
-task.paths = {"input": (Path("../named"),)}
-print(*run(solve, [task], include=["../declared"])[0])
-"""
-    script = Script(tmp_path, text)
-    for name in ("named", "declared"):
-        (tmp_path / name).write_text("1\n")
-    solver = tmp_path / "bin" / "solver"
-    solver.parent.mkdir()
-    solver.write_text('#!/bin/sh\necho 1; cat "$INPUT" ../declared\n')
-    solver.chmod(0o755)
-    path = f"{solver.parent}{os.pathsep}{os.environ['PATH']}"
-    assert script.run("--fresh", PATH=path) == ("1 1 1", "solve")
-    assert script.run(PATH=path) == ("1 1 1", "")
-    for file, answer in ((solver, "2 1 1"), (tmp_path / "named", "2 2 1")):
-        file.write_text(file.read_text().replace("1", "2"))
-        assert script.run(PATH=path) == (answer, "solve")
-    (tmp_path / "declared").write_text("2\n")
-    assert script.run(PATH=path) == ("2 2 2", "solve")
-
-
-@pytest.mark.parametrize(
-    "read", ["linecache.getline(name, 1)", "subprocess.check_output(f'cat {name}*', shell=True)"]
-)
-@pytest.mark.usefixtures("trusted_cache")
-def test_changed_input_recomputes_the_later_calls_of_its_worker(tmp_path: Path, read: str) -> None:
-    text = f"""
-import linecache
-
-def value(name):
-    return int({read})
-
-def step(x):
-    note(x)
-    return value(f"{{x + 1}}.txt") - value(f"{{x}}.txt")
-
-print(*run(step, range(5)))
-"""
-    script = Script(tmp_path, text, {f"{x}.txt": "0" for x in range(6)})
-    assert script.run() == ("0 0 0 0 0", "0 1 2 3 4")
-    script.write("3.txt", "5")
-    assert script.run() == ("0 0 5 -5 0", "2 3 4")
-    assert "and so are later calls of their workers" in script.stderr
-
-
-@pytest.mark.usefixtures("trusted_cache")
 def test_reads_cached_by_a_package_or_an_initializer_count_for_later_calls(tmp_path: Path) -> None:
     text = """
 import linecache
@@ -173,34 +80,6 @@ print(*run(load, range(3), initializer=begin))
     assert script.run() == ("0 2 4", "0 1 2")
     script.write("offset.txt", "1")
     assert script.run() == ("1 3 5", "0 1 2")
-
-
-def test_written_files_are_checked_as_the_run_left_them(tmp_path: Path) -> None:
-    """The calls overwrite a scratch file, write one file each, update a total, and append rows."""
-    text = """
-def work(x):
-    note(x)
-    Path("scratch.dat").write_text(str(x))
-    Path(f"own{x}.txt").write_text(Path("scratch.dat").read_text())
-    total = Path("total.txt")
-    total.write_text(str(int(total.read_text()) + x))
-    with open("rows.csv", "a") as rows:
-        print(x, file=rows)
-
-run(work, range(int(sys.argv[1])))
-print(Path("total.txt").read_text(), *Path("rows.csv").read_text().split())
-"""
-    script = Script(tmp_path, text, {"total.txt": "0", "rows.csv": "x\n"})
-    assert script.run("3") == ("3 x 0 1 2", "0 1 2")
-    assert script.run("3") == ("3 x 0 1 2", "")
-    script.write("own0.txt", "damaged")
-    assert script.run("3") == ("3 x 0 1 2 0", "0")
-    assert "own0.txt is not as the last run left it" in script.stderr
-    assert script.run("3") == ("3 x 0 1 2 0", "")
-    script.write("rows.csv", "x\n")
-    assert script.run("3") == ("6 x 0 1 2", "0 1 2")
-    script.write("total.txt", "0")
-    assert script.run("3") == ("3 x 0 1 2 0 1 2", "0 1 2")
 
 
 def test_killed_run_resumes_although_a_scratch_file_was_overwritten(tmp_path: Path) -> None:
@@ -225,7 +104,7 @@ print(Path("rows.csv").read_text())
     (tmp_path / "kill").touch()
     assert script.run(is_killed=True) == ("", "0 1 2")
     (tmp_path / "kill").unlink()
-    assert [script.run(), script.run()] == [("0123", "2 3"), ("0123", "")]
+    assert script.run() == ("0123", "2 3")
 
 
 def test_file_that_the_program_reads_between_calls_is_not_scratch(tmp_path: Path) -> None:
@@ -264,68 +143,6 @@ print(len(list(Path().glob("runs/*/field.csv"))))
     (script.workdir / "runs/3/field.csv").unlink()
     answer, computed = script.run()
     assert (answer, "3" in computed) == ("6", True)
-
-
-@pytest.mark.parametrize("private_files", [False, True])
-@pytest.mark.usefixtures("trusted_cache")
-def test_output_of_the_program_counts_only_for_calls_that_may_have_opened_it(
-    tmp_path: Path, private_files: bool
-) -> None:
-    """Each call's argument names a file, and each of these files changes between the runs.
-
-    The program rewrites all but the last one after its calls, and the user edits the last one.
-    Only the call "ignores" is known not to have opened its file, so only its result is reused.
-    """
-    text = f"""
-def work(task):
-    name, settings = task
-    note(name)
-    if name == "opens":
-        subprocess.check_output("cat read.c*", shell=True)
-
-files = dict(ignores="out.csv", opens="read.csv", outside="../out.csv", link="link", edited="a.csv")
-for name, file in files.items():
-    run(work, [(name, dict(file=Path(file).absolute()))], private_files={private_files})
-for file in list(files.values())[:-1]:
-    Path(file).write_text(str(time.time()))
-"""
-    names = "out.csv", "read.csv", "a.csv", "../out.csv", "../target"
-    script = Script(tmp_path, text)
-    for name in names:
-        script.write(name, "0")
-    (script.workdir / "link").symlink_to("../target")
-    script.run()
-    script.write("a.csv", "1")
-    assert script.run()[1] == "edited link opens outside"
-
-
-@pytest.mark.usefixtures("trusted_cache")
-def test_inconclusive_spot_check_recomputes_each_call_once(tmp_path: Path) -> None:
-    """``timed`` fails its spot check, but ``draw`` passes, since it draws the same number again.
-
-    A new comment needs no spot check at all.
-    """
-    text = """
-LABEL = "first"
-
-def timed(x):
-    note(f"t{x}")
-    return time.time()
-
-def draw(x):
-    note("draw")
-    return random.random()
-
-run(timed, range(3))
-print(*run(draw, range(3)))
-"""
-    script = Script(tmp_path, text)
-    numbers, _ = script.run()
-    script.edit("LABEL", "# a comment\nLABEL")
-    assert script.run() == (numbers, "")
-    script.edit("first", "second")
-    assert script.run() == (numbers, "draw t0 t1 t2")
-    assert script.run("--fresh")[0] != numbers
 
 
 def test_data_that_a_pickle_omits_is_tracked_by_its_file(tmp_path: Path) -> None:
@@ -430,6 +247,7 @@ def test_directory_created_while_a_worker_starts_watching_is_watched(tmp_path, m
     assert files.take() == {str(tmp_path / "runs/field.csv"): True}
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_shared_memory_in_an_argument_is_named_as_the_cause_of_recomputing(tmp_path: Path) -> None:
     text = """
 import multiprocessing
@@ -447,6 +265,7 @@ with multiprocessing.get_context("fork").Manager() as manager:
     assert "memory that processes share" in script.stderr
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_function_that_uses_cpu_count_is_cached(tmp_path: Path) -> None:
     text = """
 from multiprocessing import cpu_count

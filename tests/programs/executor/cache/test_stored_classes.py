@@ -57,12 +57,13 @@ def test_killed_run_is_resumed_and_repeated_on_hosts_and_locally(tmp_path):
     assert resumed.stdout == ANSWER
     assert re.findall(r"(\d+) from the cache, in", resumed.stderr) == ["2", "1"]
     for environ in {}, {"PYBOINC_SERVE": ""}:
-        again = run(workdir, "fit.py", **environ)
+        again = run(workdir, "fit.py", PYBOINC_TRUST_OLD_RESULTS="1", **environ)
         assert again.stdout == ANSWER
         assert re.findall(r"(\d+) from the cache, in", again.stderr) == ["2", "2"]
     assert not workdir.quarantined()
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_stored_result_cannot_choose_a_module_to_import(tmp_path):
     files = {"fit.py": SCRIPT, "intruder.py": "print('imported')\nclass TopologicalSorter: ..."}
     workdir = Workdir(tmp_path, files)
@@ -88,6 +89,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_class_that_only_a_later_call_returns_is_reused(tmp_path):
     workdir = Workdir(tmp_path, {"fit.py": ECHO})
     run(workdir, "fit.py")

@@ -78,15 +78,6 @@ def test_fresh_pool_of_a_notebook_replaces_results_that_were_just_reused(tmp_pat
     assert program.run(*steps) == "a2 b2"
 
 
-def test_included_file_counts_only_for_its_pool(tmp_path: Path) -> None:
-    program = Program(tmp_path)
-    steps = "run('a', reuse='trust')", "run('b', reuse='trust', include=['mesh'])"
-    (program.workdir / "mesh").write_text("coarse")
-    assert program.run(*steps) == "a1 b1"
-    (program.workdir / "mesh").write_text("fine")
-    assert program.run(*steps) == "a1 b2"
-
-
 def test_other_backend_needs_its_own_directory(tmp_path: Path) -> None:
     steps = "run('a')", "run('b', backend='simulated')"
     ran = Program(tmp_path).workdir.run(command=[sys.executable, "fit.py", *steps])

@@ -1,7 +1,6 @@
 """Tests local pools with real processes: crashing calls, edited programs and shared resources.
 
-After an edit, a pool recomputes one cached call as a *spot check*, to test whether the other
-results are still valid.  A *gate* is a FIFO on which a call blocks until another process opens it.
+A *gate* is a FIFO on which a call blocks until another process opens it.
 """
 
 from __future__ import annotations
@@ -11,8 +10,6 @@ import re
 import shutil
 import signal
 import sys
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
@@ -83,70 +80,6 @@ def test_call_that_breaks_its_process_fails_alone(tmp_path: Path) -> None:
     assert {*log.read_text().split()} == {"exit", "signal", "memory", "print"}
 
 
-EDITED = """
-import json, random
-from pyboinc import Executor
-
-json.JSONEncoder.digits = 5  # an odd place, where nobody looks
-
-def note(name, x):
-    print(name, x)
-    with open("{log}", "a") as log:
-        print(name, file=log)
-
-def third(x):
-    note("third", x)
-    return round(x / 3, json.JSONEncoder.digits)
-
-def draw(x):
-    note("draw", x)
-    return random.random()
-
-if __name__ == "__main__":
-    with Executor(2) as pool:
-        print("=", *pool.map(third, range(1, 4)))
-        print("=", *pool.map(draw, range(3)))
-"""
-
-
-@pytest.mark.usefixtures("trusted_cache")
-def test_edit_triggers_spot_check_of_one_cached_result(tmp_path: Path) -> None:
-    """The runs are: the original, an unrelated edit, a hidden change, and a plain rerun.
-
-    The hidden change is to an attribute of a standard class, which is not part of any call's key,
-    so only the spot check can notice it.  Each run must print each call's output once, and must get
-    the same random numbers.  ``runs`` holds each run's two answers, and how many calls of each
-    function were really computed.
-    """
-    log = tmp_path / "log"
-    text = EDITED.format(log=log)
-    workdir = Workdir(tmp_path / "job", {"fit.py": text})
-    runs = []
-    more_precise = text.replace("digits = 5", "digits = 6")
-    for edited in (text, f"LABEL = 1\n{text}", more_precise, more_precise):
-        (workdir / "fit.py").write_text(edited)
-        log.write_text("")
-        ran = run(workdir)
-        lines = ran.stdout.splitlines()
-        answers = [line for line in lines if line[0] == "="]
-        printed_by_calls = sorted(line for line in lines if line[0] != "=")
-        assert printed_by_calls == [f"draw {x}" for x in range(3)] + [
-            f"third {x}" for x in range(1, 4)
-        ], ran
-        called = log.read_text().split()
-        runs.append((*answers, called.count("third"), called.count("draw")))
-        reports_difference = (
-            "third() is recomputed: its result differs from the cached one" in ran.stderr
-        )
-        assert reports_difference == (len(runs) == 3), ran.stderr
-        reports_reuse = "3 calls are those of an earlier run" in ran.stderr
-        assert reports_reuse == (len(runs) > 1), ran.stderr
-    (thirds, draws, *_), *_ = runs
-    precise_thirds = "= 0.333333 0.666667 1.0"
-    assert runs[:2] == [("= 0.33333 0.66667 1.0", draws, 3, 3), (thirds, draws, 1, 1)]
-    assert runs[2:] == [(precise_thirds, draws, 3, 1), (precise_thirds, draws, 0, 0)]
-
-
 EDITED_MEANWHILE = """
 import subprocess, sys, threading
 from pathlib import Path
@@ -189,49 +122,6 @@ def test_file_edited_during_call_invalidates_result(tmp_path: Path) -> None:
         tmp_path / "job", {"fit.py": EDITED_MEANWHILE, "imported.py": "value = 1", **texts}
     )
     assert [run(workdir, *gates).stdout for _ in range(2)] == ["1 1 1 1\n", "2 2 2 2\n"]
-
-
-QUERIES_A_SERVER = """
-import sys
-from urllib.request import urlopen
-from pyboinc import Executor
-
-def price(what):
-    return int(urlopen(sys.argv[1] + what).read())
-
-if __name__ == "__main__":
-    with Executor(2) as pool:
-        print(*pool.map(price, ["tea", "milk", "bread"], chunksize=1))
-"""
-
-
-@pytest.mark.usefixtures("trusted_cache")
-def test_changed_server_response_recomputes_all_calls(tmp_path: Path) -> None:
-    """In each rerun, the spot check sends one request.  All calls rerun if its reply differs."""
-    prices = {"/tea": 3, "/milk": 1, "/bread": 4}
-    requests = []
-
-    class Shop(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:  # http.server requires this name
-            requests.append(self.path)
-            self.send_response(200)
-            self.end_headers()
-            self.wfile.write(str(prices[self.path]).encode())
-
-        def log_message(self, *_: object) -> None:
-            """Print nothing."""
-
-    workdir = Workdir(tmp_path, {"fit.py": QUERIES_A_SERVER})
-    with ThreadingHTTPServer(("127.0.0.1", 0), Shop) as server:
-        threading.Thread(target=server.serve_forever).start()
-        address = f"http://127.0.0.1:{server.server_port}/"
-        assert [run(workdir, address).stdout for _ in range(3)] == ["3 1 4\n"] * 3
-        assert len(requests) == 5
-        prices["/tea"] = 13
-        prices["/milk"] = 11
-        prices["/bread"] = 14
-        assert run(workdir, address).stdout == "13 11 14\n"
-        server.shutdown()
 
 
 SHARED_RESOURCES = {

@@ -56,6 +56,7 @@ def table_in(path):
     return [header, *sorted(rows)]
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_files_prints_and_log_records_come_home(tmp_path):
     workdir = project(tmp_path)
     results = tmp_path / "project/results"
@@ -339,6 +340,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.parametrize("is_new", ["not os.path.exists(path)", "False"], ids=["exists", "tell"])
+@pytest.mark.usefixtures("trusted_cache")
 def test_file_of_each_group_gets_one_header_in_all_rounds_and_runs(tmp_path, is_new):
     workdir = Workdir(tmp_path, {"fit.py": APPENDS_BY_GROUP.replace("IS_NEW", is_new)})
     for _ in ("computed", "cached"):
@@ -427,6 +429,7 @@ def test_call_runs_in_a_process_that_is_named_like_a_worker(tmp_path):
     assert ran.stdout == f"{[('ForkPoolWorker-1', (1,))] * 2}\n"
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_run_on_hosts_says_why_it_recomputes(tmp_path):
     source = """
 from pyboinc import Pool
@@ -443,4 +446,4 @@ if __name__ == "__main__":
     run(workdir, "fit.py")
     (workdir / "fit.py").write_text(source.replace("= 2", "= 3"))
     ran = run(workdir, "fit.py")
-    assert "scale() is recomputed: since the last run RATE changed" in ran.stderr
+    assert "calls of scale() are computed again: RATE changed" in ran.stderr

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from pools.served_pools import run
 from runs.masters import Workdir
 
@@ -31,6 +32,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_rest_of_an_overrun_job_is_sent_again_and_all_is_cached(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path, {"fit.py": SLOW_AFTER_QUICK})
     assert run(workdir, "fit.py").stdout == "0 1 2 3 4 5 6 7\n"

@@ -219,7 +219,7 @@ def test_advice_locates_program_outside_job_directory(tmp_path: Path, kind: str)
     if kind == "master":
         # The advice must also be right if the run record does not name the program.
         record = run / ".pyboinc" / "run.json"
-        record.write_text(record.read_text().replace('"../study.py"', '""'))
+        record.write_text(json.dumps({**json.loads(record.read_text()), "program": ""}))
         assert "to resume:    python study.py\n" in run_command(parent, "pyboinc status run")[1]
 
 
@@ -282,7 +282,7 @@ def test_copied_command_repeats_arguments_and_directory(tmp_path: Path, kind: st
     """A suggested command can be pasted into a shell in any directory.
 
     It repeats the program's arguments.  These may contain a password, so they must be stored only
-    in a file that other users can't read.
+    in files that other users can't read.
     """
     parent, job = run_from_parent_directory(tmp_path, kind)
     if kind == "master":  # the command then needs a flag, which must precede "--"
@@ -303,7 +303,10 @@ def test_copied_command_repeats_arguments_and_directory(tmp_path: Path, kind: st
     assert (run.code, run.stdout) == (0, f"{ARGUMENTS!a}\n"), run.stderr
     files = [path for path in job.path.rglob("*") if path.is_file()]
     modes = {path.name: path.stat().st_mode for path in files if b"swordfish" in path.read_bytes()}
-    assert {name: stat.S_IMODE(mode) for name, mode in modes.items()} == {"invocation": 0o600}
+    assert {name: stat.S_IMODE(mode) for name, mode in modes.items()} == {
+        "invocation": 0o600,
+        "record.json": 0o600,
+    }
 
 
 @pytest.mark.parametrize("kind", WITH_ARGUMENTS)

@@ -97,7 +97,9 @@ def test_reverted_slave_runs_remaining_jobs(batch: HalfFinishedBatch) -> None:
     batch.write_slave("other")
     batch.stop("--trust-old-results")
     batch.write_slave("old")
-    assert batch.run_to_end() == "old nothing, old nothing, old nothing, old nothing"
+    assert batch.run().code == 4  # the other slave may have computed some of the results
+    printed = batch.run_to_end("--trust-old-results")
+    assert printed == "old nothing, old nothing, old nothing, old nothing"
 
 
 def test_running_server_switches_slave_before_make_calls(batch: HalfFinishedBatch) -> None:
@@ -170,14 +172,14 @@ def test_trust_old_results_uses_new_data_and_reports_kept_results(tmp_path: Path
     (workdir / "numbers.csv").write_text("3\n20\n30\n")
     (workdir / "app_slave.py").write_text(f"{SQUARING_SLAVE}print('squared')\n")
     refused = workdir.run()
-    assert (refused.code, "Inputs may differ too: numbers.csv changed" in refused.stderr) == (4, 1)
+    assert (refused.code, "app_slave.py changed" in refused.stderr) == (4, 1)
     (suggested_command,) = (
         line for line in refused.stderr.splitlines() if "--trust-old-results" in line
     )
     run = workdir.run(*suggested_command.split()[2:])
     assert run.stdout == "1309\n", run
-    assert "keeping 3 results from before the slave changed" in run.stderr
-    assert workdir.run().stdout == "1309\n"
+    assert "trusting 3 results in this run, although app_slave.py changed" in run.stderr
+    assert workdir.run().code == 4
 
 
 TWO_PHASE_MASTER = """

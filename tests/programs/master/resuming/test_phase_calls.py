@@ -19,7 +19,7 @@ from fakes.scripted import run
 
 from pyboinc import pyboinc_call, pyboinc_master
 from pyboinc.errors import CheckpointMismatch
-from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.program_files import PROGRAM_FILES
 from pyboinc.reuse.variables import reachable_variables
 
 
@@ -43,7 +43,7 @@ def calls(slave: str, notes: list[object], note: object = "") -> Callable[[], No
 
 
 def run_two_phases(directory: Path, notes: list[object], handled: list[int]) -> None:
-    PROGRAM_READS.forget()  # files that the test has read must not count as read by the master
+    PROGRAM_FILES.forget()  # files that the test has read must not count as read by the master
     try:
         first = calls("app_slave.py", [])
         second = calls("other_slave.py", notes, "second")
@@ -60,13 +60,13 @@ def test_variables_of_later_phase_are_restored(directory: Path) -> None:
     assert notes == ["second"]
 
 
-def test_changed_slave_stops_only_its_own_phase(directory: Path) -> None:
+def test_changed_slave_of_later_phase_stops_the_first(directory: Path) -> None:
     run_two_phases(directory, [], [])
     (directory / "other_slave.py").write_text("import pyboinc, json\n")
     handled: list[int] = []
     with pytest.raises(CheckpointMismatch):
         run_two_phases(directory, [], handled)
-    assert handled == [0]
+    assert handled == []
 
 
 def test_unserializable_variable_is_set_again_without_warning(

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from runs.masters import Workdir, crash
 
-from pyboinc.reuse.variables import random_states
+from pyboinc.reuse.runs import start
 from pyboinc.reuse.variables.reachable_variables import UNSET, reachable_variables
 from pyboinc.reuse.variables.variable_values import ids_within, may_vary_between_runs
 
@@ -418,7 +418,7 @@ def test_variables_changed_by_make_calls_are_restored(tmp_path: Path, program: s
     first = workdir.run()
     assert first.code == 0, first
     jobs = workdir.workunits("1")
-    again = workdir.run()
+    again = workdir.resume()
     assert (again.code, again.stdout) == (0, first.stdout), again
     assert workdir.workunits("1") == jobs
 
@@ -426,6 +426,8 @@ def test_variables_changed_by_make_calls_are_restored(tmp_path: Path, program: s
 DRAWN_BEFORE = """
 import os, time
 from dataclasses import dataclass
+
+random.seed(), np.random.seed()
 
 @dataclass
 class Run:
@@ -451,8 +453,8 @@ outputs = {}
 pyboinc_master(study.make_calls, lambda output, job: outputs.update({job.index: output}))
 inputs = [*starts, *(run.start for run in runs), seed]
 print([outputs[job] == value**2 for job, value in enumerate(inputs)], *outputs.values())
-assert place > open("place").read() if os.path.exists("place") else True
-open("place", "w").write(place)
+assert place > open(".pyboinc/place").read() if os.path.exists(".pyboinc/place") else True
+open(".pyboinc/place", "w").write(place)
 """
 
 
@@ -466,7 +468,7 @@ def test_random_values_drawn_before_make_calls_are_restored(tmp_path: Path) -> N
     first = workdir.run()
     assert (first.code, first.stdout.count("True")) == (0, 6), first
     for _ in range(2):
-        again = workdir.run()
+        again = workdir.resume()
         assert (again.code, again.stdout) == (0, first.stdout), again
         assert "were reset to the values that the calls were made with" in again.stderr
         assert "values to large; the values that the calls were made with cannot" in again.stderr
@@ -501,7 +503,7 @@ def test_file_list_is_restored_after_handlers_move_files(tmp_path: Path) -> None
         (workdir / "inbox" / str(number)).touch()
     assert workdir.run(environ=crash("handled", number=3)).killed
     for _ in range(2):
-        ran = workdir.run()
+        ran = workdir.resume()
         expected = [(str(number), number**2) for number in range(5)]
         assert (ran.code, ran.stdout) == (0, f"{expected} []\n"), ran
 
@@ -540,8 +542,7 @@ def test_accepted_change_keeps_variables_of_recorded_calls(tmp_path: Path) -> No
     (workdir / "app_master.py").write_text(text.replace("range(3)", "range(1 + 2)"))
     stopped = workdir.run()
     assert (stopped.code, "--use-old-calls" in stopped.stderr) == (4, True), stopped
-    for flags in (["--use-old-calls"], []):
-        again = workdir.run(*flags)
+    for again in (workdir.run("--use-old-calls"), workdir.resume()):
         assert (again.code, again.stdout) == (0, first.stdout), again
 
 
@@ -563,9 +564,9 @@ def test_missing_working_directory_is_reported(tmp_path: Path) -> None:
     assert workdir.run().code == 0
     (tmp_path / "job").rename(tmp_path / "moved")
     workdir.path = tmp_path / "moved"
-    assert workdir.run().stdout.count(str(workdir / "results")) == 1
+    assert workdir.resume().stdout.count(str(workdir / "results")) == 1
     (workdir / "results").rmdir()
-    again = workdir.run()
+    again = workdir.resume()
     assert (again.code, "0.142857142857142857142857142857142857" in again.stdout) == (0, True)
     assert "make_calls had set the working directory, which this run cannot" in again.stderr
 
@@ -608,7 +609,7 @@ def test_unserializable_variable_reruns_make_calls(
     first = workdir.run()
     assert (first.code, first.stdout) == (0, "3 log.txt {'calls': 1}\n"), first
     for _ in range(2):
-        again = workdir.run()
+        again = workdir.resume()
         assert (again.code, again.stdout) == (0, first.stdout), again
         assert len(workdir.workunits("1")) == 4
         is_reported = "make_calls had set stream, which this run cannot restore" in again.stderr
@@ -663,7 +664,7 @@ def test_pyboinc_fresh_asks_for_new_random_draws_unless_it_is_0(
     monkeypatch: pytest.MonkeyPatch, value: str, is_fresh: bool
 ) -> None:
     monkeypatch.setenv("PYBOINC_FRESH", value)
-    assert random_states._asks_for_new_draws() == is_fresh
+    assert start._is_given("fresh") == is_fresh
 
 
 def test_an_unbound_name_is_not_recorded() -> None:

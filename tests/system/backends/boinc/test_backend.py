@@ -408,7 +408,7 @@ def test_fresh_keeps_batch_if_new_one_cannot_start(tmp_path: Path) -> None:
             assert run.code in (2, 3) and "correct db_host, db_name, db_user or" in run.stderr, run
             config.write_text(text)
             assert not (workdir / ".pyboinc/previous").exists()
-            assert "resume: 4 of 4 handled" in workdir.run().stderr
+            assert "a new run\npyboinc: 4 of 4 handled" in workdir.run().stderr
     finally:
         project.close()
 

@@ -18,7 +18,7 @@ from pyboinc.jobs.backend_api.hosts import LAB
 def test_calls_are_taken_back_only_after_the_hosts_confirmation(tmp_path):
     logs = CallLogs(tmp_path)
     log = Path(logs.path_for("1_0_0", 99))
-    writer = CallLogWriter(str(log), lambda: None)
+    writer = CallLogWriter(str(log))
     returned = []
     queue = SimpleNamespace(runs_in_place=True, enqueue=returned.append)
     calls = [PoolCall((), b"") for _ in range(5)]
@@ -62,5 +62,5 @@ def test_each_core_gets_an_equal_share_of_a_few_minutes_at_most(calls, cores, se
 
 def test_result_of_a_jobs_only_call_outlasts_its_output(tmp_path):
     logs = CallLogs(tmp_path)
-    writer = CallLogWriter(logs.path_for("1_0_0", 99), lambda: None, logs_last=True)
+    writer = CallLogWriter(logs.path_for("1_0_0", 99), logs_last=True)
     assert writer.finish(CallRecord("plain", 7)) == logs.records_of_job("1_0_1")

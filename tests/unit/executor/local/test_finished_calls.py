@@ -19,27 +19,10 @@ def test_job_is_not_split_if_there_is_one_worker() -> None:
     assert LocalJobSizes(settings, workers=1).seconds_until_split(pending_jobs=3) == math.inf
 
 
-@pytest.mark.parametrize("changes", [False, True])
-def test_later_calls_of_a_killed_job_change_variables_if_its_first_did(
-    tmp_path: Path, changes: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("pyboinc.executor.local.finished_calls._CALL_TIME_PER_CHECK_TIME", math.inf)
-    variables = []
-    path = CallLogs(tmp_path).path_for("1_7_0", 99)
-    writer = CallLogWriter(path, lambda: len(variables))
-    variables += [0] * changes
-    for number in range(3):
-        writer.append(CallRecord("plain", number))
-    killed = CallLogReader(Path(path)).read_all()
-    ended = writer.finish(None)
-    assert [record.has_changed_variables for record in killed] == [changes] * 3
-    assert [record.has_changed_variables for record in ended] == [changes, False, False]
-
-
 def test_retry_of_a_stopped_job_gets_the_calls_that_were_finished(tmp_path: Path) -> None:
     logs = CallLogs(tmp_path)
     path = logs.path_for("1_7_0", 99)
-    writer = CallLogWriter(path, lambda: None)
+    writer = CallLogWriter(path)
     writer.append(CallRecord("plain", "first"))
     assert (writer.must_stop(), logs.records_of_stopped_job("1_7_1")) == (False, [])
     logs.request_stop(Path(path))
@@ -49,7 +32,7 @@ def test_retry_of_a_stopped_job_gets_the_calls_that_were_finished(tmp_path: Path
 
 def test_incomplete_record_is_read_once_it_is_complete(tmp_path: Path) -> None:
     path = Path(CallLogs(tmp_path).path_for("1_7_0", 99))
-    writer = CallLogWriter(str(path), lambda: None)
+    writer = CallLogWriter(str(path))
     for value in "ab":
         writer.append(CallRecord("plain", value * 100))
     records = writer.finish(None)
@@ -64,7 +47,7 @@ def test_incomplete_record_is_read_once_it_is_complete(tmp_path: Path) -> None:
 
 def test_record_with_zeros_is_read_only_once_they_are_gone(tmp_path: Path) -> None:
     path = Path(CallLogs(tmp_path).path_for("1_7_0", 99))
-    writer = CallLogWriter(str(path), lambda: None)
+    writer = CallLogWriter(str(path))
     for value in b"ab":
         writer.append(CallRecord("plain", bytes([value]) * 100))
     records = writer.finish(None)
@@ -93,6 +76,6 @@ def test_log_of_an_earlier_release_is_read(tmp_path: Path) -> None:
 def test_file_that_is_not_a_log_is_ignored(tmp_path: Path, name: str) -> None:
     logs = CallLogs(tmp_path)
     path = Path(logs.path_for("1_7_0", 99))
-    CallLogWriter(str(path), lambda: None).finish(None)
+    CallLogWriter(str(path)).finish(None)
     path.with_name(name).touch()
     assert logs.by_sequence() == {7: [path]}

@@ -10,11 +10,11 @@ import numpy
 import pytest
 
 from pyboinc.errors import EncodeError
-from pyboinc.executor.cache.outdated_results import _parts_named_by
 from pyboinc.executor.local.call_pickler import CallPickler
 from pyboinc.executor.local.shared_generators import SharedGenerators
 from pyboinc.executor.pickles import loads
 from pyboinc.executor.value_store import LARGE_VALUE_BYTES, ValueStore
+from pyboinc.master.outdated_results import _parts_named_by
 from pyboinc.reuse.keys import array_memory
 from pyboinc.reuse.keys.function_keys import function_dependencies
 from pyboinc.slave.random_streams import Streams

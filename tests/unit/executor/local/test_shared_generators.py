@@ -120,14 +120,13 @@ def test_keys_of_earlier_releases_change_only_where_an_own_generator_was_reseede
     seed, other = state_digest(SHARED), state_digest(A)
     assert generators.receive([SHARED]).identity == f"['{seed}'] False".encode()
     assert generators.receive([SHARED]).identity == f"['{seed}'] True".encode()
-    assert generators.receive([SHARED, Random()]).identity == f"['{seed}', ''] True".encode()
     assert generators.receive([SHARED, A]).identity != f"['{seed}', '{other}'] True".encode()
 
 
-@pytest.mark.parametrize("seed", [None, 1])
-def test_only_a_seeded_generator_is_worth_a_note(seed):
+def test_only_a_shared_generator_is_worth_a_note():
     generators = SharedGenerators(work, Streams({}), keeps_generators=False)
-    generator = Random(seed)
+    generator = Random()
     generators.receive([generator])
+    assert not generators.has_reseeded
     generators.receive([generator])
-    assert generators.has_reseeded_chosen_seed == (seed is not None)
+    assert generators.has_reseeded

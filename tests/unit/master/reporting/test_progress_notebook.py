@@ -156,8 +156,7 @@ def test_cell_edit_changes_key_but_rerun_does_not(
     runs = []
     for text in (cell, cell, cell.replace("1", "2")):
         exec(compile(text, "<cell>", "exec", dont_inherit=True), vars(main))
-        keys, is_complete = hash_function(main.make)
-        assert is_complete
+        keys = hash_function(main.make)
         runs.append((main.make(), keys))
     first, again, edited = runs
     assert again == first

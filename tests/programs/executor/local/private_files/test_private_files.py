@@ -477,6 +477,7 @@ def test_rerun_repeats_a_removal_under_a_lock(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("before", ["", 'open("rows", "w").close()'], ids=["kept", "emptied"])
+@pytest.mark.usefixtures("trusted_cache")
 def test_rerun_keeps_one_copy_of_appends_under_a_lock(tmp_path: Path, before: str) -> None:
     call = """for _ in range(2):
     with open("rows", "a") as file:
@@ -488,6 +489,7 @@ def test_rerun_keeps_one_copy_of_appends_under_a_lock(tmp_path: Path, before: st
         assert sorted((workdir / "rows").read_text()) == list("00112233"), result
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_rerun_reuses_a_call_that_opened_a_shared_file_twice(tmp_path: Path) -> None:
     call = 'for _ in range(2): open("rows", "r+").close()'
     workdir = workdir_with(tmp_path, call, count=1)

@@ -1,4 +1,4 @@
-"""Tests what is recorded about a call: its effect, and whether a later edit outdates its result.
+"""Tests what is recorded about a call: whether a later edit changes what it has used.
 
 A recorder cannot be removed from its process, so one program makes all the calls, each in a fork.
 Each has a directory with the files ``in.txt`` and ``data/a``.
@@ -11,8 +11,6 @@ from typing import NamedTuple
 
 import pytest
 
-from pyboinc.executor import effects
-
 pytestmark = pytest.mark.linux
 
 
@@ -20,25 +18,19 @@ class Row(NamedTuple):
     call: str
     edit: str = ""
     is_outdated: bool = False
-    effect: str = ""
 
 
 ROWS = {
-    "size in a listing": Row("list(os.scandir('data'))", "write('data/a', 'longer')", True),
-    "date in a listing": Row("os.listdir('data')", "os.utime('data/a', (1, 1))", True),
     "size in a search": Row("glob.glob('data/*')", "write('data/a', 'longer')"),
-    "own output in a listing": Row("os.listdir('data'); write('data/a', 'longer')"),
     "source of a warning": Row("warn()", "write('model.py', '')"),
     "source as data": Row("open('model.py').read()", "write('model.py', '')", True),
-    "update through one handle": Row("open('in.txt', 'r+').write('2')", effect=effects.UPDATE),
+    "update through one handle": Row("open('in.txt', 'r+').write('2')"),
     "library looks for its output": Row("shutil.copy('in.txt', 'out.txt')"),
-    "removed input": Row("os.remove('in.txt')", effect=effects.REMOVAL),
+    "removed input": Row("os.remove('in.txt')"),
     "scratch directory": Row(
         "os.mkdir('s'); os.system('echo > s/out'); open('s/out').read(); shutil.rmtree('s')"
     ),
-    "input moved to scratch": Row(
-        "os.mkdir('s'); os.rename('in.txt', 's/in'); shutil.rmtree('s')", effect=effects.REMOVAL
-    ),
+    "input moved to scratch": Row("os.mkdir('s'); os.rename('in.txt', 's/in'); shutil.rmtree('s')"),
     "log among the arguments": Row(
         "recorder.watch_arguments(['run.log']); open('run.log', 'a').write('1')",
         "os.remove('run.log')",
@@ -83,17 +75,17 @@ for name, (call, edit, *_) in json.loads(sys.argv[1]).items():
     recorder = CallRecorder(os.getcwd(), None)
     recorder.begin_call([])
     exec(call)
-    reads, effect, _ = recorder.end_call()
+    reads = recorder.end_call()
     with recorder.paused():
         assert first_change(reads, os.getcwd(), {}) is None, name
         exec(edit)
-        print(json.dumps([name, [bool(first_change(reads, os.getcwd(), {})), effect]]), flush=True)
+        print(json.dumps([name, bool(first_change(reads, os.getcwd(), {}))]), flush=True)
     os._exit(0)
 """
 
 
-def test_calls_get_their_dependencies_and_effects(tmp_path):
+def test_calls_get_their_dependencies(tmp_path):
     command = [sys.executable, "-c", PROGRAM, json.dumps(ROWS)]
     ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
     found = dict(map(json.loads, ran.stdout.splitlines()))
-    assert found == {name: [row.is_outdated, row.effect] for name, row in ROWS.items()}, ran.stderr
+    assert found == {name: row.is_outdated for name, row in ROWS.items()}, ran.stderr

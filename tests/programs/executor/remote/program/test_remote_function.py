@@ -259,7 +259,7 @@ def test_everything_sent_is_reported_once(tmp_path: Path) -> None:
     row = "(0.0, 2, 11, '1,2\\n', '5')"
     assert first.stdout == f"{row}\n"
     more = run(workdir, "fit.py", "3", **environ)
-    assert (stderr_messages(more)[1:], more.stdout) == ([], f"{row} {row} {row}\n")
+    assert (stderr_messages(more), more.stdout) == (stderr_messages(first), f"{row} {row} {row}\n")
     (workdir / "prices.csv").write_text("3,4,5\n")
     changed = run(workdir, "fit.py", "1", **environ)
     assert changed.stdout == "(0.0, 2, 11, '3,4,5\\n', '5')\n"
@@ -414,6 +414,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_results_that_lacked_the_keywords_of_a_partial_are_not_reused(tmp_path: Path) -> None:
     """Earlier releases did not send these keywords with a call whose arguments were numbers."""
     workdir = Workdir(tmp_path, {"fit.py": BOUND_KEYWORD})
@@ -532,9 +533,7 @@ def test_function_that_fails_only_on_hosts_is_not_sent(tmp_path: Path) -> None:
     """Hosts lack the variable ONLY_HERE.  It is read through C, so PyBOINC does not send it.
 
     In the first run, ``stamp`` is refused for raising on hosts, although differences in its result,
-    the time, would be tolerated.  In the second run, the script itself exits on hosts.  The calls
-    of ``double`` are then waiting for a *spot check*, which recomputes one cached call after an
-    edit, and must fail with it.
+    the time, would be tolerated.  In the second run, the script itself exits on hosts.
     """
     workdir = Workdir(tmp_path, {"fit.py": FAILS_ELSEWHERE})
     ran = run(workdir, "fit.py", code=2, ONLY_HERE="1")
@@ -576,6 +575,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_database_opened_by_calls_is_sent(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path, {"fit.py": DATABASE})
     with closing(sqlite3.connect(workdir / "prices.db")) as database, database:

@@ -102,6 +102,7 @@ def test_trial_compares_data_but_not_the_inside_of_pickled_objects(score):
     assert bool(TrialPair("f", local, remote).describe_visible_difference()) == (score == 2)
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_setting_that_a_refusal_names_works_until_hosts_are_public(tmp_path):
     workdir = Workdir(tmp_path, {"fit.py": SCRIPT})
     refused = run(workdir, "fit.py", "--skip-trial", code=2)

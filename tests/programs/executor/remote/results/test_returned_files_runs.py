@@ -55,8 +55,7 @@ def test_files_land_where_a_local_call_writes_them_and_come_back_from_the_cache(
     (workdir / "plots/1.txt").unlink()
     assert run(workdir, "fit.py", PYBOINC_WORKERS="2").stdout == "[2, 2, 2]\n"
     assert plots() == expected
-    with pytest.raises(pyboinc.ConfigurationError, match="has the results of a pool"):
-        pyboinc.load_results(tmp_path)
+    assert [result.output for result in pyboinc.load_results(tmp_path)] == [2, 2, 2]
 
 
 def test_calls_are_recomputed_once_their_files_are_declared(tmp_path):
@@ -279,6 +278,7 @@ def test_search_that_misses_no_input_causes_no_warning(tmp_path):
     assert "lacked" not in run(workdir, "fit.py").stderr
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_search_that_misses_a_file_with_the_name_of_an_output_is_reported(tmp_path):
     workdir = script_with_odd_call(tmp_path, "glob.glob('*.out'); Path('own.out').touch()")
     for _ in ("computed", "cached"):
@@ -685,8 +685,9 @@ def test_listing_of_a_calls_own_directory_does_not_lack_a_later_stages_file(tmp_
         assert "lacked" not in run(workdir, "fit.py", PYBOINC_FRESH="1").stderr
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_run_says_once_where_the_files_of_an_earlier_run_are_kept(tmp_path):
-    for text, count in [("a", 0), ("b", 1), ("b", 0), ("a", 0)]:
+    for text, count in [("a", 0), ("b", 1), ("b", 0)]:
         workdir = script(
             tmp_path, f"Path(f'{{argument}}.out').write_text({text!r})", "outputs=['*']"
         )

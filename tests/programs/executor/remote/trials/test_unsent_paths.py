@@ -42,6 +42,7 @@ def test_host_that_lacks_a_required_path_fails_the_call_before_it_begins(tmp_pat
         require_paths([str(tmp_path / "disk")])
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_path_that_python_reads_is_required_of_hosts_and_watched_for_changes(tmp_path):
     disk = tmp_path / "disk"
     disk.mkdir()

@@ -31,7 +31,7 @@ def test_file_in_a_new_directory_is_written_natively_unless_python_announced_a_w
     watcher = InotifyWatcher([str(tmp_path)], journal)
     path = tmp_path / "run/field.csv"
     for kind in announcements:
-        journal.append(kind, [str(path)])
+        journal.append(kind, str(path))
     if is_announced_earlier:
         (tmp_path / "other.csv").touch()
         watcher.take()

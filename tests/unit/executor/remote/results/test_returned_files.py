@@ -12,8 +12,7 @@ from pyboinc.errors import RejectedResult
 from pyboinc.executor.job_output import unpack_output
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.returned_paths import RETURNED_PATHS
-from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.reuse.record import ReadKind
+from pyboinc.reuse.program_files import PROGRAM_FILES
 
 
 @pytest.fixture(autouse=True)
@@ -42,7 +41,7 @@ def test_hostile_file_is_refused_before_anything_is_written(tmp_path, monkeypatc
     (job / "input.txt").write_text("input")
     (job / "run.sh").write_text("#!/bin/sh\n")
     (job / "parameters.txt").write_text("read by the program")
-    monkeypatch.setitem(PROGRAM_READS.names, ReadKind.CONTENT, {str(job / "parameters.txt")})
+    monkeypatch.setattr(PROGRAM_FILES.earlier_contents, "read_files", {str(job / "parameters.txt")})
     (job / "link.txt").symlink_to("input.txt")
     (job / "elsewhere").symlink_to(tmp_path)
     name, reason = {**NAMES, **IN_THE_WAY}[case]
