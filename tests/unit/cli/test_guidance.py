@@ -167,7 +167,7 @@ def test_docs_stops_at_the_end_of_a_section(page, last_heading):
         ("pickle", "Arguments"),
         ("seed", "Random numbers"),
         ("cache", "Run a program again"),
-        ("resume", "Recovery after a crash"),
+        ("resume", "Run a program again"),
         ("environment variable", "Environment variables"),
         ("optuna", "SciPy, emcee, Optuna and joblib"),
         ("route", "Which route is mine?"),
