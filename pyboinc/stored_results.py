@@ -39,10 +39,12 @@ _Measurement = tuple[str | None, float | None]
 
 @dataclass(frozen=True)
 class ResultRun:
-    """The run that has made a result.  For example::
+    """The run that has made a result.
 
-    for result in pyboinc.load_results("."):
-        print(result.run.number, result.run.commit, result.run.packages["python"])
+    For example::
+
+        for result in pyboinc.load_results("."):
+            print(result.run.number, result.run.commit, result.run.packages["python"])
     """
 
     number: int
@@ -64,9 +66,11 @@ class _Values(NamedTuple):
 
 
 class StoredResult(_Values):
-    """The result of one call.  As a tuple, it is ``(input, output, files)``.  For example::
+    """The result of one call.  As a tuple, it is ``(input, output, files)``.
 
-    rows = [result.as_row() for result in pyboinc.load_results(".")]
+    For example::
+
+        rows = [result.as_row() for result in pyboinc.load_results(".")]
     """
 
     function: str

@@ -179,7 +179,7 @@ def check_slave(way: Way, file: Path, job: Path) -> bool:
     way.touch(file)
     recorder.finish(None)
     directory = SimpleNamespace(path=job, state=JobPaths(job).state)
-    read_by_slaves.files_written_by_program = lambda _: set()  # there is no master
+    read_by_slaves.files_written_by_program = lambda *_: set()  # there is no master
     if way.use in CHANGING:
         return str(file) in SlaveReads(directory).written
     SlaveReads(directory).end_run()
