@@ -12,7 +12,8 @@ pytestmark = pytest.mark.python(3, 14)
 
 PROGRAM = """
 import os, threading
-from pyboinc import codec, faults
+from pyboinc import codec
+from pyboinc.config import faults
 
 def work(value):
     data = codec.encode(value)
@@ -59,7 +60,7 @@ parallel = true
 patch = _exit
 
 [report]
-include = */pyboinc/codec/*, */pyboinc/faults.py
+include = */pyboinc/codec/*, */pyboinc/config/faults/*
 """
 
 
