@@ -44,7 +44,7 @@ from pyboinc.master.resuming.uncalled import jobs_on_hosts
 from pyboinc.reuse.read_by_slaves import SlaveReads
 from pyboinc.reuse.runs.current import CurrentRun, current_run
 from pyboinc.reuse.runs.history import RunHistory
-from pyboinc.reuse.runs.start import ProgramStart
+from pyboinc.reuse.runs.start import RunStart
 from pyboinc.shipping.analysis.include_patterns import IncludedFiles
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import Alert, shell_quote
@@ -134,7 +134,7 @@ class BatchOpener:
         directory = self.directory
         settings = self.settings
         name = relative_program_name(self.program, directory.path)
-        start = ProgramStart(directory.path, name, arguments_if_running(name))
+        start = RunStart(directory.path, name, arguments_if_running(name))
         run = current_run(directory, self.caller.run_token, start, settings.include)
         if settings.fresh or settings.run_new_calls:
             run.resumable = None

@@ -18,11 +18,11 @@ from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.os_hooks import standard_input_progress
 from pyboinc.reuse.record import ReadKind
 from pyboinc.reuse.recorder import Recorder, may_be_data
-from pyboinc.reuse.runs.write_log import Write
+from pyboinc.reuse.runs.write_log import WriteKind
 from pyboinc.shipping.analysis.file_digests import file_fingerprint
 from pyboinc.system.descriptors import path_of_descriptor, writable_descriptors
 
-WriteListener = Callable[[Write, Iterable[str]], None]
+WriteListener = Callable[[WriteKind, Iterable[str]], None]
 
 
 class EarlierContents:
@@ -81,25 +81,27 @@ class ProgramFileLog(Recorder):
         self._is_in_handler = False
         self._has_read_stream = False
         self._initial_input_progress = standard_input_progress()
-        self._paths: dict[Write, set[str]] = defaultdict(set)
-        self._reported: set[tuple[Write, str]] = set()
+        self._paths: dict[WriteKind, set[str]] = defaultdict(set)
+        self._reported: set[tuple[WriteKind, str]] = set()
         self._listeners: dict[Path, WriteListener] = {}
 
     def forget(self) -> None:
         ProgramFileLog.__init__(self)
 
     def paths(self) -> set[str]:
-        return set().union(*(self._paths[kind] for kind in Write if kind is not Write.ADDITION))
+        return set().union(
+            *(self._paths[kind] for kind in WriteKind if kind is not WriteKind.ADDITION)
+        )
 
     def report_to(self, job_directory: Path, listener: WriteListener) -> None:
         """Pass all writes, so far and from now on, to the *listener* for this *job_directory*."""
         self._listeners[job_directory] = listener
         self._reported.clear()
         for kind, paths in list(self._paths.items()):
-            is_preparation = kind in (Write.BY_PROGRAM, Write.REMOVAL)
-            listener(Write.BEFORE_RUN if is_preparation else kind, paths.copy())
+            is_preparation = kind in (WriteKind.BY_PROGRAM, WriteKind.REMOVAL)
+            listener(WriteKind.BEFORE_RUN if is_preparation else kind, paths.copy())
 
-    def _add(self, kind: Write, path: str) -> None:
+    def _add(self, kind: WriteKind, path: str) -> None:
         if (kind, path) not in self._reported and (may_be_data(path) or path.endswith(".py")):
             self._reported.add((kind, path))
             self._paths[kind].add(path)
@@ -120,15 +122,15 @@ class ProgramFileLog(Recorder):
 
     def on_database(self, path: str) -> None:
         self.databases.add(path)
-        self._add(Write.ADDITION, path)
+        self._add(WriteKind.ADDITION, path)
         self.earlier_contents.read_files.add(path)
 
     def on_change(self, path: str) -> None:
         self.written.add(path)
         if self._is_in_handler:
-            self._add(Write.BY_HANDLER, path)
+            self._add(WriteKind.BY_HANDLER, path)
         else:
-            self._add(Write.AFTER_CALLS if self.has_made_calls else Write.BY_PROGRAM, path)
+            self._add(WriteKind.AFTER_CALLS if self.has_made_calls else WriteKind.BY_PROGRAM, path)
 
     def on_new_directory(self, path: str) -> None:
         super().on_new_directory(path)
@@ -139,14 +141,14 @@ class ProgramFileLog(Recorder):
         if not also_reads:  # such a file is often only read, as by numpy.memmap
             self.on_change(path)
         if appends:
-            self._add(Write.APPEND, path)
-            self._add(Write.ADDITION, path)
+            self._add(WriteKind.APPEND, path)
+            self._add(WriteKind.ADDITION, path)
         if may_be_data(path):
             self.earlier_contents.record_write(path, also_reads, appends, self._is_in_handler)
 
     def on_removal(self, path: str) -> None:
         self.written.add(path)
-        self._add(Write.REMOVAL, path)
+        self._add(WriteKind.REMOVAL, path)
 
     def on_rename(self, source: str, target: str) -> None:
         self.on_removal(source)
@@ -167,7 +169,7 @@ class ProgramFileLog(Recorder):
                 if os.path.isfile(path) and may_be_data(path) and not is_read:
                     self.earlier_contents.record_use_by_handlers(path)
                     self.on_change(path)
-                    self._add(Write.APPEND, path)
+                    self._add(WriteKind.APPEND, path)
 
     @contextmanager
     def in_handler(self) -> Iterator[None]:

@@ -38,7 +38,7 @@ from pyboinc.reuse.program_files import PROGRAM_FILES
 from pyboinc.reuse.record import DependencyChange, ReadKind, State, StateReader
 from pyboinc.reuse.recorder import may_be_data
 from pyboinc.reuse.runs.current import files_written_by_program
-from pyboinc.reuse.runs.write_log import Write
+from pyboinc.reuse.runs.write_log import WriteKind
 from pyboinc.shipping.analysis.file_digests import file_fingerprint, load_digests
 from pyboinc.slave.files import READ_BY_SLAVES
 from pyboinc.utils.filesystem import disk
@@ -172,7 +172,7 @@ class SlaveReads:
 
     @cached_property
     def _removed(self) -> set[str]:
-        return files_written_by_program(self._directory, [Write.REMOVAL])
+        return files_written_by_program(self._directory, [WriteKind.REMOVAL])
 
     @cached_property
     def _written_contents(self) -> set[State]:

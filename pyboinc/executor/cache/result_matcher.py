@@ -32,7 +32,7 @@ from pyboinc.reuse.runs.conditions import name_of
 from pyboinc.reuse.runs.current import CurrentRun
 from pyboinc.reuse.runs.history import Run
 from pyboinc.reuse.runs.start import AT_IMPORT, describe_variables
-from pyboinc.reuse.runs.write_log import Write
+from pyboinc.reuse.runs.write_log import WriteKind
 from pyboinc.utils.messages.formatting import Alert
 
 _MAX_CHANGES_LISTED = 10
@@ -224,7 +224,7 @@ class ResultMatcher:
     def _named_by(self, number: int) -> data_files.Listing:
         files = self._run.history.files_of(number)
         listing = (files.read_data() or {}) | files.read_named()
-        outputs = files.read_writes()[Write.BY_CALL]
+        outputs = files.read_writes()[WriteKind.BY_CALL]
         return {name: state for name, state in listing.items() if name not in outputs}
 
     # Notes for the user.

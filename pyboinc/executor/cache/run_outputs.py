@@ -19,7 +19,7 @@ from pyboinc.reuse.runs import data_files
 from pyboinc.reuse.runs.current import CurrentRun
 from pyboinc.reuse.runs.data_files import Listing, TooManyFiles
 from pyboinc.reuse.runs.history import DAMAGE, Run
-from pyboinc.reuse.runs.write_log import Write
+from pyboinc.reuse.runs.write_log import WriteKind
 from pyboinc.slave.files_left import may_be_result
 from pyboinc.utils.filesystem import disk
 
@@ -66,7 +66,7 @@ class RunOutputs:
             return {}
         PROGRAM_FILES.find_open_files()
         writes = self._run.files.read_writes()
-        outside = filter(os.path.isabs, writes[Write.BY_CALL] | self._run.named_outside)
+        outside = filter(os.path.isabs, writes[WriteKind.BY_CALL] | self._run.named_outside)
         printed = set()
         if data_files.is_output_piped():
             printed = {name for name, state in at_start.items() if not state.size}
@@ -74,7 +74,9 @@ class RunOutputs:
         for name, state in self._run.list_files(outside).items():
             is_new = name not in at_start or at_start[name][:2] != state[:2]
             # The program will draw its figure again, from the results.
-            is_figure = name in writes[Write.BY_PROGRAM] and state.modified_at > self._last_call_at
+            is_figure = (
+                name in writes[WriteKind.BY_PROGRAM] and state.modified_at > self._last_call_at
+            )
             if is_new and not is_figure and name not in printed:
                 sizes[name] = state.size
         return sizes
@@ -93,15 +95,19 @@ class RunOutputs:
             return str(files.outputs)
         # A kill may have come between a call's write and the next listing.  Or the program has
         # removed a call's file after using it, and would need it again.
-        removed = writes[Write.REMOVAL] - writes[Write.BY_PROGRAM] - writes[Write.BEFORE_RUN]
-        unlisted = writes[Write.BY_CALL] | removed
+        removed = (
+            writes[WriteKind.REMOVAL] - writes[WriteKind.BY_PROGRAM] - writes[WriteKind.BEFORE_RUN]
+        )
+        unlisted = writes[WriteKind.BY_CALL] | removed
         sizes = {name: 0 for name in unlisted if _is_result_in_project(name)} | sizes
         # The program writes its own tables again from the results.
-        ignored = writes[Write.REMOVED_BY_CALL] | (writes[Write.APPEND] - writes[Write.BY_CALL])
+        ignored = writes[WriteKind.REMOVED_BY_CALL] | (
+            writes[WriteKind.APPEND] - writes[WriteKind.BY_CALL]
+        )
         ignored |= data_files.redirected_output(run.root)
         rewritten = set()
         if run.record and run.record.number != maker.number:  # an earlier stage was computed again
-            rewritten = run.files.read_writes()[Write.BY_CALL]
+            rewritten = run.files.read_writes()[WriteKind.BY_CALL]
         for name, size in sizes.items():
             is_ignored = name in ignored or (has_private_files and not os.path.isabs(name))
             if not is_ignored and (name in rewritten or _size_of(run.root / name) < size):

@@ -36,7 +36,7 @@ from pyboinc.executor.remote.shared_paths import digest_of_stamps
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.backend_api import Job
 from pyboinc.master.batch import MasterBatch
-from pyboinc.reuse.runs.write_log import Write
+from pyboinc.reuse.runs.write_log import WriteKind
 from pyboinc.slave.calls.results.call_report import CallReport
 from pyboinc.slave.files_left import describe_loss, may_be_result
 from pyboinc.slave.needed_programs import NeededPrograms
@@ -152,7 +152,7 @@ class HostResults:
             for file in output.returned_files[position]
         ]
 
-        self._batch.run.log_writes(Write.BY_CALL, [str(file.path) for file in files])
+        self._batch.run.log_writes(WriteKind.BY_CALL, [str(file.path) for file in files])
         # `lost` maps the name of each file that could not be saved to the reason.
         lost = self._returned_files.put_in_place(files, position, is_new=not pending.is_cached)
         for file in files:

@@ -28,7 +28,7 @@ from pyboinc.executor.own_files import Change
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.jobs.jobdir.previous import WRITTEN_BY_EXECUTORS_FILE
 from pyboinc.master.batch import MasterBatch
-from pyboinc.reuse.runs.write_log import Write
+from pyboinc.reuse.runs.write_log import WriteKind
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import Alert
 
@@ -70,7 +70,7 @@ class PrivateChanges:
         changes = output.file_changes
         roots = self._roots
         paths = [f"{roots[each.root]}/{each.name}" for each in changes if each.root < len(roots)]
-        self._batch.run.log_writes(Write.BY_CALL, paths)
+        self._batch.run.log_writes(WriteKind.BY_CALL, paths)
 
         conflict = self._files.find_conflict(str(job.sequence), changes, is_reused)
         if conflict is None:

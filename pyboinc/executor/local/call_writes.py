@@ -9,7 +9,7 @@ from pyboinc import file_events
 from pyboinc.file_events import FileEvent
 from pyboinc.reuse.recorder import may_be_data
 from pyboinc.reuse.runs.history import RunHistory
-from pyboinc.reuse.runs.write_log import Write, append_writes
+from pyboinc.reuse.runs.write_log import WriteKind, append_writes
 
 # Without these flags, a file that is opened for writing is often only read, as by numpy.memmap.
 _CHANGING_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
@@ -22,7 +22,7 @@ class CallWrites:
         self._state = Path(state_directory)
         self._log: Path | None = None
         self._has_job = False
-        self._last_writes: dict[str, Write] = {}
+        self._last_writes: dict[str, WriteKind] = {}
         operations = file_events.OPEN, file_events.TRUNCATE, file_events.RENAME, file_events.REMOVE
         file_events.add_hook(self._on_event, *operations)
 
@@ -37,13 +37,13 @@ class CallWrites:
 
     def _on_event(self, event: FileEvent) -> None:
         if event.operation in (file_events.RENAME, file_events.REMOVE):
-            self._add(Write.REMOVED_BY_CALL, event.path)
+            self._add(WriteKind.REMOVED_BY_CALL, event.path)
             if event.target:
-                self._add(Write.BY_CALL, event.target)
+                self._add(WriteKind.BY_CALL, event.target)
         elif event.operation == file_events.TRUNCATE or event.flags & _CHANGING_FLAGS:
-            self._add(Write.BY_CALL, event.path)
+            self._add(WriteKind.BY_CALL, event.path)
 
-    def _add(self, kind: Write, path: str) -> None:
+    def _add(self, kind: WriteKind, path: str) -> None:
         if self._last_writes.get(path) is kind or not may_be_data(path):
             return
         self._last_writes[path] = kind

@@ -42,7 +42,7 @@ from pyboinc.reuse.keys.package_versions import installed_versions
 from pyboinc.reuse.read_by_slaves import SlaveReads
 from pyboinc.reuse.record import DependencyChange
 from pyboinc.reuse.runs.current import files_written_by_program
-from pyboinc.reuse.runs.write_log import Write
+from pyboinc.reuse.runs.write_log import WriteKind
 from pyboinc.reuse.slave_versions import SlaveVersions
 from pyboinc.shipping.analysis.program_files import describe_changes_since
 from pyboinc.shipping.archive.job_kind import JobKind
@@ -296,7 +296,7 @@ def _find_changes(
     directory: JobDirectory, phase: int | None, ignored_files: Container[str]
 ) -> list[DependencyChange]:
     changes = _find_all_changes(directory, phase)
-    kinds = Write.BY_HANDLER, Write.AFTER_CALLS
+    kinds = WriteKind.BY_HANDLER, WriteKind.AFTER_CALLS
     by_handlers = files_written_by_program(directory, kinds) if changes else ()
     return [
         change

@@ -28,7 +28,7 @@ from pyboinc.reuse.keys.function_keys import hash_function
 from pyboinc.reuse.program_files import PROGRAM_FILES
 from pyboinc.reuse.runs.conditions import changed_names, name_of, read_code
 from pyboinc.reuse.runs.data_files import TooManyFiles, list_files
-from pyboinc.reuse.runs.write_log import Write
+from pyboinc.reuse.runs.write_log import WriteKind
 from pyboinc.shipping.archive.job_kind import JobKind
 from pyboinc.utils.messages.formatting import pluralize, shorten_list
 
@@ -118,7 +118,7 @@ class RunComparison:
             changed -= {name_of(path, run.root) for path in PROGRAM_FILES.paths()}
             self._overwritten = sorted(changed & run.written_by(run.last))
         if self._overwritten:
-            written -= files.read_writes()[Write.BY_HANDLER]
+            written -= files.read_writes()[WriteKind.BY_HANDLER]
         return bool(written)
 
     def _files_written_since(self, nanoseconds: int) -> set[str]:

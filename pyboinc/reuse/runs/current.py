@@ -32,8 +32,8 @@ from pyboinc.reuse.runs import conditions, data_files
 from pyboinc.reuse.runs.conditions import name_of
 from pyboinc.reuse.runs.data_files import Listing, TooManyFiles
 from pyboinc.reuse.runs.history import DAMAGE, Run, RunDirectory, RunHistory, Turn, next_number
-from pyboinc.reuse.runs.start import AT_IMPORT, ProgramStart, was_changed_since_import
-from pyboinc.reuse.runs.write_log import Write, append_writes
+from pyboinc.reuse.runs.start import AT_IMPORT, RunStart, was_changed_since_import
+from pyboinc.reuse.runs.write_log import WriteKind, append_writes
 from pyboinc.shipping.archive.job_kind import JobKind
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.log import say
@@ -50,7 +50,7 @@ _runs: dict[Path, CurrentRun] = {}
 
 
 def current_run(
-    directory: JobDirectory, token: object, start: ProgramStart, include: Collection[str]
+    directory: JobDirectory, token: object, start: RunStart, include: Collection[str]
 ) -> CurrentRun:
     """Return the run that has this *token* in the locked *directory*, creating it if necessary.
 
@@ -79,7 +79,7 @@ def end_run(job_directory: Path, only_of_master: bool = False) -> None:
 
 
 def files_written_by_program(
-    directory: JobDirectory, kinds: Iterable[Write] = frozenset(Write) - {Write.REMOVAL}
+    directory: JobDirectory, kinds: Iterable[WriteKind] = frozenset(WriteKind) - {WriteKind.REMOVAL}
 ) -> set[str]:
     """Return the files that the run of the journal's calls is known to have written.
 
@@ -94,7 +94,7 @@ class CurrentRun:
     """This process as a run in *directory*.  It has no ``record`` until :meth:`take_turn`."""
 
     def __init__(
-        self, directory: JobDirectory, token: object, start: ProgramStart, include: Collection[str]
+        self, directory: JobDirectory, token: object, start: RunStart, include: Collection[str]
     ) -> None:
         self.directory = directory
         self.root = directory.path
@@ -159,7 +159,7 @@ class CurrentRun:
             self.history.damaged[run.number] = files.data
             return [f"{files.data} is damaged"]
         # The user may edit a file that the program has created once, such as its default settings.
-        kinds = set(Write) - {Write.BEFORE_RUN}
+        kinds = set(WriteKind) - {WriteKind.BEFORE_RUN}
         left_out = self.written_by(run, kinds) | run.conditions.code.keys()
         left_out |= self._files_with_output(name for name in listing if not listing[name].size)
         data = {name: state for name, state in listing.items() if name not in left_out}
@@ -172,7 +172,7 @@ class CurrentRun:
             names.update(name for name in candidates if was_changed_since_import(self.root / name))
         return names
 
-    def written_by(self, run: Run, kinds: Iterable[Write] = tuple(Write)) -> set[str]:
+    def written_by(self, run: Run, kinds: Iterable[WriteKind] = tuple(WriteKind)) -> set[str]:
         """Return the files that *run*, or this process, is known to have written."""
         names = {name_of(path, self.root) for path in PROGRAM_FILES.paths()}
         writes = self.history.files_of(run.number).read_writes()
@@ -259,7 +259,7 @@ class CurrentRun:
             listing = None
         own = {name_of(path, self.root) for path in PROGRAM_FILES.written}
         redirected = self._files_with_output(listing or ()) - own
-        self.log_writes(Write.APPEND, sorted(redirected & (listing or {}).keys()))
+        self.log_writes(WriteKind.APPEND, sorted(redirected & (listing or {}).keys()))
         disk.publish(self.files.data, json.dumps(listing).encode(), private=True)
         return record
 
@@ -308,7 +308,7 @@ class CurrentRun:
     def _recorded(self) -> set[str]:
         return {*self.files.read_named(), *(self.files.read_data() or ())}
 
-    def log_writes(self, kind: Write, paths: Iterable[str]) -> None:
+    def log_writes(self, kind: WriteKind, paths: Iterable[str]) -> None:
         if os.getpid() == self._process:
             append_writes(self.files.writes, kind, paths, self.root)
 

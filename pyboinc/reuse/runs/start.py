@@ -50,7 +50,7 @@ AT_IMPORT = _AtImport()
 
 
 @dataclass
-class ProgramStart:
+class RunStart:
     """How the program named *program* has started in the job directory *root*."""
 
     root: Path
@@ -151,7 +151,7 @@ def _states_to_restore(program: Path) -> dict[str, Any]:
         stored = json.loads((state / RANDOM_AT_START_FILE).read_bytes()) if is_requested else {}
         return dict(stored.get(program.name, {}))
     is_requested &= last.conditions.arguments == arguments  # an argument may be a seed
-    resumes = ProgramStart(program.parent, program.name, arguments).may_resume(last, history)
+    resumes = RunStart(program.parent, program.name, arguments).may_resume(last, history)
     if resumes and not last.has_master:
         # With the same numbers, the script would store the same samples again.
         AT_IMPORT.own_table = history.files_of(last.number).find_own_table(program.parent)

@@ -19,7 +19,7 @@ from pyboinc.reuse.runs.conditions import name_of
 from pyboinc.utils.filesystem.disk import private_opener
 
 
-class Write(StrEnum):
+class WriteKind(StrEnum):
     """Who has changed a file, and how.  The values are stored."""
 
     BEFORE_RUN = "before"
@@ -39,11 +39,11 @@ class Write(StrEnum):
     """A call has removed or renamed the file, and none has written it since."""
 
 
-Writes = dict[Write, set[str]]
+Writes = dict[WriteKind, set[str]]
 """The names of the files for each kind of write."""
 
 
-def append_writes(log: Path, kind: Write, paths: Iterable[str], root: Path) -> None:
+def append_writes(log: Path, kind: WriteKind, paths: Iterable[str], root: Path) -> None:
     # The newline comes first, so that it also ends a line that a kill has left incomplete.
     lines = "".join(f"\n{json.dumps([kind, name_of(path, root)])}" for path in paths)
     if lines:
@@ -54,12 +54,12 @@ def append_writes(log: Path, kind: Write, paths: Iterable[str], root: Path) -> N
 
 def read_writes(log: Path) -> Writes:
     writes = _read(log)
-    writes.pop(Write.ADDITION, None)
+    writes.pop(WriteKind.ADDITION, None)
     return writes
 
 
 def read_additions(log: Path) -> set[str]:
-    return _read(log)[Write.ADDITION]
+    return _read(log)[WriteKind.ADDITION]
 
 
 def _read(log: Path) -> Writes:
@@ -68,7 +68,7 @@ def _read(log: Path) -> Writes:
         for line in log.read_bytes().splitlines():
             with suppress(ValueError, TypeError):
                 kind, name = json.loads(line)
-                writes[Write(kind)].add(name)
-                if kind == Write.BY_CALL:
-                    writes[Write.REMOVED_BY_CALL].discard(name)
+                writes[WriteKind(kind)].add(name)
+                if kind == WriteKind.BY_CALL:
+                    writes[WriteKind.REMOVED_BY_CALL].discard(name)
     return writes
