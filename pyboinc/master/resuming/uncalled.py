@@ -119,7 +119,7 @@ class UncalledJobs:
 
 
 def jobs_on_hosts(directory: JobDirectory, backend: Backend) -> list[int]:
-    """Return the unfinished jobs, if other computers go on with them while no master runs."""
+    """Return the unfinished jobs, if other computers continue them while no master runs."""
     if not (backend.continues_at() or backend.left_at_clients()):
         return []
     ended = {outcome.sequence for outcome in directory.outcomes()}
