@@ -22,6 +22,7 @@ import pyboinc
 from pyboinc import config
 from pyboinc.errors import ConfigurationError
 from pyboinc.master.program_lookup import Program
+from pyboinc.reuse.runs.start import prepare_run
 from pyboinc.shipping.analysis.imports import imports_in
 from pyboinc.shipping.analysis.job_files import spelt_as_on_disk
 from pyboinc.shipping.analysis.program_modules import package_name_of
@@ -34,24 +35,18 @@ _LAUNCHER_FILES = (__file__, os.path.dirname(str(importlib.__file__)), "<frozen 
 """File name prefixes of the frames that launch a program, which its tracebacks omit."""
 
 
-def run_program(
-    program: Program,
-    arguments: Sequence[str],
-    flags: Sequence[str] = (),
-    prepare: Callable[[], object] = lambda: None,
-) -> None:
+def run_program(program: Program, arguments: Sequence[str], flags: Sequence[str] = ()) -> None:
     """Run *program* in this process as ``__main__``, and exit as ``python`` would.
 
-    *flags* are PyBOINC settings, and are hidden from the program.  *prepare* is called after the
-    program's module has become ``__main__``, but before its first line runs.
+    *flags* are PyBOINC settings, and are hidden from the program.
     """
     config.flags_of_run[:] = flags
     try:
         if program.module:
-            _run_module(program, arguments, prepare)
+            _run_module(program, arguments)
         else:
             script = program.console_script or spelt_as_on_disk(program.path)
-            _run_script(script, arguments, prepare, is_users=program.is_script)
+            _run_script(script, arguments, is_users=program.is_script)
     finally:
         config.flags_of_run.clear()
 
@@ -66,9 +61,7 @@ def _new_main(path: Path, first_directory: Path, argv: list[str]) -> ModuleType:
     return main
 
 
-def _run_script(
-    program: Path, arguments: Sequence[str], prepare: Callable[[], object], is_users: bool
-) -> None:
+def _run_script(program: Path, arguments: Sequence[str], is_users: bool) -> None:
     path = program.absolute()
     source = read_source(path)
     directory = path.resolve().parent
@@ -80,7 +73,7 @@ def _run_script(
         sys.path.insert(1, str(top_level))
     config.strip_flags_from_argv()
     needs_names = is_users and needs_public_names(source, path)
-    prepare()
+    prepare_run()  # this process may have imported PyBOINC before it had a program
 
     def execute() -> None:
         if needs_names:
@@ -90,13 +83,13 @@ def _run_script(
     _at_top_level(execute)
 
 
-def _run_module(program: Program, arguments: Sequence[str], prepare: Callable[[], object]) -> None:
-    """Do what ``runpy`` does for ``python -m``, which has no hook for *prepare*."""
+def _run_module(program: Program, arguments: Sequence[str]) -> None:
+    """Do what ``runpy`` does for ``python -m``, which has no hook before the first line."""
     path = program.path.absolute()
     main = _new_main(path, Path.cwd(), [str(path), *arguments])
     is_package = path.stem == "__main__" and not program.module.endswith(".__main__")
     config.strip_flags_from_argv()
-    prepare()
+    prepare_run()
 
     def execute() -> None:
         with unshadowed_imports():  # slow to import, and only this rare kind of program needs it

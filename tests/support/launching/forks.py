@@ -151,6 +151,7 @@ def _reset_interpreter(command: Sequence[str], import_directory: str) -> None:
     The crash hook is imported before that directory is added.
     """
     from pyboinc.reuse.program_files import PROGRAM_FILES
+    from pyboinc.reuse.runs.start import AT_IMPORT
     from pyboinc.utils.filesystem import disk
 
     sys.orig_argv[:] = [sys.executable, *command[1:]]
@@ -165,6 +166,8 @@ def _reset_interpreter(command: Sequence[str], import_directory: str) -> None:
     disk.before_step = disk._ignore_step
     # Otherwise each master would track every file that the warm process has read.
     PROGRAM_FILES.forget()
+    # Otherwise every file that is newer than the warm process would seem edited during the run.
+    AT_IMPORT.__init__()
     sys.modules.pop("sitecustomize", None)
     __import__("sitecustomize")
     # A master would otherwise scan the source of these modules.

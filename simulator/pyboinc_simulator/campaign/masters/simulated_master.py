@@ -34,7 +34,6 @@ from pyboinc.master.calls import CallRegistrar
 from pyboinc.master.program_lookup import Program
 from pyboinc.master.program_runner import run_program
 from pyboinc.master.reporting import slave_reports
-from pyboinc.reuse.runs.start import prepare_run
 from pyboinc.utils.filesystem import disk
 from pyboinc.worker.channel import Channel
 from pyboinc_simulator.campaign import shared_large_files
@@ -185,10 +184,7 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     script = Path(request.console_script) if request.console_script else None
     program = Program(Path(request.program), request.module, script)
     try:
-        # When a resumed program imports PyBOINC, that resets `random` and `numpy.random` to their
-        # states in its first run.  Here the fork server has imported PyBOINC already, so it is
-        # given the function that does this.
-        run_program(program, arguments, start.flags, prepare_run)
+        run_program(program, arguments, start.flags)
         if executor_sessions := sys.modules.get("pyboinc.executor.dispatch.session"):
             executor_sessions.finish_all()  # Python would also wait for their threads at exit
     except SystemExit as exit_:
