@@ -1,7 +1,7 @@
 """Drop-in replacements for Python's process pools, which run function calls as BOINC jobs.
 
-A *pool* is a ``ProcessPoolExecutor``, an ``Executor`` or a ``Pool``.  It caches results on disk, so
-a program that is run again computes only the calls that are new or whose inputs have changed::
+A *pool* is a ``ProcessPoolExecutor``, an ``Executor`` or a ``Pool``.  It stores results on disk, so
+a program that was interrupted computes only the remaining calls::
 
     from pyboinc import ProcessPoolExecutor
 
@@ -18,7 +18,7 @@ Beneath the public classes are five packages, each of which imports only those l
 * ``in_place`` runs calls on hosts that share the disk.
 * ``remote`` prepares calls for other computers, and tries them before anything is sent.
 * ``cache`` decides which results of earlier runs are reused.
-* ``local`` runs calls on this computer, and records what they read and do.
+* ``local`` runs calls on this computer.
 
 The other modules here define what those packages pass to each other: calls, outputs and pickles.
 Stored results name some of them, so they must not move.

@@ -9,8 +9,8 @@ idle *program copy*, or builds one in a new interpreter where forking is unsafe.
 
 The copy passes each job to a long-lived worker process.  If the job needs *private files*, so that
 other jobs do not see its writes until it ends, it gets a fresh fork instead.  In either process, a
-``LocalRunner`` executes the calls, and records for the cache what each has read and done.
+``LocalRunner`` executes the calls.
 
-``recording`` observes the calls, ``private_files`` keeps the writes of jobs apart, and ``spawning``
+``recording`` observes trials, ``private_files`` keeps the writes of jobs apart, and ``spawning``
 restores the program in a new interpreter.
 """

@@ -23,6 +23,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from pyboinc.reuse.keys.hashing import digest
+from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
 from pyboinc.utils.introspection.user_code import is_users_file
 
 USED_BY_PYBOINC = frozenset(
@@ -40,6 +41,9 @@ USED_BY_PYBOINC = frozenset(
 """PyBOINC itself, and the packages that it imports for its own use.  Results do not depend on them.
 """
 
+_REQUIREMENT_PATTERN = re.compile(r"(?!.*\bextra\s*==)[\w.-]+")
+"""Matches the name in a requirement, unless only an extra needs it."""
+
 
 def is_installed_package(name: str) -> bool:
     """Whether *name* in ``sys.modules`` is a top-level package that the user has installed."""
@@ -53,29 +57,48 @@ def is_installed_package(name: str) -> bool:
 
 
 def installed_versions(names: Iterable[str]) -> dict[str, str]:
-    """Return the version of each installed package among *names*.
+    """Return the version of each installed package among *names*, and of all that they require.
 
     The standard library, the user's own modules and missing packages are left out.
     """
-    versions = {name: _version_of(name) for name in sorted(set(names) - sys.stdlib_module_names)}
-    return {name: version for name, version in versions.items() if version is not None}
+    versions: dict[str, str] = {}
+    for name in sorted(set(names) - sys.stdlib_module_names):
+        versions |= _versions_for(name)
+    return versions
 
 
 @cache
-def _version_of(name: str) -> str | None:
-    """Return a package's version, or a hash of its main file if it has no RECORD."""
+def _versions_for(name: str) -> dict[str, str]:
+    """A package without a RECORD has a hash of its main file for a version."""
     spec = PathFinder.find_spec(name)
     if spec is None or spec.origin is None or is_users_file(spec.origin):
-        return None
+        return {}
     main_file = Path(spec.origin)
     if not main_file.is_file():  # in a zip archive
-        return None
+        return {}
     top_level = main_file.parent if spec.submodule_search_locations else main_file
     record_line = f"\n{main_file.relative_to(top_level.parent).as_posix()},".encode()
     for directory, content in _records(top_level.parent, lambda each: name in each.name.lower()):
         if record_line in b"\n" + content:
-            return directory.stem.rpartition("-")[2]
-    return sha256(main_file.read_bytes()).hexdigest()[:8]
+            return _required_versions(directory) | {name: directory.stem.rpartition("-")[2]}
+    return {name: sha256(main_file.read_bytes()).hexdigest()[:8]}
+
+
+def _required_versions(directory: Path) -> dict[str, str]:
+    """Return the version of all that the distribution in *directory* needs, even indirectly."""
+    with unshadowed_imports():  # slow to import
+        from importlib import metadata
+
+    versions = {}
+    pending: list[metadata.Distribution] = [metadata.PathDistribution(directory)]
+    while pending:
+        for requirement in pending.pop().requires or ():
+            match = _REQUIREMENT_PATTERN.match(requirement)
+            if match and (name := match[0].lower()) not in versions:
+                with suppress(metadata.PackageNotFoundError):  # it is for another platform
+                    pending.append(metadata.distribution(name))
+                    versions[name] = pending[-1].version
+    return {name: versions[name] for name in versions.keys() - USED_BY_PYBOINC}
 
 
 def _records(

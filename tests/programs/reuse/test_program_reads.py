@@ -290,6 +290,26 @@ def test_upgraded_slave_package_counts_as_slave_change(tmp_path: Path) -> None:
     assert workdir.run(environ=environ).code == 4
 
 
+@pytest.mark.parametrize(
+    ("requirement", "code"), [("swinging-things>=1", 4), ("swinging-things; extra == 'plots'", 0)]
+)
+def test_package_that_the_slaves_package_requires_counts(tmp_path, requirement, code):
+    site, other_site = tmp_path / "a" / "site-packages", tmp_path / "b" / "site-packages"
+    file_writer("clocks.py", "")(other_site)
+    file_writer("clocks-1.0.dist-info/RECORD", "clocks.py,,\n")(other_site)
+    file_writer("clocks-1.0.dist-info/METADATA", f"Requires-Dist: {requirement}\n")(other_site)
+    master = PROGRAM.format(numbers="range(3)")
+    files = {"app_master.py": master, "app_slave.py": f"import clocks{SQUARE}"}
+    workdir = Workdir(tmp_path / "job", files)
+    runs = []
+    for version in ("1.0", "2.0"):
+        install(site, version, 2)
+        file_writer(f"swinging_things-{version}.dist-info/METADATA", f"Version: {version}\n")(site)
+        runs.append(workdir.run(environ={"PYTHONPATH": f"{site}:{other_site}"}))
+    assert [run.code for run in runs] == [0, code]
+    assert ("swinging-things changed from 1.0 to 2.0" in runs[1].stderr) == bool(code)
+
+
 INBOX = """
 import os
 from pyboinc import pyboinc_call, pyboinc_master
