@@ -245,10 +245,12 @@ class MasterBatch:
         record = self.run.take_turn(resumes, inherits=not self._is_pool)
         trusts = record.trusts_old_results or self.trusts_old_results
         has_master = record.has_master or not self._is_pool
-        has_local_pool = record.has_local_pool or (self._is_pool and self.is_emulated())
-        facts = trusts, has_master, has_local_pool
-        if facts != (record.trusts_old_results, record.has_master, record.has_local_pool):
-            record.trusts_old_results, record.has_master, record.has_local_pool = facts
+        passes_environment = record.passes_environment or (
+            self._is_pool and self.hosts().run_as_user
+        )
+        facts = trusts, has_master, passes_environment
+        if facts != (record.trusts_old_results, record.has_master, record.passes_environment):
+            record.trusts_old_results, record.has_master, record.passes_environment = facts
             self.run.save()
         self._record_named_paths()
         return record

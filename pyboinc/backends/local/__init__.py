@@ -214,8 +214,14 @@ class LocalBackend(DatabaseBackend):
         return 0 if self._has_any_server() else len(self._sequences_at_clients())
 
     def describe_hosts(self) -> Hosts:
-        is_open = self._settings.serve or self._settings.public_url or self._has_shared_server()
-        hosts = OWN_COMPUTERS if is_open else THIS_COMPUTER
+        if self._settings.public_url or self._has_shared_server():
+            hosts = OWN_COMPUTERS
+        elif address := self._settings.serve:
+            from pyboinc.server.addresses import is_loopback  # a local run needs no sockets
+
+            hosts = replace(OWN_COMPUTERS, run_as_user=is_loopback(address))
+        else:
+            hosts = THIS_COMPUTER
         has_own_versions = (self._directory.path / "apps").is_dir()  # they may be of any release
         return replace(hosts, take_large_files=False) if has_own_versions else hosts
 

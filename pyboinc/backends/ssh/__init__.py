@@ -28,7 +28,9 @@ from pyboinc.jobs.jobdir import JobDirectory, read_outcome
 from pyboinc.shipping.validation.output_rules import load_user_rules
 from pyboinc.utils.messages.log import log, say
 
-_HOSTS = replace(LAB, label=OWN_COMPUTERS.label, destination=OWN_COMPUTERS.destination)
+_HOSTS = replace(
+    LAB, label=OWN_COMPUTERS.label, destination=OWN_COMPUTERS.destination, run_as_user=True
+)
 
 _T = TypeVar("_T")
 

@@ -264,7 +264,13 @@ class RemoteCallQueue(CallQueue):
         if self._follow_ups.take_resend(returned.call):
             return CallVerdict.RESEND
         verdict = self._review.decide(returned, awaits_trial)
-        return self._follow_ups.decide(returned) if verdict is CallVerdict.FOLLOW_UP else verdict
+        if verdict is CallVerdict.FOLLOW_UP:
+            verdict = self._follow_ups.decide(returned)
+        if verdict is CallVerdict.ACCEPT and (lacked := self._review.lacked_paths(returned)):
+            if self._follow_ups.task:  # it may show that hosts are to get the file
+                return CallVerdict.HOLD
+            raise SlaveError(notes.lacked_paths(self._review.function, lacked))
+        return verdict
 
     def note_failed_import(
         self, sequence: int, call: RemoteCall, error: JobsFailed, error_class: str

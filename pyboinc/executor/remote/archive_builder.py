@@ -29,6 +29,7 @@ from pyboinc.executor.remote.packing.archive_contents import (
     names_in_archive,
     pack_archive,
 )
+from pyboinc.executor.remote.packing.environment import inherited_variables
 from pyboinc.executor.remote.packing.function_archive import (
     FunctionArchive,
     PreparedJob,
@@ -122,8 +123,7 @@ class ArchiveBuilder:
         self._classes.add_installed(function.definitions.classes())
         self._guard.check(find_credentials(self.needs, requirements))
         available = self.context.requests.list_available(requirements)
-        destination = self.context.hosts.destination
-        packed = pack_archive(self.needs, requirements, pickles, destination, available)
+        packed = pack_archive(self.needs, requirements, pickles, self.context.hosts, available)
         values = values_in(pickles.values())
         return FunctionArchive(
             self.needs, revision, requirements, packed, values, checked_at=moment
@@ -180,6 +180,8 @@ class ArchiveBuilder:
         if changed_modules(requirements):
             return None
         if stored.manifest["generator_states"] != function.seeds:
+            return None
+        if stored.manifest.get("inherited_variables") != inherited_variables(self.context.hosts):
             return None
 
         self.needs.add(Observation(input_patterns=set(requirements.input_patterns)))

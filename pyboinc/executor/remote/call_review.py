@@ -14,6 +14,7 @@ has missed a program that this computer has                            resend
 has run before its function's trial has ended                          hold
 has started a program, but has left none of its usual files            an error
 needs a file or a pattern that only a run on this computer can show    follow up
+has succeeded without a file of the user's that it has looked for      an error
 any other                                                              accept
 =====================================================================  =========
 """
@@ -22,9 +23,10 @@ from __future__ import annotations
 
 import glob
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import filterfalse
 
 from pyboinc.errors import SlaveError
 from pyboinc.executor.job_output import JobOutput
@@ -47,9 +49,12 @@ from pyboinc.shipping.analysis.missed_files import with_directories
 from pyboinc.slave.call_format import BEGUN
 from pyboinc.slave.calls.files.outline import Outline
 from pyboinc.slave.calls.files.output_patterns import matches_outputs
+from pyboinc.slave.calls.observers.absent_paths import MAX_ABSENT_PATHS
 from pyboinc.slave.calls.results.call_report import CallReport
 from pyboinc.slave.files_left import may_be_result
+from pyboinc.utils.introspection.user_code import is_shared_folder
 from pyboinc.utils.messages.shell_errors import not_found_by_shell
+from pyboinc.worker.host_view import is_users_own_path
 
 _MAX_NAMES = 200  # read from each list in a report, since each name costs a search
 
@@ -101,6 +106,10 @@ class ReturnedCall:
     def missing_inputs(self) -> Sequence[str]:
         """The paths that the call stopped for or named in a command, and that its host lacked."""
         return self.report.missing_inputs[:_MAX_NAMES]
+
+    @property
+    def absent_paths(self) -> Sequence[str]:
+        return self.report.absent_paths[:MAX_ABSENT_PATHS]
 
     @cached_property
     def read_placeholders(self) -> list[str]:
@@ -304,6 +313,7 @@ class CallReview:
             *self._ambiguous_appends(returned),
             *self._requested_files(returned),
             *self._unsent_matches(returned, exact),
+            *self._unsent_inputs(returned, filterfalse(os.path.isabs, returned.absent_paths)),
         ]
         listed = self._unsent_matches(returned, list(filter(glob.has_magic, patterns)))
         # A search matches files that the call may never open.  If a trial can show whether they
@@ -338,6 +348,17 @@ class CallReview:
 
     def _requested_files(self, returned: ReturnedCall) -> list[str]:
         """Return the user's files that the call has stopped for, or has named in a command."""
+        return self._unsent_inputs(returned, returned.missing_inputs)
+
+    def lacked_paths(self, returned: ReturnedCall) -> list[str]:
+        """Return the user's paths without which the call has carried on; absolute or as names."""
+        if returned.error:
+            return []
+        absolute = filter(_is_users_data, filter(os.path.isabs, returned.absent_paths))
+        names = *returned.missing_inputs, *filterfalse(os.path.isabs, returned.absent_paths)
+        return sorted({*absolute, *self._unsent_inputs(returned, names)})
+
+    def _unsent_inputs(self, returned: ReturnedCall, names: Iterable[str]) -> list[str]:
         program = self.program
 
         def is_unsent_input(path: str) -> bool:
@@ -349,7 +370,7 @@ class CallReview:
                 return True
             return not self.requests.is_old_output(path, returned.requirements)
 
-        paths = filter(os.path.isfile, map(program.path_for, returned.missing_inputs))
+        paths = filter(os.path.isfile, map(program.path_for, names))
         return [program.name_of(path) for path in paths if is_unsent_input(path)]
 
     def _unsent_matches(self, returned: ReturnedCall, patterns: list[str]) -> list[str]:
@@ -425,6 +446,13 @@ class CallReview:
         expected = list(filter(may_be_result, self._expected_files(returned)))
         if expected and returned.report.started_programs and returned.has_no_output:
             raise SlaveError(notes.nothing_written(self.function, expected[0]))
+
+
+def _is_users_data(path: str) -> bool:
+    """A call may look for a directory such as ``/scratch`` only to choose where it works."""
+    if not (os.path.exists(path) and is_users_own_path(path)):
+        return False
+    return not (os.path.isdir(path) and is_shared_folder(path))
 
 
 class SharedAppends:

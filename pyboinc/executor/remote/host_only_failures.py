@@ -12,7 +12,6 @@ the way of the local run.
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -37,17 +36,14 @@ from pyboinc.executor.remote.trials.symptom_trials import (
     unknown,
 )
 from pyboinc.jobs.backend_api import Attempt, Job
-from pyboinc.slave.calls.observers.absent_paths import MAX_ABSENT_PATHS
 from pyboinc.slave.calls.observers.symptoms import (
     ENDED,
-    LACKED_PATH,
     MAX_IN_CALL,
     PROGRAM_FAILED,
     RAISED,
     Symptom,
 )
 from pyboinc.utils.messages.formatting import Alert
-from pyboinc.worker.host_view import is_users_own_path
 
 FAR_SOONER = 4
 """A call that is this many times faster on a host than in a local test run may have given up."""
@@ -139,14 +135,13 @@ class HostOnlyFailures:
             return []
         encoded = returned.report.symptoms[: MAX_IN_CALL + 1]  # one more for its duration
         reported = list(filter(None, map(Symptom.decode, encoded)))
-        seconds = longest_time(job.attempts) if job else None
         if returned.error is None:
-            suspicious = (symptom for symptom in reported if self._is_suspicious(returned, symptom))
-            return [*_lacked_paths(returned, seconds), *suspicious]
+            return [symptom for symptom in reported if self._is_suspicious(returned, symptom)]
         if isinstance(returned.error, REFUSALS):
             return []
         raised = [symptom for symptom in reported if symptom.kind == RAISED]
         # If several hosts must agree, they report no symptoms, so derive one from the exception.
+        seconds = longest_time(job.attempts) if job else None
         return raised[:1] or [Symptom(RAISED, type(returned.error).__name__, seconds=seconds)]
 
     def _is_suspicious(self, returned: ReturnedCall, symptom: Symptom) -> bool:
@@ -231,9 +226,9 @@ class HostOnlyFailures:
             if kind == ENDED:  # only calls that were timed here can show it, so others may hide it
                 doubt = notes.OTHERS_MAY_HAVE_GIVEN_UP
         elif recurrence is Recurrence.UNKNOWN:
-            doubt = notes.uncompared(kind, self._describe(case), reason)
+            doubt = notes.uncompared(self._describe(case), reason)
         if doubt and has_raised:  # exceptions are never reused, so the doubt need not be stored
-            text = notes.uncompared(kind, "has raised", reason)
+            text = notes.uncompared("has raised", reason)
             self.show(Alert(f"{self.function.name}() {text}"))
         elif doubt:
             reports = self.comparer.context.reports
@@ -248,7 +243,7 @@ class HostOnlyFailures:
     def _error_for(self, case: _Case) -> SlaveError:
         index = case.job.index if case.job else None
         description = self._describe(case)
-        text = notes.host_only_failure(self.function, case.symptom.kind, description, index)
+        text = notes.host_only_failure(self.function, description, index)
         return SlaveError(text)
 
     def _stop(self) -> None:
@@ -260,15 +255,6 @@ class HostOnlyFailures:
     def cancel(self) -> None:
         self._stop()
         self._cases.clear()
-
-
-def _lacked_paths(returned: ReturnedCall, seconds: float | None) -> list[Symptom]:
-    """Return a symptom for each of the user's paths that the call's host has lacked."""
-    return [
-        Symptom(LACKED_PATH, os.path.dirname(path), details=path, seconds=seconds)
-        for path in returned.report.absent_paths[:MAX_ABSENT_PATHS]
-        if os.path.exists(path) and is_users_own_path(path)
-    ]
 
 
 def longest_time(attempts: Iterable[Attempt]) -> float | None:

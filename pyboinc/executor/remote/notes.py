@@ -20,7 +20,6 @@ from pyboinc.jobs.backend_api import Hosts
 from pyboinc.master.reporting.next_command import directory_suffix
 from pyboinc.slave.calls.observers.shared_directories import PATH_ADVICE
 from pyboinc.slave.calls.observers.symptoms import (
-    LACKED_PATH,
     LOGGED_ERROR,
     PROGRAM_FAILED,
     RAISED,
@@ -43,7 +42,6 @@ from pyboinc.utils.messages.formatting import (
 
 _MAX_PATTERNS_SHOWN = 5
 _MAX_MESSAGE_LENGTH = 10_000
-_LACKED_PATH_ADVICE = f"to send such paths, {PATH_ADVICE}"
 
 OTHERS_MAY_HAVE_GIVEN_UP = (
     "may have ended early on hosts in other calls too; once hosts have what it needs, "
@@ -163,6 +161,20 @@ def refused_request(function: RemoteFunction, names: Sequence[str]) -> str:
     )
 
 
+def lacked_paths(function: RemoteFunction, names: Sequence[str]) -> str:
+    """*names* are absolute if the call has spelled them out, so that no setting can send them."""
+    names = names[:_MAX_PATTERNS_SHOWN]
+    if shown := list(filter(os.path.isabs, names)):
+        advice = f"to send such paths, {PATH_ADVICE}"
+    else:
+        shown = list(map(function.program.name_for_include, names))
+        advice = f"give the pool include={shown!r}"
+    return printable_line(
+        f"a call of {function.name}() has used {shorten_list(shown)}, which exists on your "
+        f"computer but not on its host; {advice}"
+    )
+
+
 def unsent_directories(function: RemoteFunction, paths: Sequence[str]) -> str:
     shown = [function.program.name_for_include(path) for path in paths[:_MAX_PATTERNS_SHOWN]]
     return (
@@ -266,8 +278,6 @@ def symptom(found: Symptom, host: str, error: BaseException | None) -> str:
         text = f"has logged an error on {host}{place}"
     elif found.kind == PROGRAM_FAILED:
         text = f"has started a program that failed on {host}{place}: {found.details}"
-    elif found.kind == LACKED_PATH:
-        text = f"has looked for {found.details}, which {host} does not have"
     else:
         text = f"has ended after {span_text(found.seconds or 0)} on {host}, far sooner than here"
     return printable_line(text)
@@ -284,21 +294,15 @@ def trying_symptom(function: str, description: str) -> Detail:
     return Detail(f"running a call of {function}() here too, since it {description}")
 
 
-def host_only_failure(
-    function: RemoteFunction, kind: str, description: str, job: int | None
-) -> str:
+def host_only_failure(function: RemoteFunction, description: str, job: int | None) -> str:
     text = f"a call of {function.name}() works on this computer, but it {description}"
-    if kind == LACKED_PATH:
-        return f"{text}; {_LACKED_PATH_ADVICE}"
     if job is None:
         return text
     suffix = directory_suffix(Path(function.program.job_directory))
     return f"{text}; for what it has printed: pyboinc output {job}{suffix}"
 
 
-def uncompared(kind: str, description: str, reason: str) -> str:
-    if kind == LACKED_PATH:
-        return f"{description}, so its results may be wrong; {_LACKED_PATH_ADVICE}"
+def uncompared(description: str, reason: str) -> str:
     return (
         f"{description}, and is not known to do the same here, since {reason}; to check that, run "
         "the script without other computers"

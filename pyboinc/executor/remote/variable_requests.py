@@ -11,13 +11,13 @@ from dataclasses import replace
 
 from pyboinc.executor.call_reads import ARGUMENTS, Dependency
 from pyboinc.executor.remote.observation import Observation
+from pyboinc.executor.remote.packing.environment import may_be_secret
 from pyboinc.executor.remote.packing.requirements import Requirements, environment_of
 from pyboinc.master.caller import program_arguments
 from pyboinc.reuse.record import ReadKind
 from pyboinc.shipping.analysis.send_policy import SendRules
-from pyboinc.shipping.archive.credential_guard import CredentialSearch
 from pyboinc.slave.calls.observers.unsent_variables import COMMAND_LINE
-from pyboinc.utils.credentials import environment, may_be_random_key, may_name_a_credential
+from pyboinc.utils.credentials import environment
 from pyboinc.utils.messages.formatting import shell_quote
 
 
@@ -58,13 +58,8 @@ def _is_harmless(name: str) -> bool:
     if name == COMMAND_LINE:
         value = shell_quote(*program_arguments())
         options = (word.partition("=")[0] for word in program_arguments() if word.startswith("-"))
-        labels = [option.replace("-", "_") for option in options]
-    elif name in environment() and name != "HOME" and not name.startswith("PYBOINC_"):
-        value = environment()[name]
-        labels = [name]
-    else:
-        return False
-    has_credential = any(CredentialSearch().in_value(name, name, value, name))
-    return not (
-        has_credential or may_be_random_key(value) or any(map(may_name_a_credential, labels))
-    )
+        labels = [name, *(option.replace("-", "_") for option in options)]
+        return not any(may_be_secret(label, value) for label in labels)
+    if name in environment() and name != "HOME" and not name.startswith("PYBOINC_"):
+        return not may_be_secret(name, environment()[name])
+    return False

@@ -26,6 +26,9 @@ class Hosts:
     """Completes "sent to ..." in messages."""
     are_private: bool = False
     """Whether they are the user's own or a lab's.  Only such hosts get files on a guess."""
+    run_as_user: bool = False
+    """Whether nobody else's jobs run under their account.  A pool's jobs then get the user's
+    environment variables, if the hosts are private."""
     are_nearby: bool = False
     """Whether a new job reaches them within seconds."""
     are_managed: bool = False
@@ -44,6 +47,7 @@ THIS_COMPUTER = Hosts(
     label="this computer",
     destination="BOINC clients on this computer",
     are_private=True,
+    run_as_user=True,
     are_nearby=True,
     take_large_files=True,
 )

@@ -129,10 +129,11 @@ def installed_packages() -> dict[str, str]:
 
 
 def variable_digests() -> dict[str, str]:
-    return {name: short_digest(value) for name, value in os.environ.items() if _counts(name)}
+    return {name: short_digest(value) for name, value in os.environ.items() if is_parameter(name)}
 
 
-def _counts(variable: str) -> bool:
+def is_parameter(variable: str) -> bool:
+    """Whether an environment *variable* is neither PyBOINC's, a login's nor an allocation's."""
     if variable in _ARRAY_INDEXES:
         return True
     is_of_login = variable.startswith("_") or LOGIN_PATTERN.fullmatch(variable)

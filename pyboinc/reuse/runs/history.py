@@ -63,7 +63,8 @@ class Run:
     """Whether an uncaught exception has ended it."""
     trusts_old_results: bool = False
     has_master: bool = False
-    has_local_pool: bool = False
+    passes_environment: bool = False
+    """Whether it has a pool whose calls get its environment variables."""
     jobs: list[list[int]] = field(default_factory=list)
     """The ``[first, count]`` ranges of its jobs, in the order of its calls.  They are saved when
     another run takes the batch; until then the journal has them."""

@@ -85,7 +85,7 @@ class RunStart:
     def changes_since(self, run: Run) -> list[str]:
         """Return a phrase for each change that keeps this process from resuming *run*."""
         now = self.conditions(run.conditions.code)
-        if run.has_local_pool:  # its calls have the whole environment
+        if run.passes_environment:
             variables = now.changed_variables(run.conditions)
         else:
             variables = self.changed_parameters(run) if run.has_master else []

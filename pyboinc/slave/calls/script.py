@@ -137,7 +137,12 @@ class ImportedProgram:
     def _set_up_process(self, script: str) -> None:
         """Reproduce the program's working directory, environment, arguments and import path."""
         os.chdir(self.path_of(self.manifest["working_directory"]))
-        variables = dict(self.manifest["environment"])
+        variables = {
+            name: value
+            for name, (value, software) in self.manifest["inherited_variables"].items()
+            if not software or os.path.exists(software)
+        }
+        variables.update(self.manifest["environment"])
         if DEVICES_VARIABLE in os.environ:  # the host assigns its GPUs
             variables.pop(DEVICES_VARIABLE, None)
         requested = self.manifest.get("needs", {}).get("named_variables", ())

@@ -137,6 +137,7 @@ def test_subprocess_gets_only_variables_that_are_read_or_named(tmp_path: Path) -
     """
     workdir = Workdir(tmp_path, {"fit.py": POOL_WITH_SUBPROCESSES})
     environ = {"RATE": "5", "SOLVER_MODE": "implicit", "UNRELATED": SECRET}
+    environ["PYBOINC_PUBLIC_HOSTS"] = "1"  # the user's own hosts inherit the environment
     refused = run(workdir, "fit.py", code=2, **environ)
     assert "send_env=[" in refused.stderr
     assert "implicit" not in refused.stderr

@@ -32,6 +32,8 @@ MANIFEST = {
     "executable": [],
     "local_files": b"",
     "available_files": b"",
+    "inherited_variables": {},
+    "hidden_names": [],
     "imports": {},
     "output_folders": ["notes"],
 }

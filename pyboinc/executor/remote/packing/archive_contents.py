@@ -10,6 +10,7 @@ Large values are not packed here.  ``value_packer.py`` adds those that each job 
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from hashlib import sha256
@@ -28,11 +29,13 @@ from pyboinc.executor.remote.packing.data_files import (
     read_data_files,
     withheld_notes,
 )
+from pyboinc.executor.remote.packing.environment import inherited_variables
 from pyboinc.executor.remote.packing.requirements import Requirements, environment_of
 from pyboinc.executor.remote.packing.summary import summarize
 from pyboinc.executor.remote.packing.value_packer import is_for_values
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.program.separate_values import PickledVariables, values_in
+from pyboinc.jobs.backend_api import Hosts
 from pyboinc.jobs.jobdir.archive_store import ListedFiles
 from pyboinc.master.caller import program_arguments
 from pyboinc.shipping.analysis.job_files import check_size
@@ -50,6 +53,7 @@ from pyboinc.utils.messages.formatting import shell_quote
 from pyboinc.worker.reads.directory_watcher import walk_directories
 
 _MAX_DIRECTORIES = 5_000
+_HIDDEN_NAME_PATTERN = re.compile(r"(?<![\w.])\.\w[\w.-]*")
 _TOO_MANY_FILES = (
     "there are more than {limit:,} files near the script: a call that misses "
     "one on another computer may not be noticed, so name those it needs with include"
@@ -60,13 +64,12 @@ def pack_archive(
     needs: Needs,
     requirements: Requirements,
     pickles: Mapping[str, PickledVariables],
-    destination: str,
+    hosts: Hosts,
     available_files: Iterable[str],
 ) -> PackedArchive:
     """Pack the archive for the function that has these *needs*.
 
-    *destination* is how the summary refers to the receivers, such as "the lab's computers".
-    They may request the *available_files*.
+    The *hosts* may request the *available_files*.
     """
     function = needs.function
     selection = needs.select_data(requirements.paths)
@@ -77,13 +80,14 @@ def pack_archive(
     manifest = _manifest(function, requirements, data_files.small)
     manifest["local_files"] = _hash_local_names(function, local_files)
     manifest["available_files"] = b"".join(map(hash_of_name, available_files))
+    manifest["inherited_variables"] = inherited_variables(hosts)
     manifest["data_files"] = sorted(selection.sent)
     manifest["values"] = {name: value.digest for name, value in values_in(pickles.values()).items()}
 
     notes = withheld_notes(needs, requirements, selection)
     if len(local_files) == MAX_LOCAL_FILES:
         notes.append(_TOO_MANY_FILES.format(limit=MAX_LOCAL_FILES))
-    summary = summarize(needs, requirements, manifest, files.sizes(), destination)
+    summary = summarize(needs, requirements, manifest, files.sizes(), hosts.destination)
 
     members = _program_members(function, files.small, manifest, summary)
     members |= {name: pickled.member for name, pickled in pickles.items()}
@@ -215,12 +219,19 @@ def _manifest(
         "output_folders": requirements.output_folders,
         "other_pythons": other_pythons(),
         "own_entries_of_home": own_entries_of_home(function),
+        "hidden_names": _hidden_names(function),
         "executable": [
             program.archive_path(name)
             for name in data_files
             if os.access(absolute_path(name, program.job_directory), os.X_OK)
         ],
     }
+
+
+def _hidden_names(function: RemoteFunction) -> list[str]:
+    """Return the names such as ``.solverrc`` in the function's code and variables."""
+    texts = *function.string_constants(), *own_entries_of_home(function)
+    return sorted({name for text in texts for name in _HIDDEN_NAME_PATTERN.findall(text)})
 
 
 def own_entries_of_home(function: RemoteFunction) -> list[str]:

@@ -57,6 +57,7 @@ def summarize(
     """
     function = needs.function
     variables = _describe_sent_variables(function, requirements)
+    others = ["your other variables except secrets"] if manifest["inherited_variables"] else []
     sections = {
         "files": [
             *_describe_files(function, requirements, sizes),
@@ -64,7 +65,7 @@ def summarize(
         ],
         "variables": [name + description for name, description in variables.items()],
         "arguments": [redact(shell_quote(*manifest["arguments"]))],
-        "environment": list(manifest["environment"]),
+        "environment": [*manifest["environment"], *others],
         "they need": [*function.packages(requirements.paths), *_describe_programs(requirements)],
     }
     without_values = {
@@ -79,7 +80,7 @@ def summarize(
     listed = {
         "": sections["files"],
         "the variables ": list(variables),
-        "the environment's ": [name for name in sections["environment"] if name != "TZ"],
+        "the environment's ": [name for name in manifest["environment"] if name != "TZ"],
         "the script's ": ["arguments"] if manifest["arguments"] else [],
     }
     lists = [title + shorten_list(names) for title, names in listed.items() if names]

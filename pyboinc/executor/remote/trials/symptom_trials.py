@@ -7,7 +7,7 @@ On this computer, the call                                             The sympt
 =====================================================================  ============
 has the same symptom at the same line, or another call had it          is harmless
 cannot run, or runs into the files that its host has returned          is unknown
-is still running, and on the host only ended early or lacked a path    is unknown
+is still running, and on the host only ended early                     is unknown
 is still running, after five times its time on the host                is premature
 is still running, after less than that                                 is unknown
 has ended, and has left the same result, files and printed output      is alike
@@ -32,7 +32,7 @@ from pyboinc.executor.remote.call_review import ReturnedCall
 from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.comparison import CallComparer
 from pyboinc.executor.remote.trials.launcher import OutOfMemory, Trial, TrialPair, time_limit
-from pyboinc.slave.calls.observers.symptoms import ENDED, LACKED_PATH, RAISED, Symptom
+from pyboinc.slave.calls.observers.symptoms import ENDED, RAISED, Symptom
 from pyboinc.slave.files_left import is_log_file
 from pyboinc.slave.host_paths import restore
 from pyboinc.utils.messages.formatting import span_text
@@ -108,7 +108,7 @@ def try_symptom(comparer: CallComparer, returned: ReturnedCall, symptom: Symptom
             if _has_met_own_outputs(comparer, returned, local):
                 return unknown("its files are here already")
             if local.was_cut_short:
-                if seconds >= needed and symptom.kind not in (ENDED, LACKED_PATH):
+                if seconds >= needed and symptom.kind != ENDED:
                     return SymptomVerdict(Recurrence.PREMATURE)
                 return unknown(f"it takes over {span_text(seconds)}")
             return _judge_ended(comparer, returned, symptom, local)

@@ -74,7 +74,7 @@ class CallObserver:
             self._placeholders,
             interrupter,
         )
-        self._absent_paths = AbsentPaths(slot)
+        self._absent_paths = AbsentPaths(slot, program, self.writes.exists_or_was_created)
 
         listed = NeededPrograms.listed_in(program.archive).names
         self._programs = MissedPrograms(slot, program.root, listed, options)
@@ -111,7 +111,7 @@ class CallObserver:
         path = event.path
         creates = bool(event.flags & os.O_CREAT)
         if not self._program.contains(path):
-            if self._options.reports and not (creates or self._options.is_trial):
+            if not creates:
                 self._absent_paths.on_lookup(path)
             return
 
@@ -127,9 +127,13 @@ class CallObserver:
         is_failure = not (creates or path_exists(path) or self._uses[path].was_unlinked)
         if is_failure and self.unsent.on_failed_lookup(path):
             self._missed.on_failed_lookup(path)
+            self._absent_paths.on_lookup(path)
 
     def _on_command(self, command: ParsedCommand) -> None:
         self._shared.on_command(command)
+        if self._is_in_call:
+            for path in command.possible_inputs:
+                self._absent_paths.add(path)
         if self._options.is_trial_incomplete:
             self._on_untried_command(command)
         self._programs.on_command(command)
@@ -176,7 +180,7 @@ class CallObserver:
         self._started_programs.clear()
         # The first observer is the outermost, so its exception replaces those of the others.
         in_order = self._shared, self._variables, self._missed, self._programs, self._packages
-        with self._in_call() as observers:
+        with self._absent_paths.watching(), self._in_call() as observers:
             for observer in in_order:
                 observers.enter_context(observer.watching())
             yield
@@ -221,7 +225,7 @@ class CallObserver:
             started_programs=started,
             watched_programs=started if self._placeholders.covers_all_files else [],
             absent_programs=sorted(self._programs.findings.absent),
-            absent_paths=self._absent_paths.still_absent(),
+            absent_paths=[] if self._options.is_trial else self._absent_paths.still_absent(),
             failed_queries=self._programs.queries(),
             unset_variables=sorted(self._variables.read_by_libraries),
         )

@@ -24,8 +24,6 @@ LOGGED_ERROR = "logged"
 PROGRAM_FAILED = "program"
 ENDED = "ended"
 """The call has returned.  That is a symptom only if a local test run of it took much longer."""
-LACKED_PATH = "path"
-"""The call has looked for a path that only the user has.  The pool derives this from a report."""
 
 MAX_IN_CALL = 4
 _MAX_TEXT_LENGTH = 200
@@ -41,11 +39,11 @@ class Symptom(NamedTuple):
 
     kind: str
     #: by kind: the class of the exception that was raised, or was being handled during the logging;
-    #: the program and its exit status; or the directory of the lacked path
+    #: or the program and its exit status
     name: str = ""
     #: the innermost line of the user's code, as in "fit.py, line 7"
     place: str = ""
-    #: for messages: the program that has failed with its exit status, or the lacked path
+    #: for messages: the program that has failed with its exit status
     details: str = ""
     #: how long the job's initializer and calls had run when the call ended; None if unknown.
     #: Earlier calls may have filled a cache, so they count, unless a short time is the symptom.

@@ -71,7 +71,7 @@ class CallReport(NamedTuple):
     used_prefetched: Sequence[str] = ()
     #: the signs that it may have gone wrong; see ``symptoms.py``
     symptoms: Sequence[str] = ()
-    #: the absolute paths outside its job that its host lacks; see ``absent_paths.py``
+    #: the paths that it has not found, and that the user may have; see ``absent_paths.py``
     absent_paths: Sequence[str] = ()
 
     def encode(self, max_bytes: float = MAX_REPORT_BYTES) -> bytes:

@@ -74,13 +74,13 @@ CASES = {
         "return Path(chr(46) + 'hidden', 'c.txt').read_text()", NO_TRIAL, {"include"}, "ccc"
     ),
     "variable that a host has missed": Case(
-        "return os.getenv('COLOUR')", NO_TRIAL, {"send_env"}, "red"
+        "return os.getenv('QT_COLOUR')", NO_TRIAL, {"send_env"}, "red"
     ),
     "variable that a public host has missed": Case(
-        "return os.getenv('COLOUR')", PUBLIC | NO_TRIAL, {"send_env"}, "red"
+        "return os.getenv('QT_COLOUR')", PUBLIC | NO_TRIAL, {"send_env"}, "red"
     ),
     "directory and variable of a command": Case(
-        "return subprocess.getoutput('ls data | wc -l; echo $COLOUR')",
+        "return subprocess.getoutput('ls data | wc -l; echo $QT_COLOUR')",
         NO_TRIAL,
         {"include", "send_env", "PYBOINC_FRESH"},
         "2\nred",
@@ -122,7 +122,7 @@ def test_advice_works_when_it_is_pasted(tmp_path, case):
     for name in FILES:
         (tmp_path / name).parent.mkdir(exist_ok=True)
     workdir = Workdir(tmp_path, {"fit.py": SCRIPT.format(body=case.body, settings=""), **FILES})
-    environ = {"COLOUR": "red", **case.environ}
+    environ = {"QT_COLOUR": "red", **case.environ}
     said = run(workdir, "fit.py", code=None, **environ).stderr
     keywords = dict(_KEYWORD_PATTERN.findall(said))
     variables = {name: shlex.split(value)[0] for name, value in _VARIABLE_PATTERN.findall(said)}

@@ -16,8 +16,6 @@ from pools.served_pools import logged, run, stderr_messages
 from runs.masters import TIMEOUT, Workdir
 from servers.served_masters import install_keys
 
-from pyboinc.slave.calls.observers.shared_directories import PATH_ADVICE
-
 SCRIPT = """
 import logging, os, subprocess, sys, time
 from contextlib import suppress
@@ -130,51 +128,6 @@ def test_call_too_slow_to_compare_fails_the_run_only_if_none_succeeds(tmp_path, 
     tuning = f"symptom_trials.MIN_SECONDS = {launcher}.MAX_TRIAL_SECONDS = 1"
     ran = run_to_exit(script(tmp_path, body, numbers=numbers, tuning=tuning, top=top))
     assert (ran.returncode, FAULT in ran.stderr) == (code, True), ran.stderr
-
-
-def script_with_unshared_disk(tmp_path, body, **options):
-    """Its ``{disk}`` depends on the working directory, so only this computer has its file."""
-    (tmp_path / "disk").symlink_to("/proc/self/cwd/.disk")
-    workdir = script(
-        tmp_path / "job", body.format(disk=tmp_path / "disk"), READS_RESULTS, **options
-    )
-    (workdir / ".disk").mkdir()
-    (workdir / ".disk/gain.txt").write_text("2")
-    return workdir
-
-
-CATCHES_ERROR = "with suppress(OSError): return number and int(open('{disk}/gain.txt').read())"
-TESTS_FIRST = "return number and os.path.exists('{disk}/gain.txt')"
-
-
-@pytest.mark.parametrize("body", [CATCHES_ERROR, TESTS_FIRST], ids=["catches", "tests first"])
-def test_call_that_does_without_an_absolute_path_on_a_host_is_found_out(tmp_path, body):
-    ran = run_to_exit(script_with_unshared_disk(tmp_path, body))
-    assert ran.returncode == 1, ran.stderr
-    assert f"{FAULT}has looked for {tmp_path}/disk/gain.txt, which host-" in ran.stderr
-    assert PATH_ADVICE in ran.stderr
-
-
-def test_one_call_with_the_same_outcome_does_not_clear_the_others(tmp_path):
-    body = "return number and (number - 1) * os.path.exists('{disk}/gain.txt')"
-    workdir = script_with_unshared_disk(tmp_path, body, numbers=(0, 1, 2))
-    assert f"{FAULT}has looked for" in run(workdir, "fit.py", code=None).stderr
-
-
-@pytest.mark.parametrize(("name", "is_compared"), [("gain.txt", True), ("nowhere.txt", False)])
-def test_optional_absolute_path_is_not_mentioned(tmp_path, name, is_compared):
-    workdir = script_with_unshared_disk(tmp_path, f"number and os.path.exists('{{disk}}/{name}')")
-    assert "has looked for" not in run(workdir, "fit.py").stderr
-    assert ("here too, since it has looked for" in logged(workdir)) == is_compared
-
-
-def test_absolute_path_is_named_with_advice_if_its_call_is_too_long_to_compare(tmp_path):
-    body = "if number and os.path.exists('{disk}/gain.txt'): time.sleep(600)"
-    tuning = "symptom_trials.MIN_SECONDS = 1; symptom_trials._SLOWDOWN = 0.1"
-    stderr = run(script_with_unshared_disk(tmp_path, body, tuning=tuning), "fit.py").stderr
-    assert FAULT not in stderr
-    assert f"call() has looked for {tmp_path}/disk/gain.txt" in stderr
-    assert PATH_ADVICE in stderr
 
 
 def test_next_run_computes_again_what_has_gone_wrong_on_a_host(tmp_path):

@@ -168,10 +168,10 @@ PUBLIC = {"PYBOINC_PUBLIC_HOSTS": "1"}
 
 
 def test_public_hosts_call_stops_at_a_variable_that_was_not_sent(tmp_path):
-    workdir = project(tmp_path, "return os.getenv('COLOUR') or time.sleep(600)", rounds=[[0]])
-    environ = {"COLOUR": "red", **PUBLIC, **NO_TRIAL}
-    assert "send_env=['COLOUR']" in run(workdir, "fit.py", code=1, **environ).stderr
-    assert run(workdir, "fit.py", PYBOINC_SEND_ENV="COLOUR", **environ).stdout == "['red']\n"
+    workdir = project(tmp_path, "return os.getenv('QT_COLOUR') or time.sleep(600)", rounds=[[0]])
+    environ = {"QT_COLOUR": "red", **PUBLIC, **NO_TRIAL}
+    assert "send_env=['QT_COLOUR']" in run(workdir, "fit.py", code=1, **environ).stderr
+    assert run(workdir, "fit.py", PYBOINC_SEND_ENV="QT_COLOUR", **environ).stdout == "['red']\n"
 
 
 def test_public_hosts_call_stops_at_a_command_line_that_was_not_sent(tmp_path):
@@ -180,18 +180,18 @@ def test_public_hosts_call_stops_at_a_command_line_that_was_not_sent(tmp_path):
 
 
 def test_private_host_gets_a_variable_and_the_command_line_on_request(tmp_path):
-    workdir = project(tmp_path, "return os.getenv('COLOUR'), '--fast' in sys.argv", rounds=[[0]])
+    workdir = project(tmp_path, "return os.getenv('QT_COLOUR'), '--fast' in sys.argv", rounds=[[0]])
     for colour in ("red", "blue"):
-        ran = run(workdir, "fit.py", "--fast", COLOUR=colour, **NO_TRIAL)
+        ran = run(workdir, "fit.py", "--fast", QT_COLOUR=colour, **NO_TRIAL)
         assert ran.stdout == f"[({colour!r}, True)]\n"
 
 
 def test_initializer_gets_a_variable_on_request(tmp_path):
     workdir = project(tmp_path, "return colour", rounds=[[0]])
     source = (workdir / "fit.py").read_text().replace("Executor()", "Executor(initializer=begin)")
-    begin = "def begin():\n    global colour\n    colour = os.getenv('COLOUR')\n\ndef place"
+    begin = "def begin():\n    global colour\n    colour = os.getenv('QT_COLOUR')\n\ndef place"
     (workdir / "fit.py").write_text(source.replace("def place", begin))
-    assert run(workdir, "fit.py", COLOUR="red", **NO_TRIAL).stdout == "['red']\n"
+    assert run(workdir, "fit.py", QT_COLOUR="red", **NO_TRIAL).stdout == "['red']\n"
 
 
 def test_existing_table_is_continued_or_replaced_as_it_would_be_locally(tmp_path):
@@ -258,12 +258,12 @@ def test_private_small_file_is_sent_only_when_a_call_asks_for_it(tmp_path):
 
 
 def test_command_gets_the_matches_of_its_glob_and_the_run_names_what_else_it_lacks(tmp_path):
-    body = "return subprocess.getoutput('cat parts/*; ls data $COLOUR')"
+    body = "return subprocess.getoutput('cat parts/*; ls data $QT_COLOUR')"
     workdir = project(tmp_path, body, {"parts/a.txt": "a", "data/b.txt": ""}, [[0]])
-    ran = run(workdir, "fit.py", COLOUR="red", **NO_TRIAL)
+    ran = run(workdir, "fit.py", QT_COLOUR="red", **NO_TRIAL)
     assert ran.stdout == "['ab.txt']\n"
     assert "include=['data']" in ran.stderr
-    assert "send_env=['COLOUR']" in ran.stderr
+    assert "send_env=['QT_COLOUR']" in ran.stderr
 
 
 # A small file is prefetched.  A large one costs a second job, with which its like come too.
@@ -397,23 +397,25 @@ def test_run_says_where_the_outline_of_a_large_directory_ends(tmp_path):
     assert re.search("also takes small files .* and 97 more", stderr)
 
 
-def test_public_host_gets_an_unread_argument_unless_it_may_be_secret(tmp_path):
-    files = dict.fromkeys(["a.csv", "token.json", ".private"], "")
+@pytest.mark.parametrize("secret", ["token.json", ".private"])
+def test_public_host_gets_an_unread_argument_unless_it_may_be_secret(tmp_path, secret):
+    files = dict.fromkeys(["a.csv", secret], "")
     body = "return os.system(f'test -e {argument}') == 0"
-    workdir = project(tmp_path, body, files, [list(files)])
-    ran = run(workdir, "fit.py", PYBOINC_PUBLIC_HOSTS="1", **NO_TRIAL)
-    assert ran.stdout == "[True, False, False]\n"
+    workdir = project(tmp_path, body, files, [["a.csv"], [secret]])
+    ran = run(workdir, "fit.py", code=1, PYBOINC_PUBLIC_HOSTS="1", **NO_TRIAL)
+    assert ran.stdout == "[True]\n"
+    assert f"has used {secret}, which exists on your computer but not on its host" in ran.stderr
 
 
 def test_function_is_tried_once_in_a_run(tmp_path):
     body = """
         if argument and place() != "host":
             os.abort()
-        colour = os.environ["COLOUR"]
+        colour = os.environ["QT_COLOUR"]
         compute()
         return colour
     """
-    ran = run(project(tmp_path, body, rounds=[[0], [1]]), "fit.py", COLOUR="red")
+    ran = run(project(tmp_path, body, rounds=[[0], [1]]), "fit.py", QT_COLOUR="red")
     assert ran.stdout == "['red']\n" * 2
 
 

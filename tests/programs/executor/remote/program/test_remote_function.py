@@ -253,7 +253,7 @@ def test_everything_sent_is_reported_once(tmp_path: Path) -> None:
         "pyboinc: look() takes this to your computers, where others can read it:",
         "  files         fit.py (453 bytes), prices.csv (4 bytes)",
         "  variables     names (ada, bob), password (text, 11 characters), table (100 x 3 float64)",
-        "  environment   RATE, TZ",
+        "  environment   RATE, TZ, your other variables except secrets",
         "  they need     numpy",
     ]
     row = "(0.0, 2, 11, '1,2\\n', '5')"
@@ -518,7 +518,7 @@ def double(x):
     return 2 * x
 
 def stamp(x):
-    if not ctypes.CDLL(None).getenv(b"ONLY_HERE"):  # which Python does not see
+    if not ctypes.CDLL(None).getenv(b"LC_ONLY_HERE"):  # which Python does not see
         raise LookupError("not set")
     return time.time()
 
@@ -530,18 +530,18 @@ if __name__ == "__main__":
 
 
 def test_function_that_fails_only_on_hosts_is_not_sent(tmp_path: Path) -> None:
-    """Hosts lack the variable ONLY_HERE.  It is read through C, so PyBOINC does not send it.
+    """Hosts lack the variable LC_ONLY_HERE.  It is a login's, and only C code reads it.
 
     In the first run, ``stamp`` is refused for raising on hosts, although differences in its result,
     the time, would be tolerated.  In the second run, the script itself exits on hosts.
     """
     workdir = Workdir(tmp_path, {"fit.py": FAILS_ELSEWHERE})
-    ran = run(workdir, "fit.py", code=2, ONLY_HERE="1")
+    ran = run(workdir, "fit.py", code=2, LC_ONLY_HERE="1")
     assert ran.stdout == "NoneType NoneType ConfigurationError\n"
-    ending = 'if not ctypes.CDLL(None).getenv(b"ONLY_HERE"):\n    os._exit(3)\n'
+    ending = 'if not ctypes.CDLL(None).getenv(b"LC_ONLY_HERE"):\n    os._exit(3)\n'
     edited = FAILS_ELSEWHERE.replace("def double", f"{ending}def double")
     (workdir / "fit.py").write_text(edited)
-    ran = run(workdir, "fit.py", code=2, ONLY_HERE="1")
+    ran = run(workdir, "fit.py", code=2, LC_ONLY_HERE="1")
     assert ran.stdout.split() == ["ConfigurationError"] * 3
 
 
