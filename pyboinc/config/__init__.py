@@ -165,7 +165,6 @@ class Settings:
     optional_programs: tuple[str, ...]
     send_env: tuple[str, ...]
     minimal_packages: bool
-    minimal_files: bool
     public_hosts: bool
     trust_results: bool
     skip_trial: bool

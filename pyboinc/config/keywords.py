@@ -65,7 +65,6 @@ class SettingKeywords(LimitKeywords, total=False):
     optional_programs: Iterable[str] | None
     send_env: Iterable[str] | None
     minimal_packages: bool | str | None
-    minimal_files: bool | str | None
     public_hosts: bool | str | None
     trust_results: bool | str | None
     skip_trial: bool | str | None

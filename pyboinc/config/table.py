@@ -412,11 +412,6 @@ SETTINGS: tuple[Setting, ...] = (
         yields_to_program=True,
     ),
     _switch(
-        "minimal_files",
-        "send a pool's private hosts no small files in advance, but only on request",
-        yields_to_program=True,
-    ),
-    _switch(
         "public_hosts",
         "treat your own or a lab's computers like volunteers, who get no file on a guess",
         yields_to_program=True,

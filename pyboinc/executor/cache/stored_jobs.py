@@ -4,7 +4,7 @@ A job is known by its *sequence*: its position in the *spool*, the log of all jo
 ``SpooledCall``.  It has:
 
 * an *input*, with the *key* (a hash) and the arguments of each call, and *attachments* such as
-  their files, of which the *prefetched* ones were sent on a guess;
+  their files, to which earlier releases have added *prefetched* ones on a guess;
 * an *archive* with the function, which other jobs share;
 * an *output* with the results, once it has finished.  A local job that was killed has a *call log*
   instead, with the results of the calls that it had finished.
@@ -15,7 +15,7 @@ A file's *recorded name* is relative to the job directory if it is inside, and o
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import cache, cached_property
 from hashlib import sha256
@@ -46,10 +46,11 @@ from pyboinc.slave.call_format import (
 )
 from pyboinc.slave.calls import FUNCTION_VERSION_FILE, MANIFEST_FILE
 from pyboinc.slave.calls.files import input_files
-from pyboinc.slave.calls.files.outline import prefetched_contents
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.files_left import is_log_file
 from pyboinc.slave.portable_paths import absolute_path
+
+_PREFETCHED_PREFIX = "prefetched "  # begins the name of an attachment with a prefetched file
 
 
 class EarlierCall(NamedTuple):
@@ -242,22 +243,30 @@ class StoredJobs:
         job_directory = str(self.directory.path)
         attachments = read_attachments(self.directory, job)
         used = self._used_prefetched(job, attachments)
-        digests = digests_of_prefetched(attachments, job_directory, used)
+        digests = {
+            _recorded_name(name, job_directory): sha256(content).hexdigest()
+            for name, content in used.items()
+        }
         digests |= digests_of_files(attachments, job_directory)
         possible_outputs = [*JobOptions.of(attachments).possible_outputs, *used]
         for name in self._proven_outputs(possible_outputs, job):
             digests.pop(_recorded_name(name, job_directory), None)
         return digests
 
-    def _used_prefetched(self, job: SpooledCall, attachments: Mapping[str, bytes]) -> set[str]:
-        """Return the names of the prefetched files that the calls of *job* have used.
-
-        The set is empty while the job is running; ``host_results.py`` checks them when it ends.
-        """
-        names = prefetched_contents(attachments).keys()
-        output = self.read_output(job.sequence) if names else None
-        reports = output.reports.values() if output else ()
-        return names & {name for report in reports for name in report.used_prefetched}
+    def _used_prefetched(
+        self, job: SpooledCall, attachments: Mapping[str, bytes]
+    ) -> dict[str, bytes]:
+        """Return the prefetched files that *job* has used, or all of them if it has no output."""
+        contents = {
+            key.removeprefix(_PREFETCHED_PREFIX): content
+            for key, content in attachments.items()
+            if key.startswith(_PREFETCHED_PREFIX)
+        }
+        output = self.read_output(job.sequence) if contents else None
+        if output is None:
+            return contents
+        used = {name for report in output.reports.values() for name in report.used_prefetched}
+        return {name: content for name, content in contents.items() if name in used}
 
     def _proven_outputs(self, names: Sequence[str], job: SpooledCall) -> set[str]:
         """Return those *names* that *job* has returned without reading them.
@@ -311,17 +320,6 @@ def digests_of_files(attachments: Mapping[str, bytes], job_directory: str) -> di
         elif key.startswith(input_files.LARGE_FILE_PREFIX):
             digests[key.removeprefix(input_files.LARGE_FILE_PREFIX)] = data.decode()
     return digests
-
-
-def digests_of_prefetched(
-    attachments: Mapping[str, bytes], job_directory: str, names: Container[str] | None = None
-) -> dict[str, str]:
-    """Return the digests of the prefetched files, or of those in *names*, by recorded name."""
-    return {
-        _recorded_name(name, job_directory): sha256(content).hexdigest()
-        for name, content in prefetched_contents(attachments).items()
-        if names is None or name in names
-    }
 
 
 def _recorded_name(name: str, job_directory: str) -> str:

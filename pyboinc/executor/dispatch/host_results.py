@@ -11,10 +11,8 @@ pool that has only such jobs does not load this module.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Container, Sequence
 from functools import cache
-from itertools import filterfalse
 
 from pyboinc.errors import EncodeError, RejectedResult, SlaveError
 from pyboinc.executor.cache.earlier_results import EarlierResults
@@ -27,7 +25,7 @@ from pyboinc.executor.remote.function_programs import programs_for_archive
 from pyboinc.executor.remote.package_requests import changed_modules
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
 from pyboinc.executor.remote.refusals import note_unnoticed
-from pyboinc.executor.remote.results.doubts import ArchiveDoubts, Doubt
+from pyboinc.executor.remote.results.doubts import ArchiveDoubts
 from pyboinc.executor.remote.results.placement_summary import PlacementSummary
 from pyboinc.executor.remote.results.received_file import ReceivedFile
 from pyboinc.executor.remote.results.returned_files import ReturnedFiles
@@ -37,7 +35,6 @@ from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.backend_api import Job
 from pyboinc.master.batch import MasterBatch
 from pyboinc.reuse.runs.write_log import WriteKind
-from pyboinc.slave.calls.results.call_report import CallReport
 from pyboinc.slave.files_left import describe_loss, may_be_result
 from pyboinc.slave.needed_programs import NeededPrograms
 
@@ -57,9 +54,7 @@ class HostResults:
         self._reasons: dict[int, str | None] = {}  # by sequence: why a job is not reused
         self._current_programs: dict[str, NeededPrograms] = {}  # by archive
         self._changed_modules: dict[str, list[str]] = {}  # by archive
-        self._changed_prefetched: dict[int, set[str]] = {}  # by sequence, of unfinished jobs
         self._digest_of_stamps = cache(digest_of_stamps)
-        self._has_told_of_unread_file = False
 
     def check_output(self, pending: PendingJob, output: JobOutput) -> None:
         """Raise ``RejectedResult`` if *output* has a file that must not be put in place."""
@@ -84,42 +79,9 @@ class HostResults:
             if isinstance(error, UnloadedPickle):
                 self._batch.show_note_once(self._why_not_loaded(pending.queue))
             return CallVerdict.RESEND  # its job was made with the settings of an earlier run
-        if self._has_used_changed_file(pending.sequence, output.report(position)):
-            return CallVerdict.RESEND
         return pending.queue.review(
             pending.sequence, output, position, call, pending.is_cached, pending.details
         )
-
-    def _has_used_changed_file(self, sequence: int, report: CallReport) -> bool:
-        """Whether an earlier run's job has used a prefetched file that was edited while it ran."""
-        changed = self._changed_prefetched.get(sequence)
-        if not (changed and report.used_prefetched):
-            return False
-        inputs = self._earlier.stored.digests_of_inputs(self._directory.spool.call(sequence))
-        if name := min(changed.intersection(inputs), default=None):
-            self._batch.show_note_once(f"{name} was changed: calls that used it are recomputed")
-        return name is not None
-
-    def _note_changed_prefetched(self, sent: SentJob, is_finished: bool) -> None:
-        """Handle the prefetched files of an earlier job that the user has edited since.
-
-        For a running job, remember them until its output shows whether a call used one.  For a
-        finished job, mention one if an external program may have depended on it without reading it.
-        """
-        if not is_finished:
-            self._changed_prefetched.setdefault(sent.sequence, sent.changed_prefetched())
-            return
-        doubts = ArchiveDoubts(str(self._directory.state), sent.archive)
-        starts_program = sent.requirements.starts_program or Doubt.UNLISTED_INPUTS in doubts
-        if not starts_program or self._has_told_of_unread_file:
-            return
-        paths = (os.path.join(sent.job_directory, name) for name in sent.changed_prefetched())
-        if path := min(filterfalse(self._directory.writers.get, paths), default=None):
-            self._has_told_of_unread_file = True
-            self._batch.show_notes(
-                f"{os.path.relpath(path)} has changed, but no cached call has read it; if a "
-                "program checks its date or size, as make does, run once with PYBOINC_FRESH=1"
-            )
 
     def _why_not_loaded(self, queue: CallQueue) -> str:
         has_setting = self._batch.settings.trust_results
@@ -211,7 +173,6 @@ class HostResults:
         if queue.has_new_included_files(spooled, requirements, call):
             return f"the setting include matches new files: calls of {queue.name}() are recomputed"
 
-        self._note_changed_prefetched(sent, is_finished)
         for warning in queue.earlier_warnings(spooled.bundle):
             self._batch.warn_once(warning)
         return None

@@ -235,7 +235,7 @@ class RemoteCallQueue(CallQueue):
         ):
             self._failures.known.has_sound_result |= has_result
             return CallVerdict.HOLD if awaits_trial else CallVerdict.ACCEPT
-        requirements = job.requirements_given([output.report(position)])
+        requirements = job.full_requirements
         returned = ReturnedCall(call, requirements, output, position, job.outline)
         if logged or (is_cached and returned.error):
             self._review.prepare_to_resend(returned)  # its next job may not have been made
@@ -294,7 +294,7 @@ class RemoteCallQueue(CallQueue):
         report = FileReport.read(stderr_of_success(details.attempts))
         requirements = job.requirements
         if any(report):
-            requirements = job.requirements_given(output.reports.values())
+            requirements = job.full_requirements
         # If a call is sent again, the files that the job missed may be that call's.  So do not
         # attribute them to the other calls.
         verdicts = (self._log.verdict_on(sequence, position) for position in output.reports)

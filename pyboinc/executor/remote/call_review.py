@@ -200,11 +200,10 @@ class CallReview:
         self._add(self._observe_modules(returned))
 
     def _observe_placeholders(self, returned: ReturnedCall) -> Observation:
-        assert returned.outline is not None
         # Unless a trial has shown which files are outputs, a program may have read an old one.
         are_inputs = not returned.requirements.trial.is_incomplete
         missed = self.requests.grant_read_files(
-            returned.call, returned.read_placeholders, returned.outline.names, are_inputs
+            returned.call, returned.read_placeholders, are_inputs
         )
         if refused := sorted(missed.refused_files - self.needs.known.refused_files):
             self.warn(notes.refused_files(self.function, refused))
@@ -317,7 +316,7 @@ class CallReview:
         ]
         listed = self._unsent_matches(returned, list(filter(glob.has_magic, patterns)))
         # A search matches files that the call may never open.  If a trial can show whether they
-        # matter, they are not sent on a guess.
+        # matter, they are not sent for the search alone.
         if not returned.requirements.trial.is_incomplete or self.requests.are_too_many(listed):
             listed = list(filter(self.needs.may_be_input, listed))
         files = self.requests.grant(returned.call, [*names, *listed], returned.has_file_error)

@@ -15,8 +15,7 @@ from __future__ import annotations
 
 import glob
 import os
-import posixpath
-from collections.abc import Collection, Iterable, Iterator, Set
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import islice
@@ -127,7 +126,7 @@ class FileRequests:
         """Grant *call* the allowed files among *names*.
 
         A file that a second call requests goes with all later jobs.  If the files are known to be
-        inputs (*are_inputs*), so do all files with similar names.
+        inputs (*are_inputs*), those with similar names may be requested too.
         """
         return self._grant(call, names, are_inputs or bool(self._requested_by(call)))
 
@@ -137,24 +136,16 @@ class FileRequests:
         return {name for name in names if name in self.needs.known.requested_files}
 
     def grant_read_files(
-        self, call: RemoteCall, names: Collection[str], outline: Iterable[str], are_inputs: bool
+        self, call: RemoteCall, names: Collection[str], are_inputs: bool
     ) -> Observation:
-        """Grant *call* the files *names* whose placeholders it read, and related ones.
+        """Grant *call* the files *names* whose placeholders it read.
 
-        A *placeholder* is a dummy in place of an unsent file, and the *outline* lists them all.  A
-        file that cannot be sent loses its placeholder, since the call may do without it.
+        A *placeholder* is a dummy in place of an unsent file.  A file that cannot be sent loses
+        its placeholder, since the call may do without it.
         """
         granted = self._grant(call, names, are_inputs)
         refused = set(names) - granted.requested_files
-        companions = companions_of(granted.requested_files, self._requested_by(call), outline)
-        allowed = () if self.are_too_many(companions) else filter(self._can_be_sent, companions)
-        # The companions are only guesses, so they do not count as requests.  Other jobs would get
-        # requested files too.
-        guessed = Observation(
-            paths_by_call={call: set(map(self.program.path_for, allowed))},
-            refused_files=set(map(self.program.path_for, refused)),
-        )
-        return merge(granted, guessed)
+        return replace(granted, refused_files=set(map(self.program.path_for, refused)))
 
     def _grant(self, call: RemoteCall, names: Iterable[str], are_inputs: bool) -> Observation:
         allowed = self._with_imported_modules(filter(self._can_be_sent, names))
@@ -165,7 +156,7 @@ class FileRequests:
         patterns = [glob.escape(name) for name in allowed if name in known.requested_files]
         if are_inputs:
             granted = Observation.of_inputs(allowed)
-            patterns = merge(known, granted).patterns_for(allowed)
+            patterns += merge(known, granted).patterns_for(allowed)
         return replace(
             granted,
             paths_by_call={call: set(map(self.program.path_for, allowed))},
@@ -174,7 +165,7 @@ class FileRequests:
         )
 
     def are_too_many(self, names: Collection[str]) -> bool:
-        """Whether these files are too many or too large to send on a guess."""
+        """Whether these files are too many or too large to send together."""
         return len(names) > MAX_MEMBERS or self.needs.size_of(names) > MAX_BYTES_FOR_EACH_HOST
 
     def _if_all_can_be_sent(self, patterns: set[str]) -> set[str]:
@@ -199,25 +190,3 @@ class FileRequests:
                 modules = (f"{path.parent}/{module}.py" for module in top_level_imports(path))
                 pending += filter(self._can_be_sent, map(program.name_of, modules))
         return found
-
-
-def companions_of(read: Set[str], read_earlier: Set[str], names: Iterable[str]) -> set[str]:
-    """Return the other *names* that a call will probably read too.
-
-    A name qualifies if it differs only in its suffix from a file that the call has just *read*, as
-    the parts of a database do.  It also qualifies if it continues a *series*: it has the depth and
-    the suffix of both a file just read and one that the call has *read_earlier*.
-
-    >>> sorted(companions_of({"db/a.nin"}, set(), ["db/a.nin", "db/a.nsq", "db/b.nin"]))
-    ['db/a.nsq']
-    """
-
-    def stem_of(name: str) -> str:
-        return posixpath.splitext(name)[0]
-
-    def series_of(name: str) -> tuple[int, str]:
-        return name.count("/"), posixpath.splitext(name)[1]
-
-    stems = set(map(stem_of, read))
-    series = set(map(series_of, read)).intersection(map(series_of, read_earlier))
-    return {name for name in names if stem_of(name) in stems or series_of(name) in series} - read

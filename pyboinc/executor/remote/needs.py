@@ -7,7 +7,9 @@ one place where they take effect.  Every data file that is sent to a host goes t
 
 from __future__ import annotations
 
+import glob
 import os
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -29,7 +31,9 @@ from pyboinc.shipping.analysis.send_policy import (
 from pyboinc.slave.calls.files.output_patterns import covers, matches_glob
 
 MAX_BYTES_FOR_EACH_HOST = 1_000_000_000
-"""The most data sent to every host in advance.  Above this, files are sent on demand."""
+"""The most data that every host gets because other calls have needed it."""
+
+_ESCAPE_PATTERN = re.compile(r"\[([*?[])\]")  # what `glob.escape` makes of a special character
 
 
 class Selection(NamedTuple):
@@ -121,10 +125,13 @@ class Needs:
         return self.select(sorted(names), is_for_trial, patterns)
 
     def inputs_for_every_host(self) -> list[str]:
-        """Return the names of the predicted inputs, unless they are sent on request."""
-        if self._known.has_too_many_inputs:
-            return []
-        return list(self.select_matches(self._known.input_patterns).sent)
+        """Return the files that calls are known to share, which the derived patterns spell out.
+
+        A wildcard sends nothing, since it also matches files that no call will ever ask for.
+        """
+        patterns = self._known.input_patterns
+        names = {_ESCAPE_PATTERN.sub(r"\1", pattern) for pattern in patterns}
+        return list(self.select_matches(patterns & {*map(glob.escape, names)}).sent)
 
     def may_be_input(self, name: str) -> bool:
         """Whether a derived pattern lets any host have the file *name* on request."""

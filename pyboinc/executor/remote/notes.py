@@ -136,12 +136,6 @@ def granted_request(function: RemoteFunction, names: Sequence[str]) -> Remark:
     return RoutineRemark(printable_line(text))
 
 
-def prefetched(function: RemoteFunction, names: Sequence[str]) -> Remark:
-    shown = shorten_list([function.program.display_name(name) for name in names])
-    text = f"{function.name}() also takes small files that it may need: {shown}"
-    return Remark(printable_line(text))
-
-
 def granted_variable(function: str, name: str) -> Remark:
     text = f"{function}() has missed {name} on a host, and is sent again with it"
     if name == COMMAND_LINE:

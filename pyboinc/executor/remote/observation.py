@@ -37,9 +37,7 @@ class Observation:
     input_shapes: Set[str] = frozenset()
     """The names of all inputs seen so far, with each number replaced by 0."""
     input_patterns: Set[str] = frozenset()
-    """The patterns that predict the inputs of the other calls."""
-    has_too_many_inputs: bool = False
-    """Whether the patterns' matches are sent on request, rather than to every host."""
+    """The patterns that predict the inputs of the other calls, which hosts may request."""
     requested_files: Set[str] = frozenset()
     """The names of the files that calls have got on request."""
     refused_files: Set[str] = frozenset()
@@ -84,7 +82,6 @@ def merge(old: Observation, new: Observation) -> Observation:
         inputs_by_call=(*old.inputs_by_call, *other_calls)[-_MAX_CALLS_COMPARED:],
         input_shapes=_union(old.input_shapes, new.input_shapes),
         input_patterns=_union(old.input_patterns, new.input_patterns),
-        has_too_many_inputs=old.has_too_many_inputs or new.has_too_many_inputs,
         requested_files=_union(old.requested_files, new.requested_files),
         refused_files=_union(old.refused_files, new.refused_files),
         written_by_trials=_union(old.written_by_trials, new.written_by_trials),

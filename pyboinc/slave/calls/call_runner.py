@@ -154,7 +154,6 @@ class _CallRunner:
         write_files(attachments, options.executable, program)
         make_directories(attached_directories(attachments), program)
         write_headers(options.headers, program, observer.writes)
-        observer.prefetched.write()
 
         self._decoder = CallDecoder(program, installed_classes, definitions, values)
         self._checkpoint_classes = CheckpointDecoder(

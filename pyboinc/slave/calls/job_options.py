@@ -56,6 +56,8 @@ class JobOptions(NamedTuple):
     has_quorum: bool = False
     #: whether the job is a trial, in a sandbox on the user's computer
     is_trial: bool = False
+    #: patterns for unsent files that calls are likely to miss unnoticed without placeholders
+    must_watch: Sequence[str] = ()
 
     def as_attachments(self) -> dict[str, bytes]:
         """Encode the options that differ from their defaults, for a job's input."""

@@ -78,7 +78,6 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
     "optional_programs": st.just(("nvidia-smi",)),
     "send_env": st.lists(st.sampled_from(["RATE", "MODEL_*"]), min_size=1).map(tuple),
     "minimal_packages": st.booleans(),
-    "minimal_files": st.booleans(),
     "public_hosts": st.booleans(),
     "trust_results": st.booleans(),
     "skip_trial": st.booleans(),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain, filterfalse, islice
 
@@ -16,9 +16,8 @@ from pyboinc.executor.remote.file_requests import FileRequests
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive, PreparedJob
-from pyboinc.executor.remote.packing.outlines import Outlines
-from pyboinc.executor.remote.packing.prefetching import Prefetcher
-from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
+from pyboinc.executor.remote.packing.outlines import Outlines, max_files
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.packing.value_packer import ValuePacker
 from pyboinc.executor.remote.patterns.output_directories import MAX_DIRECTORIES, OutputDirectories
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs
@@ -32,6 +31,7 @@ from pyboinc.reuse.os_hooks import all_variable_names
 from pyboinc.shipping.archive.credential_guard import CredentialGuard
 from pyboinc.slave.calls.files.call_files import directory_attachments, limit_attachments
 from pyboinc.slave.calls.files.input_files import FILE_PREFIX
+from pyboinc.slave.calls.files.output_patterns import covers
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.observers.hashed_names import hash_of_name
 from pyboinc.slave.calls.observers.unsent_files import MAX_LOCAL_FILES
@@ -62,8 +62,7 @@ class JobInputs:
     def __post_init__(self) -> None:
         self.function = self.needs.function
         self.program = self.needs.program
-        self._prefetcher = Prefetcher(self.requests, is_off=self.settings.minimal_files)
-        self._outlines = Outlines(self.requests, self._prefetcher, self._is_made_by_calls)
+        self._outlines = Outlines(self.requests, self._is_made_by_calls)
         self._existing: list[str] = []
         self._searched_at = 0
 
@@ -90,10 +89,11 @@ class JobInputs:
         is_private = requirements.send_rules.grants_requests
         return has_unseen_reads and is_private and self.returns_messages
 
-    def read_ahead(self, requirements: Requirements) -> None:
-        """Read the small files for the jobs that may be sent while a trial runs."""
-        if self.have_outline(replace(requirements, trial=TrialState.RUNNING)):
-            self._prefetcher.read(requirements)
+    def names_with_placeholders(self, requirements: Requirements) -> set[str]:
+        """Return the files that an outline is sure to list, unless they are sent."""
+        if not self.have_outline(requirements):
+            return set()
+        return set(islice(self.requests.list_available(requirements), max_files(requirements)))
 
     def for_hosts(
         self,
@@ -106,9 +106,24 @@ class JobInputs:
         seconds = overrun_seconds(self.settings, self.hosts, calls, seconds_per_call)
         attachments = {**overrun_attachments(seconds), **_unsent_variables(archive)}
         if self.have_outline(archive.requirements):
-            attachments |= self._outlines.for_job(archive, calls)
+            outline = self._outlines.for_job(archive, calls)
+            attachments |= outline.as_attachments()
+            options = options._replace(must_watch=self._likely_inputs(archive, outline.names))
         job = self._with_possible_outputs(archive, calls, options, attachments)
         return job.with_notes(self._outlines.take_notes())
+
+    def _likely_inputs(self, archive: FunctionArchive, unsent: Sequence[str]) -> Sequence[str]:
+        """Return ``include`` patterns for the *unsent* files that C code is expected to read."""
+        requirements = archive.requirements
+        if not requirements.reads_in_c_code:
+            return ()
+        patterns = {
+            notes.include_pattern(self.function, name)
+            for pattern in requirements.input_patterns
+            for name in unsent
+            if covers(pattern, name)
+        }
+        return sorted(patterns) or ()
 
     def _with_possible_outputs(
         self,

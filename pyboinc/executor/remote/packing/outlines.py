@@ -1,8 +1,7 @@
 """Builds a job's *outline*: the list of the unsent files in the work directories.
 
 For each listed file, a host creates a placeholder, and reports if a call reads it.  The names are
-readable there, so an outline lists only files that the host could request anyway.  Small files are
-*prefetched*: their content is sent with the outline.
+readable there, so an outline lists only files that the host could request anyway.
 """
 
 from __future__ import annotations
@@ -18,8 +17,7 @@ from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.file_requests import FileRequests
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
-from pyboinc.executor.remote.packing.prefetching import Prefetcher
-from pyboinc.executor.remote.packing.requirements import TrialState
+from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.slave.calls.files.outline import Outline
@@ -34,6 +32,11 @@ _MAX_FILES_FOR_QUICK_CALLS = 200
 _MAX_ENTRIES = 20_000  # including directories, sent files and old outputs
 
 
+def max_files(requirements: Requirements) -> int:
+    """Return how many files the outline of a job with these *requirements* may list."""
+    return MAX_FILES if requirements.trial.is_incomplete else _MAX_FILES_FOR_QUICK_CALLS
+
+
 @dataclass
 class Outlines:
     """Builds the outlines for one function's jobs.
@@ -42,7 +45,6 @@ class Outlines:
     """
 
     requests: FileRequests
-    prefetcher: Prefetcher
     is_made_by_calls: Callable[[str], bool]
 
     def __post_init__(self) -> None:
@@ -56,30 +58,14 @@ class Outlines:
         self._is_cut_off = False  # whether it has stopped at a limit
         self._searched_at = 0
         self._notes: list[str] = []
-        self._kinds_noted: set[Callable[..., str]] = set()
-
-    def for_job(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> dict[str, bytes]:
-        """Return the attachments with the outline for *calls*, and with its prefetched files."""
-        outline = self._outline_for(archive, calls)
-        unsent = set(outline.names) - archive.names_sent(calls)
-        unsent.difference_update(archive.possible_outputs(calls))
-        contents, times = self.prefetcher.for_job(unsent)
-        if contents:
-            self._add_note(notes.prefetched, [*contents])
-        return outline._replace(modified_at=times).as_attachments(contents)
-
-    def _add_note(self, make_note: Callable[..., str], names: Sequence[str]) -> None:
-        """Add the message that *make_note* gives for *names*, unless it has given one before."""
-        if make_note not in self._kinds_noted:
-            self._kinds_noted.add(make_note)
-            self._notes.append(make_note(self.requests.function, names))
+        self._has_noted_limit = False
 
     def take_notes(self) -> list[str]:
         new = self._notes
         self._notes = []
         return new
 
-    def _outline_for(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> Outline:
+    def for_job(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> Outline:
         """Return the outline for *calls*, after a new search if they are newer than the last."""
         # Do not search again during a trial, which may have begun to write these calls' outputs.
         is_frozen = self._searched_at and archive.requirements.trial is TrialState.RUNNING
@@ -98,13 +84,13 @@ class Outlines:
             and (path not in RETURNED_PATHS or RETURNED_PATHS.is_among_first(returned_before, path))
         ]
 
-        are_slow = archive.requirements.trial.is_incomplete
-        limit = MAX_FILES if are_slow else _MAX_FILES_FOR_QUICK_CALLS
+        limit = max_files(archive.requirements)
         # Resending a call updates its submission time, although it needs no newer files.
         is_current = submitted_at <= self._searched_at or all(call.extra_paths for call in calls)
         is_complete = self._is_complete and is_current and len(names) <= limit
-        if names and (self._is_cut_off or len(names) > limit):
-            self._add_note(notes.outline_ends, names[:limit])
+        if names and (self._is_cut_off or len(names) > limit) and not self._has_noted_limit:
+            self._has_noted_limit = True
+            self._notes.append(notes.outline_ends(self.requests.function, names[:limit]))
         del names[limit:]
         executable = sorted(self._executable.intersection(names))
         return Outline(names, executable, sorted(self._empty.intersection(names)), is_complete)
@@ -130,8 +116,6 @@ class Outlines:
                 if len(self._files) == MAX_FILES:
                     break
 
-        if archive.requirements.trial is not TrialState.RUNNING:
-            self.prefetcher.read(archive.requirements)
         # A script that runs in the home directory has no outline of it.
         is_covered = self.program.working_directory in directories.for_inputs()
         self._is_cut_off = next(entries, None) is not None

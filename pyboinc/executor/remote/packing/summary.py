@@ -122,8 +122,9 @@ def _describe_per_call_files(needs: Needs, requirements: Requirements) -> list[s
     has_file_arguments = any(map(os.path.isabs, list(function.encoder.use_counts)))
     if requirements.sends_named_files or has_file_arguments:
         entries.append("the files that each call names")
-    if needs.known.has_too_many_inputs:
-        patterns = map(function.program.display_name, requirements.input_patterns)
+    if needs.rules.grants_requests:
+        with_wildcards = filter(glob.has_magic, requirements.input_patterns)
+        patterns = map(function.program.display_name, with_wildcards)
         entries += [f"what each call reads of {pattern}" for pattern in patterns]
     return entries
 

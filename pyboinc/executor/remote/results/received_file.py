@@ -142,8 +142,7 @@ class ReceivedFile:
     def is_input_of_calls(self) -> bool:
         """Whether the existing file at this path is sent as an input of this or other calls."""
         requirements = self.job.requirements
-        is_prefetched = self.job.outline is not None and self.job.outline.is_prefetched(self.name)
-        if is_prefetched or self.name in self.job.options.possible_outputs:
+        if self.name in self.job.options.possible_outputs:
             return self.name in self.report.outputs_read
         if requirements.returns_any_file and self.job.digest_of(self.path) is not None:
             return True

@@ -7,24 +7,17 @@ the result of a lab's job, and must then put its files where the lab's run would
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cached_property, partial
 
-from pyboinc.executor.cache.stored_jobs import (
-    digests_of_files,
-    digests_of_prefetched,
-    read_archive,
-    read_attachments,
-)
+from pyboinc.executor.cache.stored_jobs import digests_of_files, read_archive, read_attachments
 from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.jobs.jobdir import JobDirectory
-from pyboinc.shipping.analysis.file_digests import file_digest
 from pyboinc.slave.calls.files.call_files import attached_directories
 from pyboinc.slave.calls.files.outline import Outline
 from pyboinc.slave.calls.job_options import JobOptions
-from pyboinc.slave.calls.results.call_report import CallReport
 
 
 @dataclass
@@ -67,32 +60,10 @@ class SentJob:
         directories = attached_directories(self.attachments)
         return self.requirements.with_files(self.digests | dict.fromkeys(directories, ""))
 
-    @cached_property
-    def prefetched(self) -> dict[str, str]:
-        """The digests of the prefetched files, by recorded name.  Not every host writes them."""
-        return digests_of_prefetched(self.attachments, self.job_directory)
-
-    def requirements_given(self, reports: Iterable[CallReport]) -> Requirements:
-        """Return the full requirements, plus the prefetched files that *reports* show in use."""
-        used = {name for report in reports for name in report.used_prefetched}
-        if not used:
-            return self.full_requirements
-        digests = digests_of_prefetched(self.attachments, self.job_directory, used)
-        return self.full_requirements.with_files(digests)
-
-    def changed_prefetched(self) -> set[str]:
-        """Return the recorded names of the prefetched files that differ from the user's now."""
-        paths = {name: os.path.join(self.job_directory, name) for name in self.prefetched}
-        return {
-            name
-            for name, path in paths.items()
-            if not os.path.isfile(path) or file_digest(path) != self.prefetched[name]
-        }
-
     def digest_of(self, path: os.PathLike[str]) -> str | None:
         """Return the digest of the file that the job got for *path*, if it got one."""
         name = os.fspath(path).removeprefix(os.path.join(self.job_directory, ""))
-        return self.digests.get(name) or self.prefetched.get(name)
+        return self.digests.get(name)
 
 
 class SentJobs:

@@ -146,7 +146,6 @@ class TrialCoordinator:
     def _start(self, trial: FunctionTrial) -> FunctionArchive:
         """Return the tested archive, or a provisional one if *trial* takes too long."""
         self.show_note(notes.trial_started(trial.function.name))
-        trial.context.jobs.read_ahead(trial.context.minimal_requirements())
         task = BackgroundTask(lambda: self._run_and_remember(trial))
         try:
             task.advance(until=trial.should_start_hosts)

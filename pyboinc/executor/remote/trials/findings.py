@@ -71,7 +71,6 @@ class TrialFindings:
         known = Observation(
             file_reasons=dict.fromkeys(sent, RequestedBy.CALL),
             input_patterns=tried.known.input_patterns,
-            has_too_many_inputs=tried.known.has_too_many_inputs,
             outputs=tried.outputs,
             programs=self.archive.requirements.programs,
             modules=tried.known.modules,

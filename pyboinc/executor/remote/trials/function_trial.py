@@ -24,8 +24,6 @@ from pyboinc.executor.local.trial_options import IMPORT_ONLY
 from pyboinc.executor.named_directories import own_directories_of
 from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.remote import notes
-from pyboinc.executor.remote.needs import MAX_BYTES_FOR_EACH_HOST
-from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
 from pyboinc.executor.remote.program.remote_function import RemoteCall
@@ -338,14 +336,14 @@ class FunctionTrial:
     def _with_derived_inputs(
         self, archive: FunctionArchive, tried: Sequence[TriedCalls]
     ) -> FunctionArchive:
-        """Derive patterns from the *tried* calls; return an archive with all calls' inputs."""
+        """Derive patterns from the *tried* calls; return an archive with their inputs."""
         seen = observe_inputs(archive, tried)
         if problem := describe_unread_inputs(archive, tried, seen):
             raise self._refusal(problem)
         self.needs.add(seen)
         requirements = with_common_inputs(archive, tried)
-        if self.needs.size_of(self.needs.inputs_for_every_host()) > MAX_BYTES_FOR_EACH_HOST:
-            self._send_inputs_on_demand(archive, tried)
+        if problem := describe_unobserved_inputs(archive, tried, requirements, self.context.jobs):
+            raise self._refusal(problem)
 
         before = archive.requirements
         if (
@@ -355,19 +353,7 @@ class FunctionTrial:
         ):
             archive.requirements = requirements
             return archive
-
-        try:
-            return self.repack(archive, requirements)
-        except ConfigurationError:  # the matches are too many, or one of them has a credential
-            if not self.needs.inputs_for_every_host():
-                raise
-        self._send_inputs_on_demand(archive, tried)
         return self.repack(archive, requirements)
-
-    def _send_inputs_on_demand(self, archive: FunctionArchive, tried: Sequence[TriedCalls]) -> None:
-        self.needs.add(Observation(has_too_many_inputs=True))
-        if problem := describe_unobserved_inputs(archive, tried):
-            raise self._refusal(problem)
 
     def _with_imported_variables(self, archive: FunctionArchive, sandbox: Trial) -> FunctionArchive:
         """Return an archive whose GPU jobs compute the variables that the import sets."""

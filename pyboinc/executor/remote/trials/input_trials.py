@@ -1,9 +1,9 @@
 """Decides which input files to send to every host, from the files that a few tried calls needed.
 
 For example, two tried calls both read ``grid.txt``, and one each ``in/1.csv`` and ``in/8.csv``.
-*Private* hosts (the user's or the lab's own) then get ``grid.txt`` and all that match
-``in/[0-9]*.csv``.  Public hosts never get files that were only predicted, so the user is asked to
-name them with ``include``.
+Hosts then get these three files, and no others.  *Private* hosts (the user's or the lab's own) can
+request a further match of ``in/[0-9]*.csv``.  Where hosts cannot, the user is asked to name those
+files with ``include``.
 
 The argument *tried* holds the first call, and then a sample of the others.  Each has run locally,
 and in a sandbox that was *supplied* with the files that it missed.
@@ -19,8 +19,10 @@ from dataclasses import replace
 from itertools import zip_longest
 
 from pyboinc.executor.call_reads import of_kind
+from pyboinc.executor.remote.needs import MAX_BYTES_FOR_EACH_HOST
 from pyboinc.executor.remote.observation import Observation, merge
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
+from pyboinc.executor.remote.packing.job_inputs import JobInputs
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.patterns.file_patterns import with_any_stem, with_any_words
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
@@ -30,10 +32,8 @@ from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.calls.files.output_patterns import covers
 from pyboinc.utils.messages.formatting import shorten_list
 
-_INPUTS_TOO_LARGE = (
-    "each call of {function}() reads another file, such as {example}, and they are too many or too "
-    "large to send to every host; pass each call the path of its file as an argument"
-)
+_PUBLIC = "public hosts get only files that you name or that a tried call has read"
+_UNOBSERVED = "hosts cannot request these for C code or a subprocess"
 
 
 def observe_inputs(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> Observation:
@@ -71,7 +71,7 @@ def describe_unread_inputs(
     listed = {name for _, comparison in tried for name in comparison.supplied.listed}
     wanted = listed | needs.select_matches(seen.input_patterns, is_for_trial=True).sent.keys()
     if unread := wanted - needs.select(wanted).sent.keys():
-        return _ask_for_include(archive.function, unread, [*seen.input_patterns, *listed])
+        return _ask_for_include(archive.function, unread, [*seen.input_patterns, *listed], _PUBLIC)
     return None
 
 
@@ -80,8 +80,9 @@ def with_common_inputs(archive: FunctionArchive, tried: Sequence[TriedCalls]) ->
     needs = archive.needs
     program = archive.program
     common = {name for name in tried[0].comparison.supplied.names if not needs.outputs.covers(name)}
-    if not needs.rules.sends_guesses:
-        common |= _missed_by_others(tried)
+    of_others = _missed_by_others(tried)
+    if not (needs.rules.grants_requests and needs.size_of(of_others) > MAX_BYTES_FOR_EACH_HOST):
+        common |= of_others
     files = set(filter(_file_predicate(archive.function), common))
     # Packing computes the hashes that are left empty here.
     reads = {program.recorded_name(program.path_for(name)): "" for name in sorted(files)}
@@ -103,7 +104,7 @@ def _widened_where_unobserved(
 ) -> list[str]:
     """Widen the *patterns* of files read by C code or a subprocess.
 
-    A host cannot report such a file as missing, so it is safer to send too many.  Numbers become
+    Not every host can report such a file as missing, so it is safer to expect many.  Numbers become
     ``*``, so that ``chr22`` also covers ``chrX``.  Suffixes that differ between calls do too:
     ``train.de`` and ``train.en`` give ``train.*``.
     """
@@ -141,21 +142,45 @@ def _with_reads_of_outputs(archive: FunctionArchive, first: TriedCalls) -> Requi
     return requirements
 
 
-def describe_unobserved_inputs(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> str | None:
-    """Return an error text if hosts could not request their inputs, since C code reads them."""
-    function = archive.function
-    for calls, comparison in tried[1:]:
-        unobserved = trial_files.unobserved_inputs(archive, calls[0], comparison.trials.local)
-        if names := sorted(unobserved & comparison.supplied.names):
-            example = function.program.display_name(names[0])
-            return _INPUTS_TOO_LARGE.format(function=function.name, example=example)
+def describe_unobserved_inputs(
+    archive: FunctionArchive,
+    tried: Sequence[TriedCalls],
+    requirements: Requirements,
+    jobs: JobInputs,
+) -> str | None:
+    """Return an error text if C code or a subprocess may miss files, and no host would notice.
+
+    *requirements* are the result of :func:`with_common_inputs`.
+    """
+    needs = archive.needs
+    program = archive.program
+    unobserved = {
+        name
+        for calls, comparison in tried[1:]
+        for name in trial_files.unobserved_inputs(archive, calls[0], comparison.trials.local)
+    }
+    patterns = [
+        pattern
+        for pattern in requirements.input_patterns
+        if any(covers(pattern, name) for name in unobserved)
+    ]
+    unsent = {
+        name
+        for name, path in needs.select_matches(patterns).sent.items()
+        if program.recorded_name(str(path)) not in requirements.paths
+        and str(path) not in archive.function.encoder.use_counts
+    }
+    if unwatched := unsent and unsent - jobs.names_with_placeholders(requirements):
+        return _ask_for_include(archive.function, unwatched, patterns, _UNOBSERVED)
     return None
 
 
-def _ask_for_include(function: RemoteFunction, unread: set[str], used: Sequence[str]) -> str:
+def _ask_for_include(
+    function: RemoteFunction, unread: set[str], used: Sequence[str], cause: str
+) -> str:
     """Return a message that lists the *unread* files and suggests an ``include`` setting.
 
-    The suggested patterns are wider than the *used* ones, because a public host cannot request a
+    The suggested patterns are wider than the *used* ones, because the hosts cannot request a
     missing file later.
     """
     program = function.program
@@ -169,6 +194,6 @@ def _ask_for_include(function: RemoteFunction, unread: set[str], used: Sequence[
     patterns = sorted({program.name_for_include(widened(name)) for name in used})
     shown = shorten_list(sorted(map(program.display_name, unread)))
     return (
-        f"calls of {function.name}() may need {shown}, but public hosts get only files that you "
-        f"name or that a tried call has read; give the pool include={patterns!r}"
+        f"calls of {function.name}() may need {shown}, but {cause}; give the pool "
+        f"include={patterns!r}"
     )

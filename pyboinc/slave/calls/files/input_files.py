@@ -13,7 +13,6 @@ from typing import Callable, Iterable, Iterator, Mapping, Sequence
 
 from pyboinc.codec.output_files import CODE_SUFFIXES
 from pyboinc.errors import SlaveError
-from pyboinc.slave.calls.files.outline import prefetched_contents
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.job_values import JobValues
 from pyboinc.slave.calls.observers.file_writes import FileWrites
@@ -50,7 +49,7 @@ def digests_of_code(
     """
     options = JobOptions.of(attachments)
     headers = [(name, text.encode("latin-1")) for name, text in options.headers.items()]
-    files = [*_attached_files(attachments), *prefetched_contents(attachments).items(), *headers]
+    files = [*_attached_files(attachments), *headers]
     archive_paths = {path_of(name).lower() for name in in_archive} if files else set()
     for name, content in files:
         path = path_of(name).lower()

@@ -10,9 +10,9 @@ from contextlib import ExitStack, contextmanager
 from typing import Iterable, Iterator, Mapping
 
 from pyboinc import file_events
+from pyboinc.errors import SlaveError
 from pyboinc.file_events import FileEvent
 from pyboinc.slave.calls.files.outline import Outline
-from pyboinc.slave.calls.files.prefetched_files import PrefetchedFiles
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.observers.absent_paths import AbsentPaths
 from pyboinc.slave.calls.observers.call_interrupter import CallInterrupter
@@ -61,7 +61,6 @@ class CallObserver:
         on_read = interrupter.interrupt_now if options.stops_at_miss else None
         outline = Outline.of(attachments)
         self._placeholders = Placeholders(outline, program.root, program.path_of, on_read)
-        self.prefetched = PrefetchedFiles(program, attachments, self._placeholders)
         self.writes = FileWrites(program.root, observes_size=options.is_trial_incomplete)
         self._uses = self.writes.uses
         returned = attachments.get(UNSENT_FILES_ATTACHMENT, b"")
@@ -115,8 +114,6 @@ class CallObserver:
                 self._absent_paths.on_lookup(path)
             return
 
-        if event.operation == file_events.STAT:
-            self.prefetched.on_test(path)
         # A placeholder is only for code that cannot be observed: Python must not find one.
         if self._placeholders.has_placeholder_at(path):
             is_for_write = creates or event.writes
@@ -168,8 +165,7 @@ class CallObserver:
             yield
         self.writes.end_initializer()
         # From now on, a read of one of these files shows that it is an input.
-        possible_outputs = map(self._program.path_of, self._options.possible_outputs)
-        paths = *possible_outputs, *self.prefetched.names
+        paths = map(self._program.path_of, self._options.possible_outputs)
         self.writes.possible_outputs = {path: Stamp.of(path) for path in paths}
 
     @contextmanager
@@ -177,6 +173,11 @@ class CallObserver:
         """Raise ``SlaveError`` if the call in the ``with`` block has missed an input."""
         require_paths(self._options.required_paths)
         self._placeholders.create()
+        if self._options.must_watch and not self._placeholders.are_watched:
+            raise SlaveError(
+                "this host cannot request the files that C code or a subprocess reads; give the "
+                f"pool include={list(self._options.must_watch)!r}"
+            )
         self._started_programs.clear()
         # The first observer is the outermost, so its exception replaces those of the others.
         in_order = self._shared, self._variables, self._missed, self._programs, self._packages
@@ -211,7 +212,6 @@ class CallObserver:
             looked_for=self.unsent.looked_for(),
             missing_inputs=self._missed.names(),
             read_placeholders=self._missed.read_placeholders,
-            used_prefetched=self.prefetched.used(self.unsent.searches),
             outputs_read=self._names(self._uses.where(lambda use: use.was_read)),
             missing_programs=sorted(self._programs.findings.missed),
             missing_variables=self._variables.missing(),

@@ -3,8 +3,6 @@
 It watches single files rather than directories, and each only until its verdict.  So it follows
 links and renamed directories, and a program's output causes no events.
 
-A prefetched file gets the same verdicts, but reading it does not stop the call.
-
 The events are those of the manual page inotify(7).
 """
 
@@ -44,7 +42,6 @@ class PlaceholderWatcher:
         self._paths: dict[int, str] = {}  # by watch
         self._undecided: dict[int, int] = {}  # the events so far, by watch
         self._read: set[str] = set()
-        self._prefetched: dict[str, tuple[bytes, Stamp]] = {}  # by path
         self.has_lost_events = False
         self._lock = allocate_lock()
         self._closing, self._to_close = os.pipe()  # closing the write end makes the thread end
@@ -53,7 +50,7 @@ class PlaceholderWatcher:
     def add(self, path: str) -> None:
         """Watch *path* if it is a placeholder.  If that fails, remove it and raise ``OSError``."""
         with self._lock, OWN_ACCESS:
-            if not self._is_unchanged(path):
+            if not is_placeholder(path):
                 self._count_if_not_overwritten(path)
             elif os.lstat(path).st_mode & READ_MARK:  # it was read before the job was restarted
                 self._read.add(path)
@@ -65,33 +62,18 @@ class PlaceholderWatcher:
                     raise
                 self._paths[watch] = path
 
-    def add_prefetched(self, path: str, content: bytes, stamp: Stamp) -> None:
-        """Like :meth:`add`, for a file that was written with this *content* and *stamp*."""
-        self._prefetched[path] = content, stamp
-        try:
-            self.add(path)
-        except OSError:
-            del self._prefetched[path]
-            raise
-
     def read(self) -> list[str]:
         """Return the paths of the placeholders that have been read."""
-        return sorted(self._all_read().difference(self._prefetched))
-
-    def used_prefetched(self) -> list[str]:
-        return sorted(self._all_read().intersection(self._prefetched))
-
-    def _all_read(self) -> set[str]:
         with self._lock:
             self._take_events()
-            return set(self._read)
+            return sorted(self._read)
 
     def decide_open_cases(self) -> None:
         """At the end of a call, judge the files that it has only opened or touched."""
         with self._lock:
             self._take_events()
             for watch in list(self._paths if self.has_lost_events else self._undecided):
-                if not self._is_unchanged(self._paths[watch]):
+                if not is_placeholder(self._paths[watch]):
                     self._count_if_not_overwritten(self._end_watch(watch))
                 elif self._undecided.pop(watch, 0) & InotifyEvent.OPEN:
                     self._read.add(self._end_watch(watch))
@@ -113,7 +95,7 @@ class PlaceholderWatcher:
         if mask & _READS:
             path = self._end_watch(watch)
             self._read.add(path)
-            if self._is_unchanged(path):
+            if is_placeholder(path):
                 with suppress(OSError):
                     os.chmod(path, os.lstat(path).st_mode | READ_MARK)
         elif mask & InotifyEvent.MODIFY:
@@ -131,20 +113,13 @@ class PlaceholderWatcher:
         self._undecided.pop(watch, None)
         return self._paths.pop(watch)
 
-    def _is_unchanged(self, path: str) -> bool:
-        if path in self._prefetched:
-            _, stamp = self._prefetched[path]
-            return Stamp.of(path) == stamp
-        return is_placeholder(path)
-
     def _count_if_not_overwritten(self, path: str) -> None:
         """Count a modified file as read if it still has the end of its original content."""
-        content = self._prefetched[path][0] if path in self._prefetched else PLACEHOLDER_CONTENT
-        ending = content[-_CHECKED_BYTES:]
+        ending = PLACEHOLDER_CONTENT[-_CHECKED_BYTES:]
         stamp = Stamp.of(path)
         if stamp and stamp.is_regular:  # opening a pipe could wait for ever
             with OWN_ACCESS, suppress(OSError), open(path, "rb") as file:
-                file.seek(len(content) - len(ending))
+                file.seek(len(PLACEHOLDER_CONTENT) - len(ending))
                 if file.read(len(ending)) == ending:
                     self._read.add(path)
 

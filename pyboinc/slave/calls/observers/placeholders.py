@@ -13,8 +13,7 @@ opened or touched, and keeps its content until the end   has missed the file, at
 
 Python code that asks for a file by name is observed by ``call_observer.py``, which first removes
 the placeholder.  A host without inotify gets no placeholders, because a program would take them for
-real data, and nothing would notice.  Small files that the pool has sent on a guess are watched in
-the same way, only to report their use (``prefetched_files.py``).
+real data, and nothing would notice.
 """
 
 from __future__ import annotations
@@ -30,7 +29,6 @@ from pyboinc.slave.stamps import (
     PLACEHOLDER_CONTENT,
     PLACEHOLDER_TIME,
     READ_MARK,
-    Stamp,
     is_placeholder,
 )
 
@@ -87,13 +85,13 @@ class Placeholders:
             self.covers_all_files = False
 
     def _create(self, path: str) -> None:
-        watcher = self.start_watching()
+        watcher = self._start_watching()
         if not os.path.lexists(path):
             content = b"" if path in self._empty else PLACEHOLDER_CONTENT
-            create_file(path, content, PLACEHOLDER_TIME, path in self._executable)
+            _create_file(path, content, PLACEHOLDER_TIME, path in self._executable)
         watcher.add(path)
 
-    def start_watching(self) -> PlaceholderWatcher:
+    def _start_watching(self) -> PlaceholderWatcher:
         """Return the watcher; raise ``OSError`` or ``ImportError`` if this host has none."""
         if self._watcher is None:
             if not system.CAN_WATCH_FILES:
@@ -102,12 +100,6 @@ class Placeholders:
 
             self._watcher = PlaceholderWatcher(self._on_read)
         return self._watcher
-
-    def watch_prefetched(self, path: str, content: bytes, stamp: Stamp) -> None:
-        """Watch the real file at *path* instead of a placeholder."""
-        self.start_watching().add_prefetched(path, content, stamp)
-        if path in self._to_create:
-            self._to_create.remove(path)
 
     def has_placeholder_at(self, path: str) -> bool:
         return self.are_watched and is_placeholder(path)
@@ -125,15 +117,12 @@ class Placeholders:
                 _unlink(path)
                 self._to_create.append(path)
             elif not is_for_write:
-                open_briefly(path)
+                _open_briefly(path)
 
     def paths_read(self) -> list[str]:
         if self._watcher is None or self._is_in_fork:
             return []
         return self._watcher.read()
-
-    def used_prefetched(self) -> list[str]:
-        return self._watcher.used_prefetched() if self._watcher else []
 
     def end_call(self) -> list[str]:
         """Return the placeholders that the call has read, or has opened without overwriting."""
@@ -148,7 +137,7 @@ class Placeholders:
             self._watcher = None
 
 
-def create_file(path: str, content: bytes, modified_at: int, is_executable: bool) -> None:
+def _create_file(path: str, content: bytes, modified_at: int, is_executable: bool) -> None:
     """Create a file unobserved.  *modified_at* is in nanoseconds."""
     os.makedirs(os.path.dirname(path), exist_ok=True)
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
@@ -163,7 +152,7 @@ def create_file(path: str, content: bytes, modified_at: int, is_executable: bool
         raise
 
 
-def open_briefly(path: str) -> None:
+def _open_briefly(path: str) -> None:
     """Make the kernel report a read of *path*."""
     with OWN_ACCESS, suppress(OSError):  # a call may have removed it
         os.close(os.open(path, os.O_RDONLY | getattr(os, "O_NONBLOCK", 0)))

@@ -47,7 +47,7 @@ class CallReport(NamedTuple):
     optional_files: Sequence[str] = ()
     #: the files that it was stopped for, or that it has named in a command and did not have
     missing_inputs: Sequence[str] = ()
-    #: the sent files that its Python code has read, among those that may be old outputs or guesses
+    #: the sent files that its Python code has read, among those that may be old outputs
     outputs_read: Sequence[str] = ()
     #: the programs that it has started
     started_programs: Sequence[str] = ()
@@ -67,7 +67,7 @@ class CallReport(NamedTuple):
     read_placeholders: Sequence[str] = ()
     #: the started programs, if a placeholder stood for every file that they could have missed
     watched_programs: Sequence[str] = ()
-    #: the prefetched files that its job has used so far
+    #: in outputs of earlier releases, the used files among those that were sent on a guess
     used_prefetched: Sequence[str] = ()
     #: the signs that it may have gone wrong; see ``symptoms.py``
     symptoms: Sequence[str] = ()

@@ -353,19 +353,43 @@ def test_file_of_each_group_gets_one_header_in_all_rounds_and_runs(tmp_path, is_
 @pytest.mark.linux
 @pytest.mark.parametrize(
     ("other", "is_public", "is_requested"),
-    [("train.en", False, False), ("odd.en", False, True), ("odd.en", True, False)],
+    [("train.en", False, True), ("odd.en", False, True), ("odd.en", True, False)],
 )
 def test_subprocess_of_an_untried_call_gets_its_input(tmp_path, other, is_public, is_requested):
     body = """__import__("time").sleep(2.1 * (argument == "train.de"))
     os.system(f"cp data/{argument} {argument[-2:]}.out")"""
     names = ["train.de", other, "train.it"]
-    workdir = script(tmp_path, body, f"public_hosts={is_public}, minimal_files=True", names)
+    workdir = script(tmp_path, body, f"public_hosts={is_public}", names)
     (workdir / "data").mkdir()
     for name in names:
         (workdir / "data" / name).write_text(name)
     stderr = run(workdir, "fit.py").stderr
     assert ("here too" in stderr, "has missed" in stderr) == (is_public, is_requested)
     assert (workdir / "en.out").read_text() == other
+
+
+NO_INOTIFY = (
+    "from pyboinc import system; system.CAN_WATCH_FILES &= 'PYBOINC_SLOT' not in os.environ"
+)
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize(
+    ("others", "preamble", "code"), [(300, "", 2), (0, NO_INOTIFY, 1)], ids=["many", "no inotify"]
+)
+def test_subprocess_whose_input_cannot_be_requested_fails_with_the_include_that_works(
+    tmp_path, others, preamble, code
+):
+    body = """__import__("time").sleep(2.1 * (argument == 0))  # so that one call is not tried
+    return os.popen(f"n={argument}; cat data/$n.txt").read()"""
+    workdir = script(tmp_path, body)
+    source = workdir / "fit.py"
+    source.write_text(source.read_text().replace("def call", f"{preamble}\ndef call"))
+    (workdir / "data").mkdir()
+    for number in range(3 + others):
+        (workdir / f"data/{number}.txt").write_text(str(number))
+    assert "include=['data/*.txt']" in run(workdir, "fit.py", code=code).stderr
+    assert run(workdir, "fit.py", PYBOINC_INCLUDE="data/*.txt").stdout == "['0', '1', '2']\n"
 
 
 def test_calls_fail_if_only_hosts_write_nothing(tmp_path):
@@ -384,13 +408,10 @@ def test_default_argument_may_be_an_absolute_path(tmp_path):
     assert run(workdir, "fit.py").stdout == "['found']\n"
 
 
-def test_inputs_that_are_too_large_for_each_host_go_only_to_the_calls_that_miss_them(tmp_path):
+def test_inputs_of_untried_calls_go_only_to_the_calls_that_miss_them(tmp_path):
     body = """__import__("time").sleep(2.1 * (argument == 0))  # so that one call is not tried
     return Path(f"{argument}.in").read_text()"""
     workdir = script(tmp_path, body)
-    source = workdir / "fit.py"
-    limit = "function_trial.MAX_BYTES_FOR_EACH_HOST = 2"
-    source.write_text(source.read_text().replace("    with Exec", f"    {limit}\n    with Exec"))
     for number in range(4):
         (workdir / f"{number}.in").write_text(str(number))
     ran = run(workdir, "fit.py")

@@ -57,7 +57,7 @@ class Case(NamedTuple):
 CASES = {
     "file that a host has missed": Case(
         "return Path('da' + 'ta', 'a' * (argument + 1) + '.txt').read_text()",
-        {"PYBOINC_MINIMAL_FILES": "1", **NO_TRIAL},
+        NO_TRIAL,
         {"include"},
         "aaa",
     ),

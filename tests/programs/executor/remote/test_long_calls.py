@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import re
 import signal
+import zipfile
+from pathlib import Path
 from textwrap import dedent, indent
 
 import pytest
@@ -15,7 +17,6 @@ from pools.served_pools import run
 from runs.masters import Workdir
 
 from pyboinc.executor.remote.packing.outlines import MAX_FILES
-from pyboinc.executor.remote.packing.prefetching import MAX_FILE_BYTES
 
 pytestmark = pytest.mark.linux
 
@@ -237,24 +238,27 @@ def test_solver_gets_its_own_output_if_the_user_has_edited_it(tmp_path):
         assert run(workdir, "fit.py", **NO_TRIAL).stdout == f"[{state!r}]\n"
 
 
-def test_setting_keeps_small_files_here_until_a_call_asks_for_them(tmp_path):
-    body = "return subprocess.getoutput('f=data; cat $f.txt')"
-    workdir = project(tmp_path, body, {"data.txt": "asked for", "notes.txt": "private"}, [[0]])
-    ran = run(workdir, "fit.py", PYBOINC_MINIMAL_FILES="1", **NO_TRIAL)
-    assert (ran.stdout, job_count(workdir)) == ("['asked for']\n", 2)
-    assert "also takes small files" not in ran.stderr
+def stored_for_hosts(workdir):
+    """Return all that the run has stored, with the members of its archives unpacked."""
+    contents = []
+    for path in filter(Path.is_file, (workdir / ".pyboinc").rglob("*")):
+        contents.append(path.read_bytes())
+        if zipfile.is_zipfile(path):
+            with zipfile.ZipFile(path) as archive:
+                contents += map(archive.read, archive.namelist())
+    return b"".join(contents)
 
 
-def test_private_small_file_is_sent_only_when_a_call_asks_for_it(tmp_path):
-    body = "return subprocess.getoutput('f=data; cat $f.txt')"
-    files = {"data.txt": "asked for", "api-key.txt": "7", "table.txt": "8"}
-    workdir = project(tmp_path, body, files, [[0]])
-    for path in [workdir / "data.txt", *workdir.path.glob("app_*.py")]:
-        path.chmod(0o600)
-    ran = run(workdir, "fit.py", **NO_TRIAL)
-    assert (ran.stdout, job_count(workdir)) == ("['asked for']\n", 2)
-    (note,) = (line for line in ran.stderr.splitlines() if "also takes small files" in line)
-    assert [name for name in files if name in note] == ["table.txt"]
+@pytest.mark.parametrize("environ", [{}, NO_TRIAL], ids=["tried", "untried"])
+def test_file_is_sent_only_when_a_call_asks_for_it(tmp_path, environ):
+    body = "return subprocess.getoutput(f'f=data/{argument}; cat $f.txt')"
+    files = {f"data/{number}.txt": f"asked for {number}" for number in range(3)}
+    files |= dict.fromkeys(["grades.csv", "data/7.txt", "data/1.bak"], "never read")
+    workdir = project(tmp_path, body, files, [[0, 1, 2]], cut_off=60)
+    ran = run(workdir, "fit.py", **environ)
+    assert ran.stdout == "['asked for 0', 'asked for 1', 'asked for 2']\n"
+    stored = stored_for_hosts(workdir)
+    assert (b"asked for 1" in stored, b"never read" in stored) == (True, False)
 
 
 def test_command_gets_the_matches_of_its_glob_and_the_run_names_what_else_it_lacks(tmp_path):
@@ -266,63 +270,33 @@ def test_command_gets_the_matches_of_its_glob_and_the_run_names_what_else_it_lac
     assert "send_env=['QT_COLOUR']" in ran.stderr
 
 
-# A small file is prefetched.  A large one costs a second job, with which its like come too.
-SIZES = pytest.mark.parametrize(
-    ("padding", "jobs"), [("", 1), ("\n" * MAX_FILE_BYTES, 2)], ids=["small", "large"]
-)
-
-
-@SIZES
-def test_program_gets_the_files_that_it_reads(tmp_path, padding, jobs):
+def test_program_gets_the_files_that_it_reads(tmp_path):
     body = """
         # Without its files, the program would spoil its output, and then run for hours.
         os.system('p=db/reads; cat $p.index > found.txt; grep -q ACG found.txt || sleep 600')
         return subprocess.getoutput("p=db/reads; cat $p.names")
     """
-    files = {"db/reads.index": "ACG" + padding, "db/reads.names": "first", "db/other.txt": "old"}
+    files = {"db/reads.index": "ACG", "db/reads.names": "first", "db/other.txt": "old"}
     workdir = project(tmp_path, body, files, [[0]])
     ran = run(workdir, "fit.py", **NO_TRIAL)
-    assert (ran.stdout, (workdir / "found.txt").read_text()) == ("['first']\n", "ACG" + padding)
+    assert (ran.stdout, (workdir / "found.txt").read_text()) == ("['first']\n", "ACG")
     assert "may be wrong" not in ran.stderr
-    assert job_count(workdir) == jobs
 
     (workdir / "db/reads.index").write_text("ACGT")
     run(workdir, "fit.py", **NO_TRIAL)
     assert (workdir / "found.txt").read_text() == "ACGT"
 
 
-def test_small_files_outdate_a_result_that_has_only_tested_or_listed_them(tmp_path):
+def test_files_outdate_a_result_that_has_only_tested_or_listed_them(tmp_path):
     body = """
         os.system("true")
         return os.path.exists("flag.txt"), len(glob.glob("parts/*"))
     """
     workdir = project(tmp_path, body, dict.fromkeys(["flag.txt", "parts/a"], "1"), [[0]])
     ran = run(workdir, "fit.py", **NO_TRIAL)
-    assert (ran.stdout, job_count(workdir)) == ("[(True, 1)]\n", 1)
-    assert "also takes small files that it may need" in ran.stderr
+    assert ran.stdout == "[(True, 1)]\n"
     (workdir / "parts/a").unlink()
     assert run(workdir, "fit.py", **NO_TRIAL).stdout == "[(True, 0)]\n"
-
-
-@pytest.mark.parametrize(("edited", "result", "jobs"), [("used", "new", 2), ("unused", "old", 2)])
-def test_resumed_run_checks_the_small_files_of_a_job_that_was_running(
-    tmp_path, edited, result, jobs
-):
-    body = f"""
-        if not os.path.exists({str(tmp_path / "killed")!r}):
-            open({str(tmp_path / "killed")!r}, "w").close()
-            os.kill(int(Path({str(tmp_path / "pid")!r}).read_text()), 9)
-            time.sleep(600)
-        return subprocess.getoutput("n=used; cat $n.txt")
-    """
-    workdir = project(tmp_path / "job", body, {"used.txt": "old", "unused.txt": "old"}, [[0]])
-    source = workdir / "fit.py"
-    record = f"    Path({str(tmp_path / 'pid')!r}).write_text(str(os.getpid()))\n    launcher.MAX"
-    source.write_text(source.read_text().replace("    launcher.MAX", record))
-    run(workdir, "fit.py", code=-signal.SIGKILL, **NO_TRIAL)
-    (workdir / f"{edited}.txt").write_text("new")
-    assert run(workdir, "fit.py", **NO_TRIAL).stdout == f"[{result!r}]\n"
-    assert job_count(workdir) == jobs
 
 
 def test_untried_quick_call_gets_the_file_that_its_c_code_reads(tmp_path):
@@ -337,19 +311,16 @@ def test_untried_quick_call_gets_the_file_that_its_c_code_reads(tmp_path):
     assert run(workdir, "fit.py").stdout == "[True, True, True]\n"
 
 
-@SIZES
-def test_call_gets_all_matches_of_its_glob_at_once_and_may_extend_an_old_log(
-    tmp_path, padding, jobs
-):
+def test_call_gets_all_matches_of_its_glob_at_once_and_may_extend_an_old_log(tmp_path):
     body = """
         numbers = [int(Path(name).read_text()) for name in glob.glob("runs/*/x.txt")]
         os.system("sh -c 'echo done >> solver.log'")
         return sum(numbers)
     """
-    files = {f"runs/{number}/x.txt": f"{number}{padding}" for number in range(4)}
+    files = {f"runs/{number}/x.txt": f"{number}" for number in range(4)}
     workdir = project(tmp_path, body, {**files, "solver.log": "old"}, [[0]])
     assert run(workdir, "fit.py", **NO_TRIAL).stdout == "[6]\n"
-    assert job_count(workdir) == jobs
+    assert job_count(workdir) == 2
 
 
 def test_program_neither_sees_nor_gets_files_that_must_not_leave(tmp_path):
@@ -394,7 +365,6 @@ def test_run_says_where_the_outline_of_a_large_directory_ends(tmp_path):
     workdir = project(tmp_path, "return subprocess.getoutput('true')", files, [[0]])
     stderr = run(workdir, "fit.py", **NO_TRIAL).stderr
     assert re.search(r"knows only the 2,000 files up to data/199\d.txt", stderr)
-    assert re.search("also takes small files .* and 97 more", stderr)
 
 
 @pytest.mark.parametrize("secret", ["token.json", ".private"])

@@ -51,10 +51,10 @@ def test_which_hosts_get_a_file(tmp_path, name, requested_by, receivers):
 
 
 @pytest.mark.parametrize(
-    ("are_private", "in_advance", "on_request"),
-    [(True, ["1.csv", "2.csv", "3.csv"], ["1_addresses.csv"]), (False, ["1.csv", "2.csv"], [])],
+    ("are_private", "on_request"),
+    [(True, ["1.csv", "2.csv", "3.csv", "1_addresses.csv"]), (False, ["1.csv", "2.csv"])],
 )
-def test_file_without_a_recorded_reason_is_a_guess(tmp_path, are_private, in_advance, on_request):
+def test_file_without_a_recorded_reason_is_a_guess(tmp_path, are_private, on_request):
     names = ["1.csv", "2.csv", "3.csv", "1_addresses.csv", "1_token.csv"]
     for name in names:
         (tmp_path / name).touch()
@@ -66,14 +66,21 @@ def test_file_without_a_recorded_reason_is_a_guess(tmp_path, are_private, in_adv
         file_reasons=read,
         input_patterns={"[0-9]*.csv"},
     )
-    assert needs.inputs_for_every_host() == in_advance
-    assert list(filter(needs.may_be_input, names)) == in_advance + on_request
+    assert needs.inputs_for_every_host() == []
+    assert list(filter(needs.may_be_input, names)) == on_request
 
 
 @pytest.mark.parametrize(("pattern", "sent"), [("tokens_*.txt", ["tokens_a.txt"]), ("*.txt", [])])
 def test_wildcard_never_stands_for_the_word_token(tmp_path, pattern, sent):
     (tmp_path / "tokens_a.txt").touch()
-    assert needs_of(tmp_path, True, input_patterns={pattern}).inputs_for_every_host() == sent
+    assert list(needs_of(tmp_path, True).select_matches([pattern]).sent) == sent
+
+
+def test_only_a_pattern_without_wildcards_sends_a_file_to_every_host(tmp_path):
+    for name in ("gain[1].txt", "grid.txt", "1.csv"):
+        (tmp_path / name).touch()
+    needs = needs_of(tmp_path, True, input_patterns={"gain[[]1].txt", "grid.txt", "[0-9]*.csv"})
+    assert needs.inputs_for_every_host() == ["gain[1].txt", "grid.txt"]
 
 
 @pytest.mark.parametrize("prefix", ["city_", "tokens_"])
@@ -82,7 +89,6 @@ def test_input_with_a_dot_in_its_name_is_sent_like_those_without(tmp_path, prefi
     for name in names:
         (tmp_path / name).touch()
     needs = needs_of(tmp_path, True, input_patterns={f"{prefix}*"})
-    assert needs.inputs_for_every_host() == names
     assert list(needs.select(names).sent) == names
 
 

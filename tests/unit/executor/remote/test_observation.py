@@ -19,7 +19,6 @@ ROWS = {
     ),
     "paths_by_call": ({"call": {"a"}}, {"call": {"b"}}, {"call": {"a", "b"}}),
     "inputs_by_call": (({"a"},), ({"a"}, {"b"}), ({"a"}, {"b"})),
-    "has_too_many_inputs": (True, False, True),
     "outputs": (DerivedOutputs(["b"]), DerivedOutputs(["a"]), DerivedOutputs(("a", "b"))),
     "modules": ({"a": "1"}, {"b": "2"}, {"a": "1", "b": "2"}),
     "programs": ({"xtb": 1}, {"xtb": 0, "bc": 0}, {"xtb": 1, "bc": 0}),

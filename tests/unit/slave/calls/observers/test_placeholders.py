@@ -11,7 +11,7 @@ import pytest
 from pyboinc import system
 from pyboinc.slave.calls.files.outline import Outline
 from pyboinc.slave.calls.observers import placeholder_watcher
-from pyboinc.slave.calls.observers.placeholders import Placeholders, create_file
+from pyboinc.slave.calls.observers.placeholders import Placeholders
 from pyboinc.slave.stamps import Stamp
 
 OUTLINE = Outline(["db/a.txt", "db/b.txt", "tool", "done"], ["tool"], ["done"], is_complete=True)
@@ -68,42 +68,6 @@ def test_kernel_reports_the_files_whose_content_is_used(tmp_path, create, comman
     subprocess.run(command, shell=True, cwd=tmp_path, capture_output=True, check=False)
     assert placeholders.end_call() == [str(tmp_path / name) for name in missed]
     assert placeholders.covers_all_files
-
-
-@pytest.mark.linux
-@pytest.mark.parametrize(
-    ("command", "is_used"),
-    [
-        ("cat small", True),
-        ("mv small backup", True),
-        ("echo 1 >> small", True),
-        ("cat small; echo 1 > small", True),
-        ("echo 1 > small; cat small", False),
-        ("ls -l; rm small", False),
-    ],
-)
-def test_use_of_a_prefetched_file_is_reported_but_is_no_miss(tmp_path, create, command, is_used):
-    path = str(tmp_path / "small")
-    placeholders = create()
-    create_file(path, b"data", 10**9, is_executable=False)
-    placeholders.watch_prefetched(path, b"data", Stamp.of(path))
-    subprocess.run(command, shell=True, cwd=tmp_path, capture_output=True, check=False)
-    assert placeholders.end_call() == []
-    assert placeholders.used_prefetched() == [path] * is_used
-
-
-@pytest.mark.linux
-def test_restarted_job_knows_which_prefetched_files_it_has_used(tmp_path, create):
-    paths = [str(tmp_path / name) for name in ("used", "unused")]
-    for path in paths:
-        create_file(path, b"data", 10**9, is_executable=False)
-    for is_restarted in (False, True):
-        placeholders = create()
-        for path in paths:
-            placeholders.watch_prefetched(path, b"data", Stamp.of(path))
-        if not is_restarted:
-            (tmp_path / "used").read_bytes()
-        assert placeholders.used_prefetched() == paths[:1]
 
 
 @pytest.mark.linux
