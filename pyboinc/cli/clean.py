@@ -43,7 +43,7 @@ def command(directory: Path, yes: bool, outdated: bool, number: int | None) -> N
     """Remove the batch in DIR: its jobs and its results.
 
     The programs, pyboinc.toml and every other file of your own stay.  The copies of files that a
-    pool has replaced, in .pyboinc/replaced, are removed.
+    pool has replaced, in .pyboinc/replaced, are moved to .pyboinc-replaced.
 
     --outdated keeps all that the last run of each program has made or used.  --run removes the
     record of one run, and those of its results that no other run uses.
@@ -194,7 +194,9 @@ def _describe_files(job_directory: JobDirectory) -> None:
     if disk.listing_if_any(job_directory.paths.previous):
         echo("    with what --fresh and rerun have set aside in .pyboinc/previous")
     if disk.listing_if_any(job_directory.paths.replaced_files):
-        echo("    with the earlier versions of your files in .pyboinc/replaced")
+        echo("    with the earlier outputs in .pyboinc/replaced, but not the copies of your files")
+    if disk.listing_if_any(job_directory.paths.withheld_files):
+        echo("    with the outputs in .pyboinc/withheld, of which you have newer versions")
 
 
 def _cancel_jobs(batch: StoredBatch) -> bool:

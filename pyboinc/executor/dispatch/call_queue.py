@@ -199,6 +199,10 @@ class CallQueue:
         """Whether the arguments of a call that goes to another computer name the file *path*."""
         return False
 
+    def was_written_by_trial(self, path: str) -> bool:
+        """Whether a call that was tried on this computer has changed the file *path*."""
+        return False
+
     def has_new_included_files(
         self, job: SpooledCall, requirements: Requirements, call: _OwnCall
     ) -> bool:

@@ -20,6 +20,7 @@ from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.dispatch.job_state import PendingJob
 from pyboinc.executor.dispatch.review_log import JobStatus, ReviewLog
 from pyboinc.executor.job_output import JobOutput, UnloadedPickle
+from pyboinc.executor.newer_files import NewerFiles
 from pyboinc.executor.program_calls import CallVerdict, PoolCall
 from pyboinc.executor.remote.function_programs import programs_for_archive
 from pyboinc.executor.remote.package_requests import changed_modules
@@ -49,7 +50,8 @@ class HostResults:
         self._batch = batch
         self._earlier = earlier
         self._directory = batch.directory
-        self._returned_files = ReturnedFiles(batch.directory, batch.warn_once)
+        newer_files = NewerFiles(batch.run, batch.warn_once)
+        self._returned_files = ReturnedFiles(batch.directory, newer_files, batch.warn_once)
         self._log = log
         self._reasons: dict[int, str | None] = {}  # by sequence: why a job is not reused
         self._current_programs: dict[str, NeededPrograms] = {}  # by archive

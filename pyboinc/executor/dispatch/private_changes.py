@@ -24,6 +24,7 @@ from pyboinc.executor.local.local_runner import writable_directories
 from pyboinc.executor.local.private_files.collisions import find_collision, forget_collision
 from pyboinc.executor.local.private_files.files_in_place import ChangeApplier
 from pyboinc.executor.local.private_files.unfinished_jobs import find_unfinished
+from pyboinc.executor.newer_files import NewerFiles
 from pyboinc.executor.own_files import Change
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.jobs.jobdir.previous import WRITTEN_BY_EXECUTORS_FILE
@@ -58,6 +59,7 @@ class PrivateChanges:
         self._directory = directory = batch.directory
         self._roots = writable_directories(directory.path)
         self._files = ChangeApplier(self._roots, directory.state / WRITTEN_BY_EXECUTORS_FILE)
+        self._newer_files = NewerFiles(batch.run, batch.warn_once)
         self._scratch = directory.state / SCRATCH_DIRECTORY
         self._held_back: dict[int, _HeldBackJob] = {}
         self._serial_queues: set[CallQueue] = set()  # those whose jobs run one at a time
@@ -71,6 +73,8 @@ class PrivateChanges:
         roots = self._roots
         paths = [f"{roots[each.root]}/{each.name}" for each in changes if each.root < len(roots)]
         self._batch.run.log_writes(WriteKind.BY_CALL, paths)
+        if is_reused:
+            changes = [each for each in changes if not self._withhold_if_outdated(job, each)]
 
         conflict = self._files.find_conflict(str(job.sequence), changes, is_reused)
         if conflict is None:
@@ -96,6 +100,14 @@ class PrivateChanges:
                 call.is_reused = False
                 queue.enqueue(call)
         return False
+
+    def _withhold_if_outdated(self, job: PendingJob, change: Change) -> bool:
+        """Keep a stored file aside if the user has a newer one, and return whether that is so."""
+        # Large content is not stored with the result, so its call is made again.
+        if change.kind != "file" or change.is_append or isinstance(change.content, str):
+            return False
+        path = self._files.path_if_foreign(change)
+        return path is not None and self._newer_files.withhold(path, change.content, job.sequence)
 
     def without_refused_call(self, job: PendingJob, output: JobOutput) -> JobOutput:
         """Drop the job's last call, which failed on another job's lock file, from its *output*.

@@ -316,6 +316,9 @@ class RemoteCallQueue(CallQueue):
     def is_named_by_calls(self, path: str) -> bool:
         return path in self._encoder.use_counts
 
+    def was_written_by_trial(self, path: str) -> bool:
+        return path in self._needs.known.written_by_trials
+
     def has_new_included_files(
         self, job: SpooledCall, requirements: Requirements, call: RemoteCall
     ) -> bool:

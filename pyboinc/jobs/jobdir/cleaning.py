@@ -16,9 +16,12 @@ from pyboinc.jobs.jobdir.own_outcomes import OwnOutcomes
 from pyboinc.jobs.jobdir.paths import RELATIVE_PATHS
 from pyboinc.utils.filesystem import disk
 
+REPLACED_DIRECTORY = ".pyboinc-replaced"
+"""Where the copies of replaced files outlast ``.pyboinc``.  It is hidden, so no host gets them."""
+
 
 def remove_all(directory: JobDirectory) -> list[Path]:
-    """Remove PyBOINC's files; return the directories (new/, old/) that remain with user files.
+    """Remove PyBOINC's files; return the directories that remain with the user's files.
 
     The run record is removed first, and the master's checkpoint file almost last.  After a crash in
     between, a master finds a checkpoint without a run record, so it reports damage instead of
@@ -26,6 +29,7 @@ def remove_all(directory: JobDirectory) -> list[Path]:
     which outcomes to remove.
     """
     _restore_users_files(directory.path)
+    _rescue_replaced_files(directory)
     outcomes = outcome_paths(directory)
     disk.remove(directory.paths.record)
     for path in outcomes:
@@ -43,7 +47,8 @@ def remove_all(directory: JobDirectory) -> list[Path]:
     disk.remove(directory.paths.lock)
     disk.remove_empty(directory.state)
     disk.sync_directory(directory.path)
-    return [path for path in subdirectories if path.is_dir() and disk.listing(path)]
+    remaining = *subdirectories, directory.path / REPLACED_DIRECTORY
+    return [path for path in remaining if path.is_dir() and disk.listing(path)]
 
 
 def remove_if_unused(directory: JobDirectory) -> None:
@@ -85,6 +90,19 @@ def _restore_users_files(job_directory: Path) -> None:
         if file not in own_outcomes:
             disk.make_directory(job_directory / origin)
             disk.move("restore", file, _unused_path(job_directory / origin / file.name))
+
+
+def _rescue_replaced_files(directory: JobDirectory) -> None:
+    """Move the copies of replaced files out of ``.pyboinc``, since each may be the only one.
+
+    The subdirectories beside them hold only what calls have returned.
+    """
+    target = directory.path / REPLACED_DIRECTORY
+    for file in filter(disk.is_plain_file, _entries(directory.paths.replaced_files)):
+        disk.make_private_directory(target)
+        disk.move("restore", file, _unused_path(target / file.name))
+    if target.is_dir():
+        disk.sync_directory(target)
 
 
 def _moved_files(job_directory: Path) -> Iterator[tuple[Path, str]]:

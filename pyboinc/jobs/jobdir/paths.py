@@ -73,6 +73,8 @@ class JobPaths:
         self.reviews = state / "reviews"
         #: copies of the files that returned files have replaced
         self.replaced_files = state / "replaced"
+        #: the files of calls that were not put in place, because the user has newer ones
+        self.withheld_files = state / "withheld"
         #: the log of the names and patterns for which jobs have searched on their hosts
         self.searches = state / "searches"
         #: names the batch and edition whose calls the last run used although it makes others

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from dataclasses import replace
 from types import SimpleNamespace
@@ -9,6 +10,7 @@ from types import SimpleNamespace
 from runs.masters import Workdir
 
 from pyboinc.executor.job_output import unpack_output
+from pyboinc.executor.newer_files import NewerFiles
 from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.requirements import Requirements
@@ -18,6 +20,7 @@ from pyboinc.executor.remote.results.returned_files import ReturnedFiles
 from pyboinc.executor.remote.results.sent_jobs import SentJob
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.jobdir import JobDirectory
+from pyboinc.reuse.runs.history import RunHistory
 from pyboinc.shipping.analysis.send_policy import SendRules
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.results.call_report import CallReport
@@ -68,9 +71,12 @@ def needs_of(path, is_private, in_arguments=(), **known):
 
 
 class Landing:
-    """The files of a job whose call has read ``input.txt``, for a script in *path*."""
+    """The files of a job whose call has read ``input.txt``, for a script in *path*.
 
-    def __init__(self, path, outputs=("*", "linked/")):
+    Its run *began_at* that time.  By default, none of the user's files is newer.
+    """
+
+    def __init__(self, path, outputs=("*", "linked/"), began_at=math.inf):
         (path / ".pyboinc").mkdir(exist_ok=True)
         self.path = path
         self.outputs = []
@@ -78,12 +84,17 @@ class Landing:
         RETURNED_PATHS.clear()  # as in a new run
         directory = JobDirectory(path)
         directory.record = SimpleNamespace(max_output=1000, token="token")
-        self.files = ReturnedFiles(directory, self.warnings.append)
+        history = RunHistory(directory.state)
+        history.maker_of = lambda job: SimpleNamespace(number=1, started_at=began_at)
+        run = SimpleNamespace(directory=directory, root=path, history=history)
+        newer_files = NewerFiles(run, self.warnings.append)
+        self.files = ReturnedFiles(directory, newer_files, self.warnings.append)
         self.sent_with(Requirements(outputs=list(outputs)).with_files({"input.txt": ""}))
         self.function = SimpleNamespace(
             name="call",
             working_directory=str(path),
             is_named_by_calls=lambda path: False,
+            was_written_by_trial=lambda path: False,
             derived_outputs=DerivedOutputs(),
         )
 

@@ -95,6 +95,11 @@ class ChangeApplier:
             writes = [write for write in self._plan(name, changes) if not write.is_outdated()]
             self._apply(name, writes)
 
+    def path_if_foreign(self, change: Change) -> Path | None:
+        """Return the path of *change*, unless its file is as some job has left it."""
+        write = _Write(change, f"{self._roots[change.root]}/{change.name}")
+        return None if self._journal.jobs_present(write.file_id, write.path) else Path(write.path)
+
     def try_apply(self, job: str, changes: Sequence[Change], is_reused: bool = False) -> bool:
         """Apply the *changes* of *job*; if it must run again, change nothing and return False."""
         writes = self._plan(job, changes)

@@ -27,6 +27,7 @@ a link, a special file, or a directory of the user's   no                      n
 an unchanged file that a call has returned             yes                     yes
 a program                                              only by equal content   no
 an input of the program or of its calls                only by equal content   if that is expected
+one that is newer than the job (``newer_files.py``)    no; the job's is kept   yes
 any other                                              yes                     yes
 =====================================================  ======================  ==================
 """

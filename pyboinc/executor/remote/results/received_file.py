@@ -37,6 +37,9 @@ class FileWriter(Protocol):
     def is_named_by_calls(self, path: str) -> bool:
         """Whether the arguments of one of its calls name the file *path*."""
 
+    def was_written_by_trial(self, path: str) -> bool:
+        """Whether a call that was tried on this computer has changed the file *path*."""
+
 
 class PatternMatch(NamedTuple):
     """The *patterns* that cover a file, and the end of its path that they match."""

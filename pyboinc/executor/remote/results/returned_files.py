@@ -5,6 +5,7 @@ Their names and contents are untrusted, so ``destinations.py`` checks each one. 
 just stays in the stored result, because it may be a scratch file of a correct call.
 
 A replaced file is kept in ``.pyboinc/replaced``; for earlier runs' outputs, only the last version.
+A file that the user has changed since the job's run began stays; see ``newer_files.py``.
 
 A *collision* occurs if two calls of one run return the same file, and the second did not mean to
 replace the first.
@@ -22,6 +23,7 @@ from tempfile import mkdtemp
 
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.newer_files import NewerFiles
 from pyboinc.executor.remote.results.appends import Appends, split_header
 from pyboinc.executor.remote.results.destinations import (
     Destinations,
@@ -41,20 +43,25 @@ from pyboinc.slave.call_format import APPENDED, BEGUN
 from pyboinc.slave.calls.results.call_report import CallReport
 from pyboinc.slave.files_left import is_hidden
 from pyboinc.slave.host_paths import restore_in_bytes, restored_size
+from pyboinc.slave.stamps import Stamp
 from pyboinc.utils.filesystem import disk
 
 
 class ReturnedFiles:
     """Writes the returned files of the jobs in *directory*.  *warn* shows a warning once."""
 
-    def __init__(self, directory: JobDirectory, warn: Callable[[str], None]) -> None:
+    def __init__(
+        self, directory: JobDirectory, newer_files: NewerFiles, warn: Callable[[str], None]
+    ) -> None:
         self._directory = directory
+        self._newer_files = newer_files
         self._writers = directory.writers
         self._notes = FileNotes(warn)
         self._destinations = Destinations(directory)
         self._appends = Appends(TextLog(directory.paths.appends))
         self._replaced = directory.paths.replaced_files
         self._jobs_that_extend: set[int] = set()
+        self._after_appends: dict[Path, Stamp | None] = {}
 
     def check(self, job: SentJob, function: FileWriter, output: JobOutput) -> None:
         """Raise ``RejectedResult`` if the files are too large, or a declared one is refused."""
@@ -112,6 +119,9 @@ class ReturnedFiles:
         elif file.is_append or (may_continue and self._appends.has_logged(key)):
             is_from_hosts = not path.exists() or self._destinations.is_as_returned(path)
             self._append(key, file, is_new, is_from_hosts)
+            self._after_appends[path] = Stamp.of(str(path))
+        elif self._withhold_if_outdated(file, is_new):
+            is_from_hosts = False
         else:
             is_from_hosts = True
             self._appends.forget(path)
@@ -120,6 +130,20 @@ class ReturnedFiles:
             self._write(file, is_new)
         sys.audit("pyboinc.returned", str(path))  # for the simulator, even if it is unchanged
         RETURNED_PATHS.add(str(path), file.job.sequence, is_from_hosts)
+
+    def _withhold_if_outdated(self, file: ReceivedFile, is_new: bool) -> bool:
+        """Keep *file* aside if the user has a newer one, and return whether that is so."""
+        path = file.path
+        is_left_by_calls = (
+            not path.exists()
+            or self._destinations.is_as_returned(path)
+            or self._after_appends.get(path) == Stamp.of(str(path))
+            or file.function.was_written_by_trial(str(path))
+        )
+        if is_left_by_calls:
+            return False
+        was_edited = not is_new and bool(self._directory.returned_versions.get(str(path)))
+        return self._newer_files.withhold(path, file.content, file.job.sequence, was_edited)
 
     def _record_new_entries(self, file: ReceivedFile) -> None:
         """Log which job and function create *file*, and each of its missing directories."""

@@ -490,8 +490,11 @@ def test_clean_lists_what_will_be_lost(app: Path) -> None:
     (app / ".pyboinc" / "quarantine").mkdir(exist_ok=True)
     (app / ".pyboinc" / "quarantine" / "x.reason").write_text("'odd'")
     (app / ".pyboinc" / "replaced" / "previous").mkdir(parents=True)
+    (app / ".pyboinc" / "withheld" / "a.csv").parent.mkdir()
+    (app / ".pyboinc" / "withheld" / "a.csv").touch()
     result = run_cli("clean", "--yes", app)
-    assert "versions of your files in .pyboinc/replaced" in result.stdout
+    assert "earlier outputs in .pyboinc/replaced" in result.stdout
+    assert "outputs in .pyboinc/withheld" in result.stdout
     assert "1 jobs are NOT handled yet: they are cancelled" in result.stdout
     assert "refused files in .pyboinc/quarantine" in result.stdout
     assert "set aside in .pyboinc/previous" in result.stdout

@@ -368,9 +368,8 @@ def test_subprocess_of_an_untried_call_gets_its_input(tmp_path, other, is_public
     assert (workdir / "en.out").read_text() == other
 
 
-NO_INOTIFY = (
-    "from pyboinc import system; system.CAN_WATCH_FILES &= 'PYBOINC_SLOT' not in os.environ"
-)
+NO_INOTIFY = """from pyboinc import system
+system.CAN_WATCH_FILES = "PYBOINC_SLOT" not in os.environ"""
 
 
 @pytest.mark.linux

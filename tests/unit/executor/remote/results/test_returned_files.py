@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from hashlib import sha256
 
 import pytest
@@ -12,7 +13,9 @@ from pyboinc.errors import RejectedResult
 from pyboinc.executor.job_output import unpack_output
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.jobs.jobdir import JobDirectory, cleaning
 from pyboinc.reuse.program_files import PROGRAM_FILES
+from pyboinc.slave.call_format import APPENDED
 
 
 @pytest.fixture(autouse=True)
@@ -195,3 +198,63 @@ def test_earlier_runs_file_stays_while_later_stages_replace_its_successor(tmp_pa
     landing.sent_with(landing.job.requirements.with_files(sent))
     landing.receive("a.txt", b"second stage", sequence=1)
     assert (tmp_path / ".pyboinc/replaced/previous/a.txt").read_bytes() == b"earlier run"
+
+
+def withheld_files(path):
+    return sorted(file.read_bytes() for file in path.glob(".pyboinc/withheld/*"))
+
+
+@pytest.mark.parametrize(
+    ("content", "modified_at", "is_new", "stays"),
+    [
+        (b"corrected", 200, True, True),
+        (b"corrected", 200, False, True),
+        (b"corrected", 50, True, False),  # a new run overwrites it, as Python would
+        (b"corrected", 50, False, True),  # moved here with its old date
+        (b"", 200, False, False),  # the shell has emptied it
+    ],
+)
+def test_changed_file_stays_if_it_is_newer_than_the_job(
+    tmp_path, content, modified_at, is_new, stays
+):
+    path = tmp_path / "a.txt"
+    Landing(tmp_path).receive("a.txt", b"first")
+    path.write_bytes(content)
+    os.utime(path, (modified_at, modified_at))
+    landing = Landing(tmp_path, began_at=100)
+    assert landing.receive("a.txt", b"second", is_new=is_new) == {}
+
+    assert path.read_bytes() == (content if stays else b"second")
+    assert withheld_files(tmp_path) == [b"second"] * stays
+    assert ("a.txt is not replaced" in "".join(landing.warnings)) is stays
+
+
+def test_calls_replace_what_their_program_and_other_calls_have_written(tmp_path, monkeypatch):
+    for name in ("program.txt", "extended.txt"):
+        (tmp_path / name).write_text("old")
+    monkeypatch.setattr(PROGRAM_FILES, "written", {str(tmp_path / "program.txt")})
+    landing = Landing(tmp_path, began_at=100)
+    landing.receive("call.txt", b"first")
+    landing.receive("extended.txt", b"row", APPENDED)
+    for name in ("program.txt", "call.txt", "extended.txt"):
+        landing.receive(name, b"last", sequence=1, is_new=True)
+        assert (tmp_path / name).read_bytes() == b"last"
+
+
+def test_only_ten_newer_files_are_named_but_all_outputs_are_kept(tmp_path):
+    landing = Landing(tmp_path, began_at=100)
+    for number in range(12):
+        (tmp_path / f"{number}.txt").write_text("mine")
+        landing.receive(f"{number}.txt")
+    assert (len(landing.warnings), len(withheld_files(tmp_path))) == (10, 12)
+    assert "any further such files" in landing.warnings[-1]
+
+
+def test_cleaning_keeps_the_copy_of_a_users_file(tmp_path):
+    (tmp_path / "a.txt").write_bytes(b"mine")
+    for content in (b"first run", b"second run"):
+        Landing(tmp_path).receive("a.txt", content)
+
+    (kept,) = cleaning.remove_all(JobDirectory(tmp_path))
+    assert [file.read_bytes() for file in kept.iterdir()] == [b"mine"]
+    assert not (tmp_path / ".pyboinc").exists()
