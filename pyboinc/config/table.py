@@ -413,7 +413,7 @@ SETTINGS: tuple[Setting, ...] = (
     ),
     _switch(
         "public_hosts",
-        "treat your own or a lab's computers like volunteers, who get no file on a guess",
+        "treat your own or a lab's computers like volunteers, who cannot ask for files",
         yields_to_program=True,
     ),
     _switch(

@@ -25,7 +25,7 @@ class Hosts:
     destination: str = "other computers"
     """Completes "sent to ..." in messages."""
     are_private: bool = False
-    """Whether they are the user's own or a lab's.  Only such hosts get files on a guess."""
+    """Whether they are the user's own or a lab's.  Only such hosts may ask for files."""
     run_as_user: bool = False
     """Whether nobody else's jobs run under their account.  A pool's jobs then get the user's
     environment variables, if the hosts are private."""
