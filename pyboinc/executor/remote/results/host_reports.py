@@ -28,6 +28,7 @@ from pyboinc.jobs.jobdir.text_log import TextLog
 from pyboinc.shipping.analysis.missed_files import find_missed_files
 from pyboinc.shipping.analysis.send_policy import may_name_a_secret
 from pyboinc.slave.calls.files.call_files import path_of
+from pyboinc.slave.calls.files.output_patterns import covers
 from pyboinc.slave.file_report import FileReport
 from pyboinc.utils.messages.formatting import Alert, excerpt_line, shorten_list
 
@@ -108,11 +109,18 @@ class HostReports:
         """
         program = self._program
         named = list(self._function.encoder.use_counts) if requirements.sends_named_files else []
+
+        def may_go_unnoticed(path: str) -> bool:
+            # A host that could not request an expected input fails its calls.
+            name = program.name_of(path)
+            is_expected = any(covers(pattern, name) for pattern in requirements.input_patterns)
+            return not (is_expected or requirements.is_output(path, program.output_roots))
+
         similar = find_missed_files(
             (program.job_directory, program.working_directory),
             set(map(_pattern_of_similar_files, names)),
             [*requirements.paths, *named],
-            lambda path: not requirements.is_output(path, program.output_roots),
+            may_go_unnoticed,
         )
         if not similar:
             return []

@@ -275,7 +275,7 @@ def test_command_line_finds_its_inputs_by_absolute_paths_and_irregular_names(tmp
     workdir = script(tmp_path, "assert os.getcwd() in argument; os.system(argument)", "", commands)
     for name in names:
         (workdir / f"{name}.fa").write_text(name)
-    assert "chr*.fa (3 files" in run(workdir, "fit.py").stderr
+    assert "chr*.fa (2 files" in run(workdir, "fit.py").stderr
     assert [(workdir / f"{name}.out").read_text() for name in names] == names
 
 

@@ -253,12 +253,12 @@ def stored_for_hosts(workdir):
 def test_file_is_sent_only_when_a_call_asks_for_it(tmp_path, environ):
     body = "return subprocess.getoutput(f'f=data/{argument}; cat $f.txt')"
     files = {f"data/{number}.txt": f"asked for {number}" for number in range(3)}
-    files |= dict.fromkeys(["grades.csv", "data/7.txt", "data/1.bak"], "never read")
+    files |= dict.fromkeys(["grades.csv", "data/7.txt", "data/1.bak"], "Q4711 has failed")
     workdir = project(tmp_path, body, files, [[0, 1, 2]], cut_off=60)
     ran = run(workdir, "fit.py", **environ)
     assert ran.stdout == "['asked for 0', 'asked for 1', 'asked for 2']\n"
     stored = stored_for_hosts(workdir)
-    assert (b"asked for 1" in stored, b"never read" in stored) == (True, False)
+    assert (b"asked for 1" in stored, b"Q4711 has failed" in stored) == (True, False)
 
 
 def test_command_gets_the_matches_of_its_glob_and_the_run_names_what_else_it_lacks(tmp_path):

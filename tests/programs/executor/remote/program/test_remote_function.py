@@ -335,7 +335,7 @@ if __name__ == "__main__":
 
 def test_calls_can_read_and_write_files_on_hosts(tmp_path: Path) -> None:
     """Hosts get the files that the first call read or ran, and those that each call's arguments
-    name.  For a function that builds file names itself, they get the files of a derived pattern."""
+    name.  For a function that builds file names itself, they get those that tried calls read."""
     (tmp_path / "data").mkdir()
     data = {f"data/{number}.txt": str(number) for number in range(3)}
     solver = "#!/bin/sh\necho $((10 * $(cat input.txt)))\n"
