@@ -41,7 +41,9 @@ TESTS_ENTRIES = "return len(min(filter(Path.is_file, Path('data').iterdir())).re
         pytest.param("return os.path.exists('data/tin.json')", "yes", set(), id="tested by name"),
     ],
 )
-def test_only_private_hosts_get_files_that_a_call_has_only_looked_for(tmp_path, body, are_public, sent):
+def test_only_private_hosts_get_files_that_a_call_has_only_looked_for(
+    tmp_path, body, are_public, sent
+):
     workdir = with_data(tmp_path, body, ["iron", "tin"])
     ran = run(workdir, "fit.py", code=0 if sent else 2, PYBOINC_PUBLIC_HOSTS=are_public)
     assert files_sent(workdir) == sent
