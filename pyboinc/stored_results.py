@@ -18,6 +18,7 @@ from pyboinc.errors import ConfigurationError, RejectedResult
 from pyboinc.executor.cache.stored_calls import StoredCalls
 from pyboinc.jobs.backend_api.attempts import SUCCESS
 from pyboinc.jobs.jobdir import ERROR
+from pyboinc.jobs.jobdir.compact import jobs_in
 from pyboinc.jobs.jobdir.output_files import OutputFiles, files_of_job, require_declared
 from pyboinc.jobs.jobdir.spool import SpooledCall
 from pyboinc.jobs.jobdir.wrong_outputs import WRONG_OUTPUTS_ALERT, has_wrong_outputs
@@ -145,6 +146,7 @@ class _ResultReader:
         self._calls = StoredCalls(batch, self._classes, run.program)
         self._void = batch.run_record.jobs_to_redo()
         self._failed = {each.sequence for each in batch.outcomes() if each.kind == ERROR}
+        self._failed -= set(jobs_in(batch.run_record.withdrawn))  # a later run has cancelled them
         self._describe_run = cache(self._describe_run_afresh)
         self._name_of = cache(lambda slave: format_of(slave).program_name(batch.path))
 

@@ -145,6 +145,10 @@ def test_killed_pool_has_the_calls_that_it_finished(study, capfd):
     assert study.run(command=[sys.executable, "fit.py"]).killed
     assert [job_input for job_input, _, _ in study.results()] == list(range(150))
     assert "unfinished" in capfd.readouterr().err
+    study.write_pool("return x", calls="pool.map(work, [1])")
+    study.python("fit.py")  # this run cancels the open jobs
+    assert len(study.results(1)) == 150
+    assert "failed" not in capfd.readouterr().err
 
 
 def test_last_run_is_read_whichever_program_it_is_of(study, capfd):

@@ -33,9 +33,9 @@ _VARIABLE_ADVICE = "create it in the pool's initializer, or outside the `if __na
 _MAX_PATHS_SHOWN = 20
 
 _SUBPROCESS_ADVICE = (
-    "It starts a program or copies the environment, which is not sent: hosts get only the "
-    "variables that you name with send_env=[...]; if it starts further programs, name those "
-    "with programs=[...]"
+    "It starts a program or copies the environment, and hosts may lack what that needs: name "
+    "its variables with send_env=[...], its hidden files with include=[...], and any further "
+    "programs with programs=[...]"
 )
 _UNOBSERVED_FILES_ADVICE = (
     "This system cannot see which files C code or a subprocess opens: name any that it "
