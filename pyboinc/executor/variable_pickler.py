@@ -321,9 +321,13 @@ class VariablePickler(pickle.Pickler):
             return _reduce_class(value)
         return reduce_portably(value, _PLAIN_DATA)
 
+    def copies(self, function: FunctionType) -> bool:
+        """Whether *function* is pickled by value, rather than by its name."""
+        return not _can_import(function)
+
     def _reduce_function(self, function: FunctionType) -> Any:
         """Reduce *function* for pickle; return ``NotImplemented`` if its name is enough."""
-        if not _can_import(function):
+        if self.copies(function):
             module = defining_module(function)
             annotations = annotations_of(function) if self._needs_annotations else None
             return reduce_function(

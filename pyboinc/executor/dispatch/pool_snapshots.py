@@ -119,8 +119,8 @@ class PoolSnapshots:
         if is_local:
             snapshot = FunctionSnapshot(live, number, session.call_counts)
         else:
-            snapshot = RemoteFunction(live, number, session.call_counts)
             batch.calls.guard.refresh()
+            snapshot = RemoteFunction(live, number, session.call_counts, batch.calls.guard.allows)
             snapshot.searches_arguments = batch.calls.guard.is_active
 
         if session.replay:

@@ -7,7 +7,6 @@ environment variables that it contains.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -33,7 +32,6 @@ from pyboinc.executor.remote.packing.environment import inherited_variables
 from pyboinc.executor.remote.packing.function_archive import (
     FunctionArchive,
     PreparedJob,
-    path_of_replaced_names,
 )
 from pyboinc.executor.remote.packing.include_matches import IncludeMatches
 from pyboinc.executor.remote.packing.job_inputs import JobInputs
@@ -212,9 +210,6 @@ class ArchiveBuilder:
         self._classes.add_installed(function.definitions.classes())
         self.needs.add(Observation(programs=requirements.programs, modules=requirements.modules))
         self._packer.adopt(stored.path, self._large_files)
-        with suppress(FileNotFoundError):
-            replaced = path_of_replaced_names(function, packed).read_text("utf-8").splitlines()
-            packed = replace(packed, notes=tuple(map(notes.replaced_definition, replaced)))
         return FunctionArchive(self.needs, revision, requirements, packed, values)
 
     def _matches_settings(self, requirements: Requirements) -> bool:

@@ -84,13 +84,6 @@ def follow_up(function: str, has_time_limit: bool) -> str:
     return f"{text}; to avoid that, name its files with include=[...] and outputs=[...]"
 
 
-def replaced_definition(name: str) -> str:
-    return (
-        f"the program has replaced {name}, but hosts get what an import defines, so results may be "
-        "wrong; change it outside the `if __name__` block, and then run once with PYBOINC_FRESH=1"
-    )
-
-
 def many_archives(function: str, count: int) -> Remark:
     return Remark(
         f"{function}() has needed {count} archives so far, each of which is stored and downloaded: "

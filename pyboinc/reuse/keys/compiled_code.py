@@ -74,6 +74,13 @@ def names_used(code: types.CodeType) -> tuple[frozenset[str], frozenset[str]]:
     return frozenset(global_names), frozenset(all_names)
 
 
+@functools.cache
+def assigned_globals(code: types.CodeType) -> frozenset[str]:
+    """Return the globals that *code* itself assigns."""
+    instructions = dis.get_instructions(code)
+    return frozenset(each.argval for each in instructions if each.opname == "STORE_GLOBAL")
+
+
 def _strings_in(constants: Iterable[Any]) -> Iterator[str]:
     for constant in constants:
         if type(constant) is str:

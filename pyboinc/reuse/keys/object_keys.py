@@ -107,12 +107,14 @@ class Dependencies:
 
         # What a pool needs in order to run the function in another process.
         self.variables: dict[tuple[str, str], Any] = {}  # by module and name
+        self.guessed_variables: set[tuple[str, str]] = set()
+        """Those of the variables that only :meth:`add_dynamic_lookups` has found."""
         self.packages: set[str] = set()  # third-party only
         self.modules: set[str] = set()  # those packages, and modules of the standard library
         self.unbound_names: set[str] = set()  # built-ins, and modules that only calls will import
         self.definitions: list[types.FunctionType | type] = []  # those whose code was hashed
-        self.named_functions: dict[tuple[str, str], types.FunctionType] = {}
-        """Those of the functions that a module or class of the user's holds, by module and name."""
+        self.named_code: dict[tuple[str, str], Any] = {}
+        """The callables and properties that the user's modules and classes hold, by name."""
         self.special = SpecialObjects(ignores_clock)
 
         self.has_sets = False
@@ -141,9 +143,9 @@ class Dependencies:
     def add(self, name: str, value: Any) -> None:
         """Hash *value* as the part called *name*, and then everything that it leads to."""
         self._add_value(name, value)
-        self._add_what_is_read()
+        self.add_what_is_read()
 
-    def _add_what_is_read(self) -> None:
+    def add_what_is_read(self) -> None:
         """Add the parts that count only if some code reads them, until no more are found."""
         self._add_queued()
         sizes = None
@@ -182,6 +184,7 @@ class Dependencies:
         script = compiled_code.code_of_script()
         if script is None or self.names_read.isdisjoint(_DYNAMIC_LOOKUPS):
             return
+        named = set(self.variables)
         modules = [module for module in list(sys.modules.values()) if users_file(module)]
         values = [value for module in modules for value in list(vars(module).values())]
         codes = [value.__code__ for value in values if isinstance(value, types.FunctionType)]
@@ -193,7 +196,8 @@ class Dependencies:
             if module.__name__ == "__main__" or module.__name__.rpartition(".")[2] in mentioned:
                 candidates -= mentioned
             self._add_globals(frozenset(candidates), frozenset(), vars(module))
-        self._add_what_is_read()
+        self.add_what_is_read()
+        self.guessed_variables = self.variables.keys() - named
 
     def _add_queued(self) -> None:
         while self._queue:
@@ -298,15 +302,15 @@ class Dependencies:
                 self._add_value(f"{name}.{variable}", variables[variable])
 
     def _record_name(self, module: str, dotted_name: str, value: Any) -> None:
-        """Record *value* in ``named_functions`` if it is a function that has this name."""
-        is_function = type(value) is types.FunctionType
-        if is_function and is_users_module(module) and is_importable(module):
-            # Unlike getattr(), this search finds no inherited or static method.
+        """Record *value* in ``named_code`` if it is code that has this name."""
+        is_code = callable(value) or hasattr(type(value), "__get__")
+        if is_code and is_users_module(module) and is_importable(module):
+            # Unlike getattr(), this search finds no inherited method, and runs no descriptor.
             found: Any = sys.modules.get(module)
             for name in dotted_name.split("."):
                 found = getattr(found, "__dict__", {}).get(name)
             if found is value:
-                self.named_functions[module, dotted_name] = value
+                self.named_code[module, dotted_name] = value
 
     def record_attributes(self, function: Any, attributes: Iterable[tuple[str, Any]]) -> None:
         """Count the *attributes* of a top-level *function* as variables, as those of a class.
@@ -365,6 +369,7 @@ class Dependencies:
                     self.variables[module_name, name] = value
             else:
                 self.add_by_attribute(part, value)
+                self._record_name(module_name, name, value)
                 self.variables[module_name, name] = value
 
     def _name_of_global(self, name: str, value: Any) -> str:
@@ -406,24 +411,32 @@ class Dependencies:
                     self._add_value(f"{module.__name__}.{setting}", value)
 
     def _add_class(self, cls: type) -> None:
-        name = self.register(cls)
+        self.add_class_attributes(cls)
+        base_names = [self.register(base) for base in cls.__mro__[1:]]
+        self.keys[self.register(cls)] = digest(" ".join(base_names).encode())
+
+    def add_class_attributes(self, cls: type) -> None:
+        for attribute in vars(cls):
+            self.add_class_attribute(cls, attribute)
+
+    def add_class_attribute(self, cls: type, attribute: str) -> None:
+        if attribute in _IGNORED_CLASS_ATTRIBUTES:
+            return
+        value = vars(cls)[attribute]
+        name = str(cls.__module__), f"{cls.__qualname__}.{attribute}"
+        self._add_value(f"{self.register(cls)}.{attribute}", value)
+        # `typing` copies an inherited __init__ into a class when it is first called.
+        if not any(vars(base).get(attribute) is value for base in cls.__mro__[1:]):
+            self._record_name(*name, value)
+        if attribute.startswith("__") or hasattr(value, "__get__"):
+            return
         # Class attributes count as variables, if another process finds them under the class's name.
         # That name may now be a subclass's, or another class's.  An enum's members never change.
         named = imported_attribute(cls.__module__, cls.__qualname__)
         has_name = isinstance(named, type) and cls in named.__mro__
         has_variables = has_name and is_importable(cls.__module__) and not issubclass(cls, Enum)
-        for attribute, value in vars(cls).items():
-            if attribute in _IGNORED_CLASS_ATTRIBUTES:
-                continue
-            self._add_value(f"{name}.{attribute}", value)
-            # `typing` copies an inherited __init__ into a class when it is first called.
-            if not any(vars(base).get(attribute) is value for base in cls.__mro__[1:]):
-                self._record_name(str(cls.__module__), f"{cls.__qualname__}.{attribute}", value)
-            is_found = has_variables and class_attribute(named, attribute) is value
-            if is_found and not attribute.startswith("__") and not hasattr(value, "__get__"):
-                self.variables[str(cls.__module__), f"{cls.__qualname__}.{attribute}"] = value
-        base_names = [self.register(base) for base in cls.__mro__[1:]]
-        self.keys[name] = digest(" ".join(base_names).encode())
+        if has_variables and class_attribute(named, attribute) is value:
+            self.variables[name] = value
 
 
 def _has_users_globals(function: types.FunctionType) -> bool:

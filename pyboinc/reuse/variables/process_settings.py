@@ -10,45 +10,12 @@ from __future__ import annotations
 import os
 import sys
 import warnings
-from collections.abc import Callable, Set
-from importlib import import_module
-from typing import Any, NamedTuple
+from collections.abc import Set
+from functools import partial
+from typing import Any
 
 from pyboinc.reuse.variables.reachable_variables import UNSET, Variable
-
-
-class _ProcessSetting(NamedTuple):
-    """A setting of the module with the name *module*.
-
-    ``get(module)`` returns the setting as an immutable value, and ``set(module, value)`` changes
-    it.
-    """
-
-    module: str
-    get: Callable[[Any], Any]
-    set: Callable[[Any, Any], object]
-
-    def apply(self, value: Any) -> None:
-        if value is not UNSET:
-            self.set(import_module(self.module), value)
-
-
-_DECIMAL_FIELDS = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp")
-
-
-def _decimal_context(decimal: Any) -> tuple[Any, ...]:
-    context = decimal.getcontext()
-    traps = tuple(signal.__name__ for signal, is_on in context.traps.items() if is_on)
-    return *(getattr(context, name) for name in _DECIMAL_FIELDS), traps
-
-
-def _set_decimal_context(decimal: Any, value: tuple[Any, ...]) -> None:
-    context = decimal.getcontext()
-    *field_values, traps = value
-    for name, field_value in zip(_DECIMAL_FIELDS, field_values, strict=False):
-        setattr(context, name, field_value)
-    for signal in context.traps:
-        context.traps[signal] = signal.__name__ in traps
+from pyboinc.slave.process_settings import PORTABLE_SETTINGS, ProcessSetting
 
 
 def _program_directory() -> str:
@@ -61,23 +28,13 @@ def _program_directory() -> str:
 
 
 _SETTINGS = {
-    "decimal.getcontext()": _ProcessSetting("decimal", _decimal_context, _set_decimal_context),
-    "the locale": _ProcessSetting(
+    **PORTABLE_SETTINGS,
+    "the locale": ProcessSetting(
         "locale",
         lambda locale: locale.setlocale(locale.LC_ALL),
         lambda locale, value: locale.setlocale(locale.LC_ALL, value),
     ),
-    "numpy's error handling": _ProcessSetting(
-        "numpy",
-        lambda numpy: tuple(numpy.geterr().items()),
-        lambda numpy, value: numpy.seterr(**dict(value)),
-    ),
-    "numpy's print options": _ProcessSetting(
-        "numpy",
-        lambda numpy: tuple(numpy.get_printoptions().items()),
-        lambda numpy, value: numpy.set_printoptions(**dict(value)),
-    ),
-    "the working directory": _ProcessSetting(
+    "the working directory": ProcessSetting(
         "os",
         lambda _: os.path.relpath(os.getcwd(), _program_directory()),
         lambda _, value: os.chdir(os.path.join(_program_directory(), value)),
@@ -97,8 +54,13 @@ def settings_as_variables() -> dict[str, Variable]:
             value = setting.get(sys.modules[setting.module])
         except (KeyError, OSError):  # not imported, or the working directory is gone
             value = UNSET
-        variables[name] = Variable(value, setting.apply)
+        variables[name] = Variable(value, partial(_apply, setting))
     return variables
+
+
+def _apply(setting: ProcessSetting, value: Any) -> None:
+    if value is not UNSET:
+        setting.apply(value)
 
 
 def settings_of(modules: Set[str]) -> dict[str, Any]:

@@ -190,6 +190,10 @@ class CredentialGuard:
         """
         self._is_active = None
 
+    def allows(self, name: str) -> bool:
+        """Whether the user has allowed the credentials in the file or variable *name*."""
+        return os.path.normpath(name) in self._allowed
+
     def check(self, findings: Iterable[FoundCredential]) -> None:
         """Raise ``ConfigurationError`` if any of *findings* is not allowed.
 
@@ -199,7 +203,7 @@ class CredentialGuard:
             return
         refused: dict[str, FoundCredential] = {}
         for finding in findings:
-            if os.path.normpath(finding.name) not in self._allowed:
+            if not self.allows(finding.name):
                 refused.setdefault(finding.place, finding)
         if not refused:
             return

@@ -26,6 +26,9 @@ VARIABLES_FILE = f"{EXECUTOR_DIRECTORY}/state"
 DEFINITIONS_FILE = f"{EXECUTOR_DIRECTORY}/things"
 """The pickled functions and classes that the calls refer to."""
 
+STATE_FILE = f"{EXECUTOR_DIRECTORY}/checks"
+"""What the import must have made of the user's modules (``state_checks.py``)."""
+
 FILES_DIRECTORY = f"{EXECUTOR_DIRECTORY}/files"
 """The script, its modules, and the files that it reads."""
 
@@ -64,6 +67,11 @@ SIGNED_BUDGET = Budget(opcodes=1 << 31, unfolded=1 << 31)
 ``opcodes`` limits the pickle's instructions.  ``unfolded`` limits the items in its containers,
 where an item counts again for each reference that leads to it.
 """
+
+
+def update_file(number: int) -> str:
+    """Return the path of a further pickle of variables, such as those that arguments read."""
+    return f"{VARIABLES_FILE}-{number}"
 
 
 class CallStopped(BaseException):

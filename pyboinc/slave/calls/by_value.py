@@ -109,6 +109,10 @@ def make_method(function: Any, owner: Any) -> MethodType:
     return MethodType(function, owner)  # pickle cannot refer to this class by name either
 
 
+def make_cached(function: Any, parameters: Mapping[str, Any]) -> Any:
+    return functools.lru_cache(**parameters)(function)
+
+
 def make_function(
     code: CodeType, module: str, name: str, shares_globals: bool, cells: Any = None
 ) -> FunctionType:
@@ -225,13 +229,18 @@ class VariableReader:
         self._load_value = load_value
         self._generators: dict[tuple[str, str, str], Any] = {}
 
-    def load_and_assign(self, data: bytes, kept: Container[str] | None = None) -> Any:
+    def load_and_assign(
+        self, data: bytes, kept: Container[str] | None = None, needs_owners: bool = True
+    ) -> Any:
         """Load a pickle, make the variable assignments in it, and return its main value.
 
         The variables in *kept*, such as ``"__main__.device"``, keep the values that the import gave
-        them.  GPU jobs need this, because the host's GPU may differ from the user's.
+        them.  GPU jobs need this, because the host's GPU may differ from the user's.  Without
+        *needs_owners*, the attributes of a class that the import has not defined are skipped.
         """
         value, variables = self.load(data)
+        if not needs_owners:
+            variables = {name: variables[name] for name in variables if _has_owner(name)}
         if kept is not None:
             imported = _current_values(variables)
             # A local test run listens to this event, to find out which variables to keep.
@@ -267,7 +276,7 @@ class VariableReader:
         """
         assigned = set()
         for name, value in variables.items():
-            owner, attribute = _owner_and_attribute(name)
+            owner, attribute = owner_and_attribute(name)
             if name in always or not self._is_same(getattr(owner, attribute, _MISSING), value):
                 setattr(owner, attribute, value)
                 assigned.add(name)
@@ -275,7 +284,7 @@ class VariableReader:
             if assigned.isdisjoint(group):
                 continue
             for name in variables.keys() & group:
-                setattr(*_owner_and_attribute(name), variables[name])
+                setattr(*owner_and_attribute(name), variables[name])
                 assigned.add(name)
         return assigned
 
@@ -318,11 +327,17 @@ def _current_values(variables: Iterable[tuple[str, str]]) -> dict[tuple[str, str
     values = {}
     for name in variables:
         with suppress(AttributeError):  # the import has not defined it
-            values[name] = getattr(*_owner_and_attribute(name))
+            values[name] = getattr(*owner_and_attribute(name))
     return values
 
 
-def _owner_and_attribute(variable: tuple[str, str]) -> tuple[Any, str]:
+def _has_owner(variable: tuple[str, str]) -> bool:
+    with suppress(KeyError, AttributeError):
+        return bool(owner_and_attribute(variable))
+    return False
+
+
+def owner_and_attribute(variable: tuple[str, str]) -> tuple[Any, str]:
     """Return the module, class or function that holds *variable*, and its name there."""
     module, dotted_name = variable
     *owner_names, name = dotted_name.split(".")

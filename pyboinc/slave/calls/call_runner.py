@@ -22,8 +22,10 @@ from pyboinc.slave.calls import (
     CALL_RAISED_EVENT,
     DEFINITIONS_FILE,
     JOB_BEGUN_EVENT,
+    STATE_FILE,
     VARIABLES_FILE,
     UnsuitableHost,
+    update_file,
 )
 from pyboinc.slave.calls.by_value import VariableReader
 from pyboinc.slave.calls.call_decoder import CallDecoder, CheckpointDecoder
@@ -49,6 +51,7 @@ from pyboinc.slave.calls.results.call_report import CallReport
 from pyboinc.slave.calls.results.call_results import CallResults
 from pyboinc.slave.calls.results.calls_output import CallsOutput
 from pyboinc.slave.calls.script import ImportedProgram, as_import_error
+from pyboinc.slave.calls.state_checks import StateChecker
 from pyboinc.slave.calls.worker_name import name_as_worker
 from pyboinc.slave.current_call import CurrentCall
 from pyboinc.slave.files import read_bytes
@@ -143,8 +146,14 @@ class _CallRunner:
 
         load_plain_data = CallDecoder(program, (), {}, values).persistent_load
         self._reader = VariableReader(program.directory, load_value=load_plain_data)
+        expected = pickle.loads(self._read(STATE_FILE))
+        self._state = StateChecker(expected, {*program.module_names, "__mp_main__"})
+        self._state.replace_differences(self._reader)
         self._function, self._initializer = self._load(VARIABLES_FILE)
+        for number in range(expected.update_count):
+            self._load(update_file(number), needs_owners=False)
         definitions, installed_classes = self._load(DEFINITIONS_FILE)
+        self._state.finish(self._reader)
         self._random_streams = self._reader.streams(program.manifest["generator_states"])
         # Under the setting `keep_generators`, these states are restored, and nothing is reseeded.
         self._kept_states = program.manifest.get("kept_states")
@@ -171,14 +180,17 @@ class _CallRunner:
         if self._reports_symptoms:
             self._symptoms.watch.install()
 
-    def _load(self, member: str) -> Any:
+    def _load(self, member: str, needs_owners: bool = True) -> Any:
         """Unpickle an archive *member*, and assign the global variables that it contains."""
-        data = read_bytes(f"{self._program.archive}/{member}")
-        if not data.startswith(pickle.PROTO):  # it is large, so the member only names it
-            with self._values.open(data.decode()) as file:
-                data = file.read()
         imported = self._program.manifest.get("imported_variables")
-        return self._reader.load_and_assign(data, kept=imported)
+        return self._reader.load_and_assign(self._read(member), imported, needs_owners)
+
+    def _read(self, member: str) -> bytes:
+        data = read_bytes(f"{self._program.archive}/{member}")
+        if data.startswith(pickle.PROTO):
+            return data
+        with self._values.open(data.decode()) as file:  # it is large, so the member only names it
+            return file.read()
 
     def run_initializer(self) -> None:
         """Run the pool's initializer, if there is one.
@@ -187,7 +199,7 @@ class _CallRunner:
         record the program's state, for comparison with the submitting program.
         """
         sys.audit("pyboinc.imported")
-        with self._observer.watching_initializer():
+        with self._observer.watching_initializer(), self._state.watching():
             if self._initializer is not None:
                 self._random_streams.run_initializer(self._initializer, self._program.module_names)
         sys.audit("pyboinc.function", self._function, self._initializer)
@@ -214,7 +226,7 @@ class _CallRunner:
                 own_function, args, kwargs = self._decoder.decode_call(calls[index], key)
                 function = own_function or self._function or _call_first_argument
                 move_into_closure(function, kwargs)
-                with recovery.running(index), observer.watching_call():
+                with recovery.running(index), observer.watching_call(), self._state.watching():
                     result = function(*args, **kwargs)
                 is_added = self._output.add_result(index, result)
             except BaseException as error:  # sent back to the caller, as in any pool

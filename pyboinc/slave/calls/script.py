@@ -202,6 +202,11 @@ _undefined_names: set[str] = set()
 """The names that skipped statements would have defined; ``*`` stands for any."""
 
 
+def is_left_undefined(name: str) -> bool:
+    """Whether a skipped statement would have defined *name*."""
+    return name in _undefined_names
+
+
 def may_follow_from_skipped(error: BaseException) -> bool:
     """Whether a call's *error* is about a name that a skipped statement would have defined."""
     if not isinstance(error, (NameError, AttributeError)):

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import functools
 import marshal
-import re
 import sys
 import sysconfig
 from collections.abc import Callable
@@ -175,9 +174,8 @@ if __name__ == "__main__":
 @pytest.mark.python(3, 14)
 def test_hosts_compute_calls_with_annotations_placeholders_and_lazy_imports(tmp_path: Path) -> None:
     program = SERVED_PROGRAM.format(lazy="lazy" if sys.version_info >= (3, 15) else "if True:")
-    model = "rate = 1\ndef scaled(x): return rate * x\ndef shifted(x): return x\n"
+    model = "rate = 1\ndef scaled(x): return rate * x\ndef shifted(x): return -x\n"
     workdir = Workdir(tmp_path, {"fit.py": program, "model.py": model})
     ran = served_pools.run(workdir, "fit.py")
     assert ran.stdout == "253 2537 463 689 TypeError\n"
     assert "cannot be sent" not in ran.stderr
-    assert re.findall("the program has replaced (.*?), but", ran.stderr) == ["shifted()"]

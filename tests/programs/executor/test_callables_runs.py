@@ -13,6 +13,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from pools import served_pools
 from pools.units_module import UNITS
 from runs.masters import Workdir
 
@@ -285,20 +286,15 @@ if __name__ == "__main__":
     Ruler.measure = lambda self, x: 7 * x
     Scale.factor = 7
     with pyboinc.ProcessPoolExecutor(1, initializer=set_up) as pool:
-        print(pool.submit(apply, model, 0).result(), pool.submit(use_all, 0).result())
-        print(pool.submit(apply, Scale(), 0).result())
+        print(pool.submit(apply, model, 1).result(), pool.submit(use_all, 1).result())
+        print(pool.submit(apply, Scale(), 1).result())
 """
 
 
-def test_pool_warns_if_hosts_miss_a_function_that_the_main_block_replaced(tmp_path: Path) -> None:
-    """The calls give 0 with either function, so their results show no difference."""
+def test_hosts_get_the_functions_that_the_main_block_has_replaced(tmp_path: Path) -> None:
     files = {"app.py": REPLACED, "units.py": "def convert(x):\n    return x\n"}
-    command = [sys.executable, "-m", "pyboinc", "simulate", "app.py", "--select=baseline"]
-    ran = Workdir(tmp_path, files).run(command=command)
-    assert ran.code == 0, ran.stdout + ran.stderr
-    named = set(re.findall(r"has replaced ([\w.]+)", ran.stdout))
-    functions = {"model", "rescaled", "redefined", "units.convert", "Ruler.measure"}
-    assert named == functions | {"Scale.factor"}
+    ran = served_pools.run(Workdir(tmp_path, files), "app.py", PYBOINC_SKIP_TRIAL="1")
+    assert ran.stdout == "3 24\n7\n"
 
 
 SEARCHES_ITS_GLOBALS = """
@@ -316,14 +312,13 @@ if __name__ == "__main__":
 """
 
 
-def test_names_that_pyboinc_adds_to_a_script_do_not_count_as_replaced(tmp_path: Path) -> None:
+def test_names_that_pyboinc_adds_to_a_script_do_not_fail_its_calls(tmp_path: Path) -> None:
     """They are added because the script itself imports nothing from ``pyboinc``."""
     command = [sys.executable, "-m", "pyboinc", "simulate", "app.py", "--select=baseline"]
     pools = "from pyboinc import ProcessPoolExecutor"
     files = {"app.py": SEARCHES_ITS_GLOBALS, "pools.py": pools, "app_types.py": ""}
     ran = Workdir(tmp_path, files).run(command=command)
     assert ran.code == 0, ran.stdout + ran.stderr
-    assert "has replaced" not in ran.stdout
 
 
 SWEEP = """

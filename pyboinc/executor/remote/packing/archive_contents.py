@@ -154,7 +154,8 @@ def load_archive(
     Return None if its definitions are out of date, or another release of PyBOINC has made it.
     """
     expected = _support_members(function, requirements)
-    expected[layout.DEFINITIONS_FILE] = function.definitions.pickled.member
+    expected |= {name: pickled.member for name, pickled in function.pickles().items()}
+    del expected[layout.VARIABLES_FILE]  # the function's version covers these
     with ZipFile(path) as archive:
         names = set(archive.namelist())
         if any(name not in names or archive.read(name) != expected[name] for name in expected):

@@ -37,7 +37,7 @@ from pyboinc.executor.remote.program.separate_values import SeparateValue
 from pyboinc.executor.remote.variable_requests import has_variables
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.jobdir.archive_store import ArchiveStore, ListedFiles
-from pyboinc.jobs.jobdir.paths import PARTS_DIRECTORY, JobPaths
+from pyboinc.jobs.jobdir.paths import JobPaths
 from pyboinc.reuse.record import ReadKind
 from pyboinc.shipping.analysis.file_digests import flush_if_not_hashed
 from pyboinc.shipping.analysis.send_policy import may_name_a_secret
@@ -52,7 +52,6 @@ from pyboinc.slave.calls.observers.unsent_files import UNSENT_FILES_ATTACHMENT
 from pyboinc.slave.files_left import is_hidden
 from pyboinc.slave.large_files import MAX_LARGE_FILES
 from pyboinc.slave.portable_paths import relative_name
-from pyboinc.utils.filesystem import disk
 
 _SPARE_BYTES = 1 << 21  # kept free for the names, keys and digests that encoding adds
 
@@ -136,13 +135,6 @@ class FunctionArchive:
             and requirements.modules == known.modules
             and has_variables(requirements, known.variables)
         )
-
-    def save_replaced_names(self, names: Sequence[str]) -> None:
-        """Store which definitions the program has replaced, so that a later run can warn too."""
-        path = path_of_replaced_names(self.function, self.packed)
-        if names or path.exists():
-            disk.make_directory(path.parent)
-            disk.publish(path, "\n".join(names).encode())
 
     def prepare_job(
         self,
@@ -298,10 +290,6 @@ class FunctionArchive:
         extra = {self.program.recorded_name(path) for call in calls for path in call.extra_paths}
         names = self.changed_files() | self.added_files | self.named_files(calls)
         return sorted(names | (extra - self.files))
-
-
-def path_of_replaced_names(function: RemoteFunction, packed: PackedArchive) -> Path:
-    return Path(function.state_directory, PARTS_DIRECTORY, f"replaced-{packed.digest}")
 
 
 def archive_bytes(function: RemoteFunction, packed: PackedArchive) -> bytes:

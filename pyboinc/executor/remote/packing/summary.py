@@ -21,8 +21,9 @@ from typing import Any
 
 from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.packing.requirements import Requirements
-from pyboinc.executor.remote.program.remote_function import RemoteFunction, shown_name
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.slave.calls.files.output_patterns import covers
+from pyboinc.slave.calls.state_checks import shown_name
 from pyboinc.slave.system_libraries import noun_for
 from pyboinc.utils.credentials import hide_environment, kind_of_named_value, redact
 from pyboinc.utils.messages.formatting import (

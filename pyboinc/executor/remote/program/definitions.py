@@ -23,17 +23,21 @@ from pyboinc.executor.local.dependency_hashes import find_dependencies
 from pyboinc.executor.local.function_snapshot import LiveFunction
 from pyboinc.executor.remote.program.call_encoder import CallEncoder
 from pyboinc.executor.remote.program.definition_registry import LoadedClassRegistry
-from pyboinc.executor.remote.program.replaced_functions import describe_functions, describe_numbers
+from pyboinc.executor.remote.program.host_state import HostState
 from pyboinc.executor.remote.program.separate_values import PickledVariables, pickle_variables
+from pyboinc.executor.remote.program.used_code import UsedCode
 from pyboinc.executor.value_store import is_large_array
 from pyboinc.executor.variable_pickler import VariableName, origins_of_imports
 from pyboinc.reuse.keys.object_keys import Dependencies, is_users_module
 from pyboinc.slave.call_format import CALLS_BUDGET
-from pyboinc.slave.program import names_in
 
 
 class Definitions:
-    """The definitions that *encoder* has found so far in the calls of one function."""
+    """The definitions that *encoder* has found so far in the calls of one function.
+
+    What hosts need for them goes into *state*.  The function's own pickle has the variables that
+    are *sent*.
+    """
 
     pickled: PickledVariables
     """The definitions, together with the ``sent_variables`` that they use."""
@@ -45,12 +49,19 @@ class Definitions:
     unsent_variables: dict[VariableName, Any]
     """The user's variables that the definitions use, but that cannot be pickled."""
 
-    def __init__(self, live: LiveFunction, encoder: CallEncoder) -> None:
+    def __init__(
+        self,
+        live: LiveFunction,
+        encoder: CallEncoder,
+        state: HostState,
+        sent: dict[VariableName, Any],
+    ) -> None:
         self._dependencies = live.dependencies
         self._encoder = encoder
         self._result_classes: list[type] = []
-        self._examined_classes: set[type] = set()
-        self._methods: dict[VariableName, FunctionType] = {}  # of those classes
+        self._state = state
+        self._sent_with_function = sent
+        self._used_code = UsedCode()  # of the arguments' classes
         self.packages: set[str] = set()
         """The packages that the function, the definitions and the arguments' methods use."""
         self.unbound_names: set[str] = set()
@@ -58,8 +69,6 @@ class Definitions:
         self._lock = Lock()  # the program's thread and the master's both add definitions
         self.package_settings: dict[VariableName, Any] = {}
         """Variables of installed packages that the program has changed."""
-        self.imported_values = describe_functions(live.dependencies.named_functions)
-        """Descriptions of the functions and numbers that hosts import, rather than receive."""
         self.imports: dict[str, list[str]] = {}
         """The origin of each imported name that calls use, as ``["scipy.special", "comb"]``."""
         self._pickle()
@@ -105,46 +114,17 @@ class Definitions:
         self._result_classes = tried._result_classes
         self.add_package_settings(tried.package_settings)
 
-    def _examine_new_classes(self) -> None:
-        """Record the methods of the user's classes in the arguments, and the numbers they read.
-
-        These variables are not sent.  It is unknown which methods the calls use, and the rest may
-        refer to large or private data.  So the trial only checks that hosts import equal values.
-        """
-        for cls in self._encoder.classes():
-            if cls in self._examined_classes or not is_users_module(cls.__module__):
-                continue
-            self._examined_classes.add(cls)
-            dependencies = find_dependencies(cls, "")
-            class_names = {(base.__module__, base.__qualname__) for base in cls.__mro__}
-            methods = {
-                (module, name): function
-                for (module, name), function in dependencies.named_functions.items()
-                if (module, name.rpartition(".")[0]) in class_names
-            }
-            self._methods |= methods
-            unsent = dependencies.variables.keys() - self._dependencies.variables.keys()
-            descriptions = describe_functions(methods) | describe_numbers(unsent)
-            self.imported_values = descriptions | self.imported_values
-
-    def _find_packages(self, dependencies: Dependencies) -> None:
-        """Record the packages that the function, the definitions and their methods use.
-
-        A method counts only if reachable code mentions its name.  For example, an unused
-        ``Model.plot`` does not make hosts need matplotlib.
-        """
-        mentioned = {"__call__", *self._encoder.method_names}
-        unused = dict(self._methods)
-        pending = [self._dependencies, dependencies]
-        while pending:
-            found = pending.pop()
-            # These are new sets, because another thread may be reading the old ones.
-            self.packages = self.packages | found.packages
-            self.unbound_names = self.unbound_names | found.unbound_names
-            mentioned.update(*(names_in(function.__code__) for function in found.functions))
-            used = [(module, name) for module, name in unused if name.split(".")[-1] in mentioned]
-            if used:
-                pending.append(find_dependencies([unused.pop(key) for key in used], ""))
+    def _record_state(self, dependencies: Dependencies) -> None:
+        """Record what the function, the definitions and the arguments' used methods need."""
+        classes = [cls for cls in self._encoder.classes() if is_users_module(cls.__module__)]
+        self._used_code.add_classes(classes, dependencies.names_read | self._encoder.method_names)
+        used = self._dependencies, dependencies, self._used_code
+        # These are new sets, because another thread may be reading the old ones.
+        self.packages = self.packages.union(*(found.packages for found in used))
+        self.unbound_names = self.unbound_names.union(*(found.unbound_names for found in used))
+        self.imports = origins_of_imports(self._used_code.names_read)
+        sent = self._sent_with_function | self.sent_variables
+        self._state.add(used, sent, classes, self.packages | self._encoder.packages)
 
     def _installed_classes(self) -> list[type]:
         """Return the classes of installed packages that arguments and results may contain.
@@ -162,13 +142,8 @@ class Definitions:
         with self._lock:
             revision = self._encoder.definition_count()
             definitions = dict(self._encoder.definitions)
-            self._examine_new_classes()
             dependencies = find_dependencies(definitions, "", self._dependencies.names_read)
             self.functions = dependencies.functions
-            self._find_packages(dependencies)
-            named_functions = describe_functions(dependencies.named_functions)
-            self.imported_values = named_functions | self.imported_values
-            self.imports = origins_of_imports(dependencies.names_read)
 
             for name in self._dependencies.variables:  # these are pickled with the function
                 dependencies.variables.pop(name, None)
@@ -185,6 +160,7 @@ class Definitions:
                 for module, name in unsent
                 if is_users_module(module)
             }
+            self._record_state(dependencies)
             # Set this last, so that another thread never sees a revision newer than the pickle.
             self.revision = revision
 

@@ -3,6 +3,7 @@
 A pool uses a :class:`RemoteFunction` whenever jobs cannot run in forks of the program.  A host
 imports the user's script, and then loads two pickles from the function's archive: the *variables*
 that the function uses, and the *definitions* (functions and classes) that its calls refer to.
+``host_state.py`` adds the rest of the program's state.
 
 Each call is encoded twice, for hosts and for a local fork, so that a trial can compare the results.
 """
@@ -14,7 +15,7 @@ import inspect
 import os
 import sys
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -36,6 +37,7 @@ from pyboinc.executor.program_calls import (
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.program.call_encoder import CallEncoder, arguments_by_place
 from pyboinc.executor.remote.program.definitions import Definitions
+from pyboinc.executor.remote.program.host_state import HostState
 from pyboinc.executor.remote.program.imported_files import ImportedFiles
 from pyboinc.executor.remote.program.late_imports import LateFiles
 from pyboinc.executor.remote.program.separate_values import (
@@ -63,6 +65,7 @@ from pyboinc.shipping.archive.credential_guard import (
 )
 from pyboinc.slave.calls import DEFINITIONS_FILE, VARIABLES_FILE
 from pyboinc.slave.calls.results.log_records import describe_loggers
+from pyboinc.slave.calls.state_checks import shown_name
 from pyboinc.slave.random_generators import generators_in
 from pyboinc.utils.introspection.closures import closure_of
 from pyboinc.utils.introspection.signatures import signature_of
@@ -99,12 +102,19 @@ class RemoteFunction(FunctionSnapshot):
 
     The base class encodes calls for local processes, and documents the arguments.  *live* holds
     the user's function itself, with the variables in memory that it depends on.
+    *allows_credential* says whether a variable of a given name may be sent despite a credential.
     """
 
     runs_on_hosts = True
     is_packed = True
 
-    def __init__(self, live: LiveFunction, number: int, call_counts: Counter[bytes]) -> None:
+    def __init__(
+        self,
+        live: LiveFunction,
+        number: int,
+        call_counts: Counter[bytes],
+        allows_credential: Callable[[str], bool] = lambda _: False,
+    ) -> None:
         super().__init__(live, number, call_counts)
         self.live = live  # kept, because later calls may need a new archive
         self._initializer = live.runner.initializer
@@ -119,8 +129,10 @@ class RemoteFunction(FunctionSnapshot):
         self.searches_arguments = False
         """Whether calls are searched for credentials, as they must be if they are sent."""
         self.credentials_in_calls = _ArgumentCredentials(self.name, self._plain_function)
+        self._state = HostState(self.program, self.encoder.values, allows_credential)
+        self._state.drop_needless_guesses(self._dependencies)
         self._pickled = self._pickle_function()
-        self.definitions = Definitions(live, self.encoder)
+        self.definitions = Definitions(live, self.encoder, self._state, self._own_variables())
 
     @property
     def unsent_variables(self) -> set[VariableName]:
@@ -129,8 +141,9 @@ class RemoteFunction(FunctionSnapshot):
         return {(module, name) for module, name in unpicklable if is_users_module(module)}
 
     def pickles(self) -> dict[str, PickledVariables]:
-        """Return the two pickles as they are now, by their names in an archive."""
-        return {VARIABLES_FILE: self._pickled, DEFINITIONS_FILE: self.definitions.pickled}
+        """Return the pickles as they are now, by their names in an archive."""
+        own = {VARIABLES_FILE: self._pickled, DEFINITIONS_FILE: self.definitions.pickled}
+        return own | self._state.pickles
 
     def _pickle_function(self) -> PickledVariables:
         """Pickle the function and the initializer; raise ``EncodeError`` if that is impossible."""
@@ -181,7 +194,8 @@ class RemoteFunction(FunctionSnapshot):
         *files_read* are the files that the first call read.  They include any of the user's modules
         that are imported inside the function, whose own imports are needed too.
         """
-        names = names_in_pickle(self._pickled.data) | names_in_pickle(self.definitions.pickled.data)
+        pickles = self._pickled, self.definitions.pickled, *self._state.updates
+        names = {name for pickled in pickles for name in names_in_pickle(pickled.data)}
         names |= self.definitions.packages | self.encoder.packages | self.encoder.values.packages
         names = {name for name in names if _was_imported(name) and not is_users_module(name)}
         names = {name for name in names if not _is_users_namespace(sys.modules[name])}
@@ -214,10 +228,15 @@ class RemoteFunction(FunctionSnapshot):
 
     def sent_variables(self) -> dict[VariableName, Any]:
         """Return the variables that the archive contains, by module and name."""
-        variables = self._dependencies.variables
-        unpicklable = self._pickled.unpicklable
-        sent = {name: variables[name] for name in variables if name not in unpicklable}
+        sent = self._own_variables() | self._state.sent_variables
         return sent | self.definitions.sent_variables | self.definitions.package_settings
+
+    def _own_variables(self) -> dict[VariableName, Any]:
+        """Return the variables that are pickled with the function."""
+        variables = self._dependencies.variables
+        return {
+            name: variables[name] for name in variables if name not in self._pickled.unpicklable
+        }
 
     def bound_values(self) -> dict[str, Any]:
         """Return the values that are sent with the function, but are not global variables.
@@ -402,11 +421,6 @@ def _strings_in(constant: object) -> Iterator[str]:
     elif isinstance(constant, tuple):
         for item in constant:
             yield from _strings_in(item)
-
-
-def shown_name(module: str, name: str) -> str:
-    """Return a variable's name for messages, such as ``RATE`` or ``physics.RATE``."""
-    return name if module == "__main__" else f"{module}.{name}"
 
 
 def _labelled_variables(variables: Mapping[VariableName, Any]) -> dict[str, Any]:

@@ -16,7 +16,7 @@ from pyboinc import system
 from pyboinc.executor.paths_in_text import paths_in
 from pyboinc.executor.remote.packing.data_files import describe_withheld
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
-from pyboinc.executor.remote.program.remote_function import RemoteFunction, shown_name
+from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.program.unsendable_objects import explain_unsendable
 from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.executor.remote.trials import trial_files
@@ -24,6 +24,7 @@ from pyboinc.executor.remote.trials.comparison import TriedCalls
 from pyboinc.executor.remote.trials.launcher import TrialPair
 from pyboinc.executor.variable_pickler import encode_users_path
 from pyboinc.slave.calls.observers.shared_directories import PATH_ADVICE
+from pyboinc.slave.calls.state_checks import shown_name
 from pyboinc.slave.file_report import FileReport
 from pyboinc.slave.remedies import without_advice
 from pyboinc.utils.credentials import redact

@@ -27,7 +27,6 @@ from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
 from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
 from pyboinc.executor.remote.program.remote_function import RemoteCall
-from pyboinc.executor.remote.program.replaced_functions import find_replaced
 from pyboinc.executor.remote.program.unsendable_objects import explain_shared_object
 from pyboinc.executor.remote.trials import trial_files, trial_notes
 from pyboinc.executor.remote.trials.background import suspend
@@ -172,18 +171,12 @@ class FunctionTrial:
     # The tested archive.
 
     def _run(self) -> FunctionArchive:
-        # The program may submit further functions meanwhile, which this archive need not have.
-        imported_values = self.definitions.imported_values
         archive, first = self._try_first_call()
         tried = [TriedCalls([self.first_call], first)]
         if not first.problem and (sample := self._try_sample(archive, first.trials.local)):
             tried.append(sample)
 
-        replaced = find_replaced(imported_values, first.trials.remote.imports)
-        hints = [
-            *trial_notes.about_dates(self.context, archive, first.trials.local),
-            *map(notes.replaced_definition, replaced),
-        ]
+        hints = list(trial_notes.about_dates(self.context, archive, first.trials.local))
         if tried[-1].comparison.problem:
             raise self._refusal(explain_problem(archive, tried[-1], self.context.reports, hints))
         if problem := self.outputs.learn_from(archive, tried):
@@ -207,7 +200,6 @@ class FunctionTrial:
             cut_short = replace(archive.requirements, trial=TrialState.CUT_SHORT)
             archive = self.repack(archive, cut_short)
 
-        archive.save_replaced_names(replaced)
         archive.add_notes(trial_notes.about(self.comparer, archive, tried, len(self.other_calls)))
         archive.add_notes([*hints, *self._paths.notes])
         return archive

@@ -50,7 +50,6 @@ from pyboinc.executor.local.trial_symptoms import read_symptoms
 from pyboinc.executor.program_calls import PoolCall, encode_job_input
 from pyboinc.executor.remote.program.definition_registry import LoadedClassRegistry
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
-from pyboinc.executor.remote.program.replaced_functions import ImportListing, read_import_listing
 from pyboinc.executor.remote.results.host_pickles import load_pickles
 from pyboinc.executor.remote.trials.background import suspend
 from pyboinc.executor.remote.trials.sandbox_records import (
@@ -109,8 +108,6 @@ class Trial(NamedTuple):
     """Hashes of the variables and settings that the function may depend on, by name."""
     seconds: float
     stderr: str
-    imports: ImportListing
-    """What the user's modules define after their import; empty for a local trial."""
     was_cut_short: bool = False
     roots: Sequence[str] = ()
     """The directories to which the ``root`` of a local trial's changes refers."""
@@ -133,7 +130,7 @@ class Trial(NamedTuple):
 
     @classmethod
     def empty(cls) -> Trial:
-        return cls(JobOutput(), dependency_hashes={}, seconds=0.0, stderr="", imports={})
+        return cls(JobOutput(), dependency_hashes={}, seconds=0.0, stderr="")
 
     @property
     def has_only_results(self) -> bool:
@@ -597,7 +594,6 @@ class TrialLauncher:
             dependency_hashes=read_dependency_hashes(slot),
             seconds=ended.elapsed,
             stderr=redact(read_stderr(slot).rstrip()),
-            imports=read_import_listing(slot),
             hidden_paths=HIDDEN_PATHS.read(slot),
             command_paths=COMMAND_PATHS.read(slot),
             started_programs=STARTED_PROGRAMS.read(slot),

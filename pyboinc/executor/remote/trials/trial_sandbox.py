@@ -29,11 +29,6 @@ from pyboinc.executor.local.trial_options import (
     VISIBLE_PATHS,
 )
 from pyboinc.executor.paths_in_text import paths_in
-from pyboinc.executor.remote.program.replaced_functions import (
-    ImportListing,
-    add_lazy_imports,
-    write_import_listing,
-)
 from pyboinc.executor.remote.trials.program_hider import ProgramHider
 from pyboinc.executor.remote.trials.sandbox_records import (
     COMMAND_PATHS,
@@ -79,8 +74,6 @@ _HIDDEN_PROGRAM = os.environ.pop(HIDDEN_PROGRAM, "")
 _VISIBLE_PATHS = os.environ.pop(VISIBLE_PATHS, None)
 _READABLE_PATHS: list[str] = json.loads(os.environ.pop(READABLE_PATHS, "[]"))
 
-_import_listing: ImportListing = {}
-
 
 def _on_job_begun(_: str, arguments: tuple[Any, ...]) -> None:
     """Have the kernel hide the user's files, if the pool has asked for that."""
@@ -105,16 +98,14 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
     # The job raises this event once it has loaded the function.
     if event == "pyboinc.function":
         function, initializer = arguments
-        write_dependency_hashes(function, initializer, slot)  # performs their lazy imports
-        add_lazy_imports(_import_listing, slot)
+        write_dependency_hashes(function, initializer, slot)
     elif event == "pyboinc.variables":
         record_imported_variables(slot, *arguments)
-    elif event == "pyboinc.imported":  # before the pool's initializer can patch functions
+    elif event == "pyboinc.imported":  # before the pool's initializer
         if _IS_IMPORT_ONLY:
             exit_early()
         if _HIDDEN_PROGRAM:
             ProgramHider(_HIDDEN_PROGRAM).install()
-        _import_listing.update(write_import_listing(slot))
         # Files missing during the import are harmless: the sent variables replace their data.
         HIDDEN_PATHS.clear(slot)
         FOUND_PROGRAMS.move_to(FOUND_BY_IMPORTS, slot)

@@ -355,7 +355,7 @@ def test_calls_can_read_and_write_files_on_hosts(tmp_path: Path) -> None:
 
 
 DIFFERS_ON_HOSTS = """
-import decimal
+import locale
 from pyboinc import Executor
 
 class Model:
@@ -365,17 +365,17 @@ class Model:
 def fitted(x):
     return Model()
 
-def precise(x):
-    return str(1 / decimal.Decimal(x))
+def localized(x):
+    return locale.setlocale(locale.LC_NUMERIC)
 
 def read(x):
     with open("HOME/table.txt", "r+") as file:
         return file.read()
 
 if __name__ == "__main__":
-    decimal.getcontext().prec = 5
+    locale.setlocale(locale.LC_NUMERIC, "C.UTF-8")
     with Executor() as pool:
-        for function in (fitted, precise, read):
+        for function in (fitted, localized, read):
             print(function.__name__, pool.submit(function, 3).exception())
 """
 
@@ -385,12 +385,12 @@ def test_difference_from_local_run_is_reported_before_sending(tmp_path: Path) ->
     under the ``__main__`` guard, and a file that the call may change by its absolute path."""
     script = DIFFERS_ON_HOSTS.replace("HOME", str(tmp_path))
     workdir = Workdir(tmp_path, {"fit.py": script, "table.txt": "1"})
-    fitted, precise, read = re.split(
-        r"^(?:precise|read) ", run(workdir, "fit.py", code=2).stdout, flags=re.M
+    fitted, localized, read = re.split(
+        r"^(?:localized|read) ", run(workdir, "fit.py", code=2).stdout, flags=re.M
     )
     assert "nothing was sent" in fitted and "Model has its own __setstate__" in fitted
-    assert "gives '0.33333' here, and '0.3333333333333333333333333333' there" in precise
-    assert "decimal.getcontext() has another value: set it outside the `if __name__`" in precise
+    assert "here, and 'C' there" in localized
+    assert "the locale has another value: set it outside the `if __name__`" in localized
     assert f"read() spells out the path {tmp_path}/table.txt" in read.splitlines()[0]
 
 
@@ -423,27 +423,6 @@ def test_results_that_lacked_the_keywords_of_a_partial_are_not_reused(tmp_path: 
     assert "reusing cached results" not in run(workdir, "fit.py", "0").stderr
     assert "3 calls are those of an earlier run" in run(workdir, "fit.py", "0").stderr
     assert run(workdir, "fit.py", "10").stdout == "10 11 12\n"
-
-
-REPLACED_FUNCTION = """
-import sys
-from pyboinc import Executor
-
-def model(x):
-    return x
-
-if __name__ == "__main__":
-    def model(x):
-        return x * 1
-    with Executor() as pool:
-        print(*pool.map(model, range(int(sys.argv[1]))))
-"""
-
-
-def test_warning_of_a_replaced_function_is_repeated_with_a_reused_archive(tmp_path: Path) -> None:
-    workdir = Workdir(tmp_path, {"fit.py": REPLACED_FUNCTION})
-    for count in ("1", "2"):
-        assert "the program has replaced model()" in run(workdir, "fit.py", count).stderr
 
 
 OVERWRITES_A_FILE = """

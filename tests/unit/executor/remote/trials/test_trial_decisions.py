@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import sys
-from types import ModuleType, SimpleNamespace
+from types import SimpleNamespace
 
 import pytest
 
 from pyboinc import system
-from pyboinc.executor.remote.program import replaced_functions
 from pyboinc.executor.remote.trials import causes, program_hider, trial_files
 from pyboinc.executor.remote.trials.comparison import CallComparer
 from pyboinc.executor.remote.trials.launcher import TrialPair
@@ -74,18 +73,6 @@ def test_hidden_program_cannot_start_and_a_fallback_ends_the_job(monkeypatch):
         hider._on_event("subprocess.Popen", ("solver", ["solver"], None, None))
     with pytest.raises(SystemExit):
         hider._on_event("subprocess.Popen", other)
-
-
-def test_listing_of_an_import_has_inherited_methods(tmp_path, monkeypatch):
-    module = ModuleType("physics")
-    exec("class Base:\n  def energy(self): pass\nclass Model(Base): pass", vars(module))
-    monkeypatch.setitem(sys.modules, "physics", module)
-    monkeypatch.setattr(replaced_functions, "is_users_module", "physics".__eq__)
-
-    replaced_functions.write_import_listing(str(tmp_path))
-
-    listing = replaced_functions.read_import_listing(str(tmp_path))
-    assert listing["physics:Model"]["energy"] == "energy:2"
 
 
 @pytest.mark.parametrize(

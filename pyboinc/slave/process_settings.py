@@ -1,0 +1,57 @@
+"""Reads and changes those settings of a process that mean the same on every computer."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import Any, Callable, NamedTuple
+
+
+class ProcessSetting(NamedTuple):
+    """A setting of the module with the name *module*.
+
+    ``get(module)`` returns the setting as an immutable value, and ``set(module, value)`` changes
+    it.
+    """
+
+    module: str
+    get: Callable[[Any], Any]
+    set: Callable[[Any, Any], object]
+
+    def apply(self, value: Any) -> None:
+        self.set(import_module(self.module), value)
+
+
+_DECIMAL_FIELDS = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp")
+
+
+def _decimal_context(decimal: Any) -> tuple[Any, ...]:
+    context = decimal.getcontext()
+    traps = tuple(signal.__name__ for signal, is_on in context.traps.items() if is_on)
+    return (*(getattr(context, name) for name in _DECIMAL_FIELDS), traps)
+
+
+def _set_decimal_context(decimal: Any, value: tuple[Any, ...]) -> None:
+    context = decimal.getcontext()
+    *field_values, traps = value
+    for name, field_value in zip(_DECIMAL_FIELDS, field_values):
+        setattr(context, name, field_value)
+    for signal in context.traps:
+        context.traps[signal] = signal.__name__ in traps
+
+
+def _set_print_options(numpy: Any, value: tuple[Any, ...]) -> None:
+    known = numpy.get_printoptions()  # a host's NumPy may be older
+    numpy.set_printoptions(**{name: option for name, option in value if name in known})
+
+
+PORTABLE_SETTINGS = {
+    "decimal.getcontext()": ProcessSetting("decimal", _decimal_context, _set_decimal_context),
+    "numpy's error handling": ProcessSetting(
+        "numpy",
+        lambda numpy: tuple(numpy.geterr().items()),
+        lambda numpy, value: numpy.seterr(**dict(value)),
+    ),
+    "numpy's print options": ProcessSetting(
+        "numpy", lambda numpy: tuple(numpy.get_printoptions().items()), _set_print_options
+    ),
+}
