@@ -75,10 +75,10 @@ def names_used(code: types.CodeType) -> tuple[frozenset[str], frozenset[str]]:
 
 
 @functools.cache
-def assigned_globals(code: types.CodeType) -> frozenset[str]:
-    """Return the globals that *code* itself assigns."""
+def assigned_names(code: types.CodeType, operation: str = "STORE_GLOBAL") -> frozenset[str]:
+    """Return the names that *code* itself assigns with this *operation*."""
     instructions = dis.get_instructions(code)
-    return frozenset(each.argval for each in instructions if each.opname == "STORE_GLOBAL")
+    return frozenset(each.argval for each in instructions if each.opname == operation)
 
 
 def _strings_in(constants: Iterable[Any]) -> Iterator[str]:

@@ -72,7 +72,8 @@ class CredentialSearch:
             print(found.place, "holds", found.kind)  # db.py, line 3 holds a password
     """
 
-    def __init__(self) -> None:
+    def __init__(self, warns: bool = True) -> None:
+        self._warns = warns  # of objects that cannot be searched
         # The searched objects by id.  Keeping a reference stops Python from reusing the id.
         self._seen: dict[int, Any] = {}
         self._unsearched_types: set[type] = set()
@@ -130,7 +131,7 @@ class CredentialSearch:
                     self._warn_unsearched(place, type(item), error)
 
     def _warn_unsearched(self, place: str, kind: type, error: Exception) -> None:
-        if kind not in self._unsearched_types:
+        if self._warns and kind not in self._unsearched_types:
             self._unsearched_types.add(kind)
             say(
                 f"pyboinc: warning: {redact(place)} holds an object of type {kind.__name__} that "

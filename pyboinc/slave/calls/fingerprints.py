@@ -63,8 +63,8 @@ def fingerprint_of(
     """Return the fingerprint of *value*, without its opaque parts and those that *may_differ*."""
     left_out = set()
 
-    def is_left_out(position: int, item: Any, is_opaque: bool) -> bool:
-        if is_opaque or may_differ(item):
+    def is_left_out(position: int, item: Any, has_no_parts: bool) -> bool:
+        if has_no_parts or may_differ(item):
             left_out.add(position)
         return position in left_out
 
@@ -94,6 +94,10 @@ def _digest(
         result.update(data)
         pending += held
     return result.digest()[:_DIGEST_BYTES]
+
+
+def is_opaque(value: Any, modules: Container[str]) -> bool:
+    return _try_parts(value, modules) is None
 
 
 def _try_parts(item: Any, modules: Container[str]) -> _Parts | None:

@@ -60,6 +60,7 @@ class Definitions:
         self._encoder = encoder
         self._result_classes: list[type] = []
         self._state = state
+        self._recorded_revision: int | None = None
         self._sent_with_function = sent
         self._used_code = UsedCode()  # of the arguments' classes
         self.packages: set[str] = set()
@@ -160,7 +161,9 @@ class Definitions:
                 for module, name in unsent
                 if is_users_module(module)
             }
-            self._record_state(dependencies)
+            if revision != self._recorded_revision:  # else the program may have moved on
+                self._record_state(dependencies)
+                self._recorded_revision = revision
             # Set this last, so that another thread never sees a revision newer than the pickle.
             self.revision = revision
 

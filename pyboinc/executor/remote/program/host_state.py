@@ -38,7 +38,7 @@ from pyboinc.executor.remote.program.unsendable_objects import (
 from pyboinc.executor.remote.program.used_code import found_by_computed_names, globals_of
 from pyboinc.executor.value_store import LARGE_VALUE_BYTES
 from pyboinc.executor.variable_pickler import VariableName, VariablePickler, encode_users_path
-from pyboinc.reuse.keys.compiled_code import assigned_globals
+from pyboinc.reuse.keys.compiled_code import assigned_names, names_used
 from pyboinc.reuse.keys.object_keys import Dependencies
 from pyboinc.reuse.keys.stand_ins import is_clock_reading
 from pyboinc.reuse.variables.reachable_variables import is_plain_instance
@@ -47,6 +47,7 @@ from pyboinc.slave.calls import STATE_FILE, by_value, update_file
 from pyboinc.slave.calls.fingerprints import (
     Fingerprint,
     fingerprint_of,
+    is_opaque,
     is_users_function,
     layers_of,
 )
@@ -87,6 +88,7 @@ class HostState:
         self._settings: dict[str, bytes] = {}
         self._recursion_limit = sys.getrecursionlimit()
         self._packages = {"pyboinc", "__main__"}  # those whose settings are not wanted, or recorded
+        self._sent_defaults: dict[int, Any] = {}  # by id
         self._used: set[VariableName] = set()
         self._used_code: set[VariableName] = set()
         self._searched: set[object] = set()  # the classes and variables that a call might reach
@@ -106,7 +108,7 @@ class HostState:
         guessed = dependencies.guessed_variables
         # `getattr` is mostly applied to objects, and then finds no global.
         modules = {*self._modules, "__main__"}
-        are_possible = guessed and found_by_computed_names(dependencies, modules)
+        are_possible = guessed and found_by_computed_names([dependencies], modules)
         for name in guessed:
             if not are_possible or self._secrets_in(name, dependencies.variables[name]):
                 del dependencies.variables[name]
@@ -130,13 +132,14 @@ class HostState:
         unsent = self._send(variables, packages, used)
         self._find_aliases(sent | self.sent_variables)
 
-        assigned_by_calls = {
-            (function.__globals__.get("__name__"), name)
-            for function in functions
-            for name in assigned_globals(function.__code__)
+        self._sent_defaults |= {
+            id(value): value
+            for (_, name), value in (sent | self.sent_variables).items()
+            if name.endswith("__defaults__")
         }
         for name, value in unsent.items():
-            self._check_unsendable(name, value, is_made_on_demand=name in assigned_by_calls)
+            if not self._is_made_on_demand(name, value, functions):
+                self._check_unsendable(name, value)
         for found in used:
             for name, code in self._new_among(self._code_in(found), self._used_code).items():
                 self._check(name, code, _UNSENDABLE, has_copy=True)
@@ -235,15 +238,27 @@ class HostState:
         shown = shown_name(*name)
         if self._allows_credential(shown):
             return []
-        found = CredentialSearch().in_value(shown, f"the variable {shown}", value, name[1])
+        found = CredentialSearch(warns=False).in_value(
+            shown, f"the variable {shown}", value, name[1]
+        )
         return [finding.secret for finding in found]
 
     # What is checked.
 
-    def _check_unsendable(self, name: VariableName, value: Any, is_made_on_demand: bool) -> None:
+    def _is_made_on_demand(
+        self, name: VariableName, value: Any, functions: Sequence[FunctionType]
+    ) -> bool:
+        """Whether *functions* make what cannot be sent, as in ``if db is None: db = connect()``."""
+        variable = name[1].rpartition(".")[2]
+        codes = [each.__code__ for each in functions if variable in names_used(each.__code__)[1]]
+        operations = "STORE_GLOBAL", "STORE_ATTR"
+        if any(variable in assigned_names(code, kind) for code in codes for kind in operations):
+            return True
+        is_cache = type(value) is dict and not any(map(self._pickle, list(value.values())))
+        return is_cache and any(assigned_names(code, "STORE_SUBSCR") for code in codes)
+
+    def _check_unsendable(self, name: VariableName, value: Any) -> None:
         """Check a used variable that is not sent.  An object is checked attribute by attribute."""
-        if is_made_on_demand:  # as in `if connection is None: connection = connect()`
-            return
         if not is_plain_instance(value) or not hasattr(value, "__dict__"):
             self._check(name, value, _UNSENDABLE)
             return
@@ -265,9 +280,7 @@ class HostState:
 
     def _check_unused(self, used: Sequence[Dependencies], classes: Collection[type]) -> None:
         """Check what the calls might reach through unused methods or computed names."""
-        roots: dict[VariableName, Any] = {}
-        for found in used:
-            roots |= found_by_computed_names(found, self._modules)
+        roots = found_by_computed_names(used, self._modules)
         variables = {name: value for name, value in roots.items() if name not in self._searched}
         code = [value for value in variables.values() if callable(value)]
         code += [cls for cls in classes if cls not in self._searched]
@@ -296,6 +309,9 @@ class HostState:
         # Default arguments are part of their function's check.
         if name[1].endswith("__defaults__") or is_copy_of_environment(value):
             return
+        if is_opaque(value, self._modules):
+            self._checks[name] = Check(_MATCHES_ANY_OBJECT, b"", remedy)
+            return
         functions = [layer for layer in layers_of(value) if type(layer) is FunctionType]
         held = [(each, _defaults_of(each), vars(each)) for each in functions]
         secrets = self._secrets_in(name, held or value)
@@ -303,7 +319,8 @@ class HostState:
         def may_differ(item: Any) -> bool:
             if type(item) in (str, bytes) and any(secret in str(item) for secret in secrets):
                 return True  # its hash would let a host test guesses
-            return is_clock_reading(item) or self._has_own_path(item)
+            is_sent = id(item) in self._sent_defaults
+            return is_sent or is_clock_reading(item) or self._has_own_path(item)
 
         fingerprint = fingerprint_of(value, self._modules, may_differ)
         is_copied = has_copy and not secrets and not generators_in(value, enters_closures=True)

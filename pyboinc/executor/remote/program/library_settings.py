@@ -22,7 +22,7 @@ from typing import Any
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.executor.remote.program.used_code import globals_of
 from pyboinc.executor.variable_pickler import VariableName
-from pyboinc.reuse.keys.compiled_code import assigned_globals
+from pyboinc.reuse.keys.compiled_code import assigned_names
 
 
 class LibrarySettings:
@@ -57,14 +57,15 @@ class LibrarySettings:
         return settings
 
     def _assigned_names(self, packages: Container[str]) -> Iterator[VariableName]:
+        homes = _variables_by_id(packages) if self._assigned else {}
         for module, dotted_name in self._assigned:
             first, _, attribute = dotted_name.partition(".")
             owner = _global(module, first)
             if issubclass(type(owner), ModuleType):
                 if _is_in(owner.__name__, packages):
                     yield owner.__name__, attribute
-            elif owner is not None and (found := _name_in_package(owner, packages)):
-                home, name = found
+            elif owner is not None and id(owner) in homes:
+                home, name = homes[id(owner)]
                 yield home, f"{name}.{attribute}"
 
     def _names_set_by_calls(self, packages: Container[str]) -> Iterator[VariableName]:
@@ -76,7 +77,7 @@ class LibrarySettings:
                 function = vars(function).get(attribute) if is_module else None
             if type(function) is FunctionType:
                 home = str(function.__globals__.get("__name__"))
-                names = assigned_globals(function.__code__) if _is_in(home, packages) else ()
+                names = assigned_names(function.__code__) if _is_in(home, packages) else ()
                 # A private one is more likely to be the package's bookkeeping.
                 yield from ((home, name) for name in sorted(names) if not name.startswith("_"))
 
@@ -95,14 +96,15 @@ def _global(module: str, name: str) -> Any:
     return globals_of(module).get(name, sys.modules.get(name))
 
 
-def _name_in_package(value: Any, packages: Container[str]) -> VariableName | None:
-    """Return the shallowest variable of the *packages* that holds *value*, if there is one."""
+def _variables_by_id(packages: Container[str]) -> dict[int, VariableName]:
+    """Return the shallowest public name of each object in the *packages*, by the object's id."""
     modules = [module for module in list(sys.modules) if _is_in(module, packages)]
-    for module in sorted(modules, key=len):
-        for name, other in globals_of(module).items():
-            if other is value and not name.startswith("_"):
-                return module, name
-    return None
+    return {
+        id(value): (module, name)
+        for module in sorted(modules, key=len, reverse=True)
+        for name, value in globals_of(module).items()
+        if not name.startswith("_")
+    }
 
 
 def _is_in(module: str, packages: Container[str]) -> bool:

@@ -8,7 +8,7 @@ calls it by itself.  An unused ``Model.plot``, for example, does not make hosts 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Iterator, Set
+from collections.abc import Iterable, Iterator, Sequence, Set
 from types import FunctionType, ModuleType
 from typing import Any
 
@@ -58,12 +58,13 @@ class UsedCode(Dependencies):
 
 
 def found_by_computed_names(
-    dependencies: Dependencies, modules: Set[str]
+    used: Sequence[Dependencies], modules: Set[str]
 ) -> dict[VariableName, Any]:
     """Return the globals of the *modules* that code such as ``getattr(config, name)`` may find."""
     functions = [
         function
-        for function in dependencies.functions
+        for found in used
+        for function in found.functions
         if is_users_module(function.__globals__.get("__name__"))
     ]
     names = {name for function in functions for name in names_used(function.__code__)[1]}
@@ -72,7 +73,8 @@ def found_by_computed_names(
         searched |= modules
     elif names & _ATTRIBUTE_LOOKUPS:  # one function may pass a module to another
         searched.update(*map(_modules_named, functions))
-        searched.update(module.__name__ for module in dependencies.special.held_modules.values())
+        for found in used:
+            searched.update(module.__name__ for module in found.special.held_modules.values())
     return {
         (module, name): value
         for module in sorted(searched & modules)

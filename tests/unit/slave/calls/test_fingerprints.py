@@ -38,9 +38,9 @@ def cycle(item):
 
 
 def with_unbound_variable(step):
-    function = lambda: step + later  # noqa: E731
-    return function
-    later = 0
+    if step < 0:
+        later = 0
+    return lambda: step + later
 
 
 MAKERS = {

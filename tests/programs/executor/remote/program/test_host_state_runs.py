@@ -22,6 +22,7 @@ OFFSET = 0
 LIMIT = 0
 SHAPES = {}
 REPORTER = None
+PASSWORD = None
 
 def energy(x):
     return x
@@ -86,6 +87,8 @@ class Star(Body):
         return PARAMETERS["extinction"] * self.size
     def shape(self):
         return SHAPES["disc"](self.size)
+    def log_in(self):
+        return bool(PASSWORD)
     def rated(self):
         return SETTINGS.rate * self.size
 """
@@ -144,12 +147,13 @@ RIGHT = {
     Star.dimming = lambda self: -1""",
     ),
     "closures and defaults": (
-        "return model.square(star.size), model.stretch(star.size), model.advance(1)",
+        "return model.square(star.size), model.stretch(2), model.advance(1), model.cached(1)",
         """
     model.square.known[2] = -4
     model.stretch.__defaults__ = (6,)
     model.advance, set_step = model.counter()
-    set_step(4)""",
+    set_step(4)
+    model.cached = functools.cache(functools.wraps(model.cached.__wrapped__)(lambda x: 8 * x))""",
     ),
     "an object with two names that the call changes": (
         'PARAMETERS["extinction"] = star.size; return star.corrected()',
@@ -229,6 +233,7 @@ FAILING = {
         "try: return eval('model.LIMIT + 1')\n    except: return 0",
         "model.LIMIT = 3",
     ),
+    "model.PASSWORD": ("return star.log_in()", "model.PASSWORD = os.urandom(8).hex()"),
     "model.OPTIONS": ("return model.OPTIONS['rate']", "model.OPTIONS['rate'] = 2"),
     "model.REPORTER": ("return bool(model.REPORTER)", "model.REPORTER = threading.local()"),
     "model.describe": ("return model.describe(1)", "model.describe.register(int, lambda x: 'int')"),
@@ -259,8 +264,11 @@ TABLE = [f"row {number}" for number in range(100_000)]
 PASSWORD = os.environ.get("ARCHIVE_PASSWORD")
 PROCESS = os.getpid()
 CONNECTION = None
+SESSIONS = {}
+NOISE = [random.random() for _ in range(200_000)]
 
 class Journal:
+    shared = None
     def __init__(self):
         self.file, self.started, self.folder = open(__file__), time.time(), FOLDER
 
@@ -269,11 +277,16 @@ JOURNAL = Journal()
 def connect():
     global CONNECTION
     CONNECTION = CONNECTION or threading.local()
+    if Journal.shared is None:
+        Journal.shared = threading.local()
+    if "main" not in SESSIONS:
+        SESSIONS["main"] = threading.local()
+    Journal.shared.count = 0
 
 class Star:
     def __init__(self, size):
         self.size = size
-    def measure(self):
+    def measure(self, noise=NOISE):
         with LOCK:
             LOG.debug("%s %s %s", STARTED, HERE / FOLDER, JOURNAL.file.name)
         connect()
@@ -314,3 +327,4 @@ def test_what_differs_harmlessly_neither_fails_a_call_nor_is_sent(tmp_path: Path
         assert password.encode() not in content
         assert b"row 99999" not in content
     assert "TABLE" not in ran.stderr
+    assert "credential" not in ran.stderr
