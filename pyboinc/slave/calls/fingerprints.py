@@ -113,6 +113,8 @@ def _parts(item: Any, modules: Container[str]) -> _Parts | None:
     package = str(cls.__module__).partition(".")[0]
     if cls in PLAIN_TYPES or cls in (range, bytearray) or package in _SIMPLE_MODULES:
         return hex(item) if cls is int else ascii(item), ()
+    if issubclass(cls, type) and item.__module__ in modules:
+        return f"{item.__module__.replace('__mp_main__', '__main__')} {item.__name__}", ()
     if issubclass(cls, (type, ModuleType)):
         return item.__name__, ()
     if issubclass(cls, Enum):

@@ -271,12 +271,15 @@ class HostState:
                 del self._checks[part]  # the object may make it on demand
 
     def _code_in(self, found: Dependencies) -> dict[VariableName, Any]:
-        """Return the user's functions, methods and properties that hosts get by importing."""
+        """Return the user's functions, methods and classes that hosts get by importing."""
         return {
-            name: value
-            for name, value in found.named_code.items()
-            if any(is_users_function(layer, self._modules) for layer in layers_of(value))
+            name: value for name, value in found.named_code.items() if self._is_code(name, value)
         }
+
+    def _is_code(self, name: VariableName, value: Any) -> bool:
+        if issubclass(type(value), type):  # in its own module, a class is checked by its attributes
+            return value.__module__ in self._modules and value.__module__ != name[0]
+        return any(is_users_function(layer, self._modules) for layer in layers_of(value))
 
     def _check_unused(self, used: Sequence[Dependencies], classes: Collection[type]) -> None:
         """Check what the calls might reach through unused methods or computed names."""

@@ -59,6 +59,9 @@ def square(x):
 def stretch(x, factor=1):
     return factor * x
 
+class Fit:
+    n = 1
+
 class Settings:
     def __init__(self):
         self.rate = 1
@@ -117,6 +120,9 @@ if os.environ.get("ORACLE"):
 else:
     from pyboinc import Pool
 
+class Fit:
+    n = 2
+
 def work(star):
     {work}
 
@@ -138,13 +144,14 @@ RIGHT = {
     model.SETTINGS.rate = 7""",
     ),
     "replaced functions": (
-        "return model.energy(star.size), star.area, star.twice(1), star.dimming()",
+        "return model.energy(star.size), star.area, star.twice(1), star.dimming(), model.Fit.n",
         """
     original = model.energy
     model.energy = functools.wraps(original)(lambda x: 5 * original(x))
     model.Body.area = property(lambda self: self.size**2)
     model.Body.twice = staticmethod(lambda x: 3 * x)
-    Star.dimming = lambda self: -1""",
+    Star.dimming = lambda self: -1
+    model.Fit = Fit""",
     ),
     "closures and defaults": (
         "return model.square(star.size), model.stretch(2), model.advance(1), model.cached(1)",
