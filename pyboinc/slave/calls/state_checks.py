@@ -1,10 +1,10 @@
 """Compares what a host's import has made with the state of the submitting program.
 
 The variables that calls are known to read are sent, and simply assigned.  For the functions, and
-for the other variables that a call might reach, the archive has a :class:`Check`.  If the import
-has given such a name another value, it gets the program's where the check has a copy.  Otherwise it
-gets a *tripwire*, an object that fails the call that uses it.  So a difference that no call notices
-is harmless.
+for the other variables that a call might reach, the archive has a :class:`VariableCheck`.  If the
+import has given such a name another value, it gets the program's where the check has a copy.
+Otherwise it gets a *tripwire*, an object that fails the call that uses it.  So a difference that no
+call notices is harmless.
 
 ``executor/remote/program/host_state.py`` makes the checks.
 """
@@ -26,7 +26,7 @@ from pyboinc.slave.process_settings import PORTABLE_SETTINGS
 _MISSING = object()
 
 
-class Check(NamedTuple):
+class VariableCheck(NamedTuple):
     """What a variable or a function must be like."""
 
     fingerprint: Fingerprint
@@ -39,7 +39,7 @@ class Check(NamedTuple):
 class ExpectedState(NamedTuple):
     """The program's state, apart from the variables that are sent."""
 
-    checks: dict[tuple[str, str], Check]
+    checks: dict[tuple[str, str], VariableCheck]
     aliases: dict[tuple[str, str], tuple[str, str]]
     """For a variable that holds the same object as a sent one, the name of that one."""
     settings: dict[str, bytes]
@@ -70,11 +70,11 @@ class StateChecker:
             elif not _is_plainly_missing(name, check):
                 _assign(name, self._tripwire(name, check))
 
-    def _differs(self, name: tuple[str, str], check: Check) -> bool:
+    def _differs(self, name: tuple[str, str], check: VariableCheck) -> bool:
         value = _value_of(name)
         return value is _MISSING or not check.fingerprint.matches(value, self._modules)
 
-    def _tripwire(self, name: tuple[str, str], check: Check) -> Any:
+    def _tripwire(self, name: tuple[str, str], check: VariableCheck) -> Any:
         message = (
             f"the call uses {shown_name(*name)}, which is not as in your program after a host has "
             f"imported the script; {check.remedy}"
@@ -146,13 +146,13 @@ def _new_tripwire(
     return type(f"<{name}, which was not sent>", (), methods)()
 
 
-def _is_plainly_missing(name: tuple[str, str], check: Check) -> bool:
+def _is_plainly_missing(name: tuple[str, str], check: VariableCheck) -> bool:
     """Whether *name* is undefined for a reason that a call's ``NameError`` will explain better."""
     is_expected = check.fingerprint.is_blank or is_left_undefined(name[1])
     return is_expected and _value_of(name) is _MISSING
 
 
-def _load_copy(check: Check, reader: VariableReader) -> Any:
+def _load_copy(check: VariableCheck, reader: VariableReader) -> Any:
     if check.copy:
         with suppress(Exception):  # it needs a class or a package that this host lacks
             return reader.load(check.copy)

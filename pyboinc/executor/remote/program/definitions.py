@@ -23,7 +23,7 @@ from pyboinc.executor.local.dependency_hashes import find_dependencies
 from pyboinc.executor.local.function_snapshot import LiveFunction
 from pyboinc.executor.remote.program.call_encoder import CallEncoder
 from pyboinc.executor.remote.program.definition_registry import LoadedClassRegistry
-from pyboinc.executor.remote.program.host_state import HostState
+from pyboinc.executor.remote.program.host_state import StateRecorder
 from pyboinc.executor.remote.program.separate_values import PickledVariables, pickle_variables
 from pyboinc.executor.remote.program.used_code import UsedCode
 from pyboinc.executor.value_store import is_large_array
@@ -53,7 +53,7 @@ class Definitions:
         self,
         live: LiveFunction,
         encoder: CallEncoder,
-        state: HostState,
+        state: StateRecorder,
         sent: dict[VariableName, Any],
     ) -> None:
         self._dependencies = live.dependencies

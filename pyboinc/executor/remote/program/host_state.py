@@ -51,7 +51,7 @@ from pyboinc.slave.calls.fingerprints import (
     is_users_function,
     layers_of,
 )
-from pyboinc.slave.calls.state_checks import Check, ExpectedState, shown_name
+from pyboinc.slave.calls.state_checks import ExpectedState, VariableCheck, shown_name
 from pyboinc.slave.process_settings import PORTABLE_SETTINGS
 from pyboinc.slave.random_generators import generators_in
 
@@ -64,8 +64,8 @@ _MATCHES_NOTHING = Fingerprint(b"")
 _MATCHES_ANY_OBJECT = Fingerprint(b"", left_out=(0,))
 
 
-class HostState:
-    """The state for the calls of one function of *program*.
+class StateRecorder:
+    """Records the state for the calls of one function of *program*.
 
     *allows_credential* says whether the variable with a given name may be sent despite one.
     """
@@ -83,7 +83,7 @@ class HostState:
         )
         self._encoder = encoder
         self._allows_credential = allows_credential
-        self._checks: dict[VariableName, Check] = {}
+        self._checks: dict[VariableName, VariableCheck] = {}
         self._aliases: dict[VariableName, tuple[VariableName, Any]] = {}  # with the shared object
         self._settings: dict[str, bytes] = {}
         self._recursion_limit = sys.getrecursionlimit()
@@ -207,7 +207,9 @@ class HostState:
         unsent = {name: variables[name] for name in variables if name not in self.sent_variables}
         for name, value in secret.items():
             if not is_copy_of_environment(value) and self._pickle(value):
-                self._checks[name] = Check(_MATCHES_NOTHING, b"", _SECRET.format(shown_name(*name)))
+                self._checks[name] = VariableCheck(
+                    _MATCHES_NOTHING, b"", _SECRET.format(shown_name(*name))
+                )
                 del unsent[name]
         return unsent
 
@@ -262,7 +264,7 @@ class HostState:
         if not is_plain_instance(value) or not hasattr(value, "__dict__"):
             self._check(name, value, _UNSENDABLE)
             return
-        self._checks[name] = Check(_MATCHES_ANY_OBJECT, b"", _UNSENDABLE)
+        self._checks[name] = VariableCheck(_MATCHES_ANY_OBJECT, b"", _UNSENDABLE)
         module, variable = name
         for attribute, item in list(vars(value).items()):
             part = module, f"{variable}.{attribute}"
@@ -313,7 +315,7 @@ class HostState:
         if name[1].endswith("__defaults__") or is_copy_of_environment(value):
             return
         if is_opaque(value, self._modules):
-            self._checks[name] = Check(_MATCHES_ANY_OBJECT, b"", remedy)
+            self._checks[name] = VariableCheck(_MATCHES_ANY_OBJECT, b"", remedy)
             return
         functions = [layer for layer in layers_of(value) if type(layer) is FunctionType]
         held = [(each, _defaults_of(each), vars(each)) for each in functions]
@@ -327,7 +329,9 @@ class HostState:
 
         fingerprint = fingerprint_of(value, self._modules, may_differ)
         is_copied = has_copy and not secrets and not generators_in(value, enters_closures=True)
-        self._checks[name] = Check(fingerprint, self._pickle(value) if is_copied else b"", remedy)
+        self._checks[name] = VariableCheck(
+            fingerprint, self._pickle(value) if is_copied else b"", remedy
+        )
 
     def _has_own_path(self, item: Any) -> bool:
         """Whether *item* is or contains an absolute path, which another computer may lack."""

@@ -37,7 +37,7 @@ from pyboinc.executor.program_calls import (
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.program.call_encoder import CallEncoder, arguments_by_place
 from pyboinc.executor.remote.program.definitions import Definitions
-from pyboinc.executor.remote.program.host_state import HostState
+from pyboinc.executor.remote.program.host_state import StateRecorder
 from pyboinc.executor.remote.program.imported_files import ImportedFiles
 from pyboinc.executor.remote.program.late_imports import LateFiles
 from pyboinc.executor.remote.program.separate_values import (
@@ -129,7 +129,7 @@ class RemoteFunction(FunctionSnapshot):
         self.searches_arguments = False
         """Whether calls are searched for credentials, as they must be if they are sent."""
         self.credentials_in_calls = _ArgumentCredentials(self.name, self._plain_function)
-        self._state = HostState(self.program, self.encoder.values, allows_credential)
+        self._state = StateRecorder(self.program, self.encoder.values, allows_credential)
         self._state.drop_needless_guesses(self._dependencies)
         self._pickled = self._pickle_function()
         self.definitions = Definitions(live, self.encoder, self._state, self._own_variables())

@@ -12,7 +12,7 @@ import pytest
 from pyboinc.errors import SlaveError
 from pyboinc.slave.calls.by_value import VariableReader
 from pyboinc.slave.calls.fingerprints import Fingerprint
-from pyboinc.slave.calls.state_checks import Check, ExpectedState, StateChecker
+from pyboinc.slave.calls.state_checks import ExpectedState, StateChecker, VariableCheck
 
 SOURCE = """
 RATE = 1
@@ -32,7 +32,9 @@ def physics(monkeypatch):
 
 
 def checker_with_differences(*names, copy=b""):
-    checks = {("physics", name): Check(Fingerprint(b"other"), copy, "a remedy") for name in names}
+    checks = {
+        ("physics", name): VariableCheck(Fingerprint(b"other"), copy, "a remedy") for name in names
+    }
     checker = StateChecker(ExpectedState(checks, {}, {}, 0, 0), {"physics"})
     checker.replace_differences(VariableReader("."))
     return checker
