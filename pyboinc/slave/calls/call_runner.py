@@ -146,7 +146,7 @@ class _CallRunner:
 
         load_plain_data = CallDecoder(program, (), {}, values).persistent_load
         self._reader = VariableReader(program.directory, load_value=load_plain_data)
-        expected = pickle.loads(self._read(STATE_FILE))
+        expected = self._reader.load(self._read(STATE_FILE))
         self._state = StateChecker(expected, {*program.module_names, "__mp_main__"})
         self._state.replace_differences(self._reader)
         self._function, self._initializer = self._load(VARIABLES_FILE)

@@ -2,8 +2,9 @@
 
 The archive's directory ``.parts`` has ``about`` (the manifest, which says how to import the
 script), ``state`` (the pickled function and variables), ``things`` (the functions and classes that
-the calls refer to), the user's ``files``, and a ``library`` with PyBOINC's own code.  The
-directories above the script are all named ``_``, which hides their real names from volunteers.
+the calls refer to), ``checks`` (what the import must give), the user's ``files``, and a ``library``
+with PyBOINC's own code.  The directories above the script are all named ``_``, which hides their
+real names from volunteers.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from pathlib import Path
 from job_hosts.slot_python import PACKAGE
 
 from pyboinc import codec
+from pyboinc.slave.calls.state_checks import ExpectedState
 
 MANIFEST = {
     "job_directory": "_/_",
@@ -53,6 +55,7 @@ def write_archive(
         "about": codec.encode(manifest, "it", codec.Registry({})),
         "state": STATE,
         "things": pickle.dumps((({}, []), {}), 2),
+        "checks": pickle.dumps(ExpectedState({}, {}, {}, recursion_limit=0, update_count=0), 2),
         "files/_/_/fit.py": script.encode(),
         "files/_/_/data/factor.txt": b"3",
         "files/_/lib/settings.py": b"scale = size = 1\n",
