@@ -144,7 +144,7 @@ _AMBIGUOUS_NAME = (
 )
 _POSSIBLY_SECRET_NAME = (
     r"pass_?(word|wd|phrase|code)|secret|credential|authoriz|cookie|webhook|session"
-    r"|(.pwd|token|key|auth|(^|_)(db|pg|sql|ssh)?pass|(^|_)(pw|pat|pin|dsn|cred|jwt))s?(_|\d|$)"
+    r"|(.pwd|token|key|auth|(^|_)(db|pg|sql|ssh)?(pass|pw)|(^|_)(hook|pat|pin|dsn|cred|jwt))s?(_|\d|$)"
 )
 
 _PLACEHOLDER = r"""(?xi)
@@ -300,8 +300,10 @@ def may_be_random_key(value: str) -> bool:
 def may_name_a_credential(name: str) -> bool:
     """Whether a variable of this *name* may be secret, however harmless its value looks.
 
-    >>> [may_name_a_credential(name) for name in ("HF_TOKEN", "MYSQL_PWD", "PWD", "AUTHOR")]
-    [True, True, False, False]
+    >>> [may_name_a_credential(name) for name in ("HF_TOKEN", "MYSQL_PWD", "PGPW", "SLACK_HOOK")]
+    [True, True, True, True]
+    >>> may_name_a_credential("PWD"), may_name_a_credential("AUTHOR")
+    (False, False)
     """
     return re.search(_POSSIBLY_SECRET_NAME, name, re.IGNORECASE) is not None
 

@@ -160,10 +160,10 @@ def _load_copy(check: VariableCheck, reader: VariableReader) -> Any:
 
 
 def _namespace_of(name: tuple[str, str]) -> tuple[Any, Mapping[str, Any], str]:
-    """Return the owner of the variable *name*, its attributes, and the last part of the name."""
+    """Return the owner of the variable *name*, its attributes or items, and the name among them."""
     try:
         owner, attribute = owner_and_attribute(name)
-        return owner, vars(owner), attribute
+        return owner, owner if type(owner) is dict else vars(owner), attribute
     except (KeyError, AttributeError, TypeError, CallStopped):  # the owner is missing too
         return None, {}, ""
 

@@ -260,16 +260,24 @@ class StateRecorder:
         return is_cache and any(assigned_names(code, "STORE_SUBSCR") for code in codes)
 
     def _check_unsendable(self, name: VariableName, value: Any) -> None:
-        """Check a used variable that is not sent.  An object is checked attribute by attribute."""
-        if not is_plain_instance(value) or not hasattr(value, "__dict__"):
+        """Check a used variable that is not sent: a record part by part, any other as a whole."""
+        if type(value) is dict and all(type(key) is str and key.isidentifier() for key in value):
+            parts = dict(value)
+            items = set(map(id, parts.values()))
+            whole = fingerprint_of(parts, self._modules, lambda item: id(item) in items)  # its keys
+        elif is_plain_instance(value) and hasattr(value, "__dict__"):
+            parts = dict(vars(value))
+            whole = _MATCHES_ANY_OBJECT
+        else:
             self._check(name, value, _UNSENDABLE)
             return
-        self._checks[name] = VariableCheck(_MATCHES_ANY_OBJECT, b"", _UNSENDABLE)
+        self._checks[name] = VariableCheck(whole, b"", _UNSENDABLE)
         module, variable = name
-        for attribute, item in list(vars(value).items()):
+        for attribute, item in parts.items():
             part = module, f"{variable}.{attribute}"
             self._check(part, item, _UNSENDABLE, has_copy=True)
-            if part in self._checks and self._checks[part].fingerprint.is_blank:
+            is_blank = part in self._checks and self._checks[part].fingerprint.is_blank
+            if is_blank and whole is _MATCHES_ANY_OBJECT:
                 del self._checks[part]  # the object may make it on demand
 
     def _code_in(self, found: Dependencies) -> dict[VariableName, Any]:

@@ -68,7 +68,7 @@ class Settings:
         self.local = threading.local()
 
 SETTINGS = Settings()
-OPTIONS = {"rate": 1, "local": threading.local()}
+OPTIONS = {"rate": 1, "process": __import__("os").getpid(), "local": threading.local()}
 
 class Body:
     unit = 1
@@ -134,6 +134,7 @@ if __name__ == "__main__":
 """
 
 RIGHT = {
+    "item beside a lock": ("return model.OPTIONS['rate']", "model.OPTIONS['rate'] = 2"),
     "what only the methods of an argument read": (
         "return star.corrected(), len(star), star.shape(), star.rated()",
         """
@@ -241,7 +242,7 @@ FAILING = {
         "model.LIMIT = 3",
     ),
     "model.PASSWORD": ("return star.log_in()", "model.PASSWORD = os.urandom(8).hex()"),
-    "model.OPTIONS": ("return model.OPTIONS['rate']", "model.OPTIONS['rate'] = 2"),
+    "model.OPTIONS": ("return model.OPTIONS.get('step')", "model.OPTIONS['step'] = 2"),
     "model.REPORTER": ("return bool(model.REPORTER)", "model.REPORTER = threading.local()"),
     "model.describe": ("return model.describe(1)", "model.describe.register(int, lambda x: 'int')"),
 }
