@@ -26,9 +26,6 @@ class Hosts:
     """Completes "sent to ..." in messages."""
     are_private: bool = False
     """Whether they are the user's own or a lab's.  Only such hosts may ask for files."""
-    run_as_user: bool = False
-    """Whether nobody else's jobs run under their account.  A pool's jobs then get the user's
-    environment variables, if the hosts are private."""
     are_nearby: bool = False
     """Whether a new job reaches them within seconds."""
     are_managed: bool = False
@@ -41,6 +38,9 @@ class Hosts:
     """Whether their app versions are known to support large files."""
     are_of_a_project: bool = False
     """Whether they are a full BOINC project's, whose names reach handlers without a number."""
+    run_as_user: bool = False
+    """Whether nobody else's jobs run under their account.  A pool's jobs then get the user's
+    environment variables, if the hosts are private."""
 
 
 THIS_COMPUTER = Hosts(

@@ -29,7 +29,7 @@ if __name__ == "__main__":
     with Pool(max_output="10MB") as pool:
         for number in (3, 4):
             print(*pool.apply(sorter, [number]).static_order(), flush=True)
-            if os.environ.get("POWER_CUT"):
+            if os.environ.get("_POWER_CUT"):  # such a name does not count as a change
                 os.kill(os.getpid(), signal.SIGKILL)
 """
 ANSWER = "[1, 2]\n3\n4\n"
@@ -50,7 +50,7 @@ def test_archive_yields_the_listed_classes_that_exist(manifest, classes):
 
 def test_killed_run_is_resumed_and_repeated_on_hosts_and_locally(tmp_path):
     workdir = Workdir(tmp_path, {"fit.py": SCRIPT})
-    run(workdir, "fit.py", code=-9, POWER_CUT="1")
+    run(workdir, "fit.py", code=-9, _POWER_CUT="1")
     workdir.wait_for_processes()
 
     resumed = run(workdir, "fit.py")
