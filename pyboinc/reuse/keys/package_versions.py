@@ -92,12 +92,16 @@ def _required_versions(directory: Path) -> dict[str, str]:
     versions = {}
     pending: list[metadata.Distribution] = [metadata.PathDistribution(directory)]
     while pending:
-        for requirement in pending.pop().requires or ():
-            match = _REQUIREMENT_PATTERN.match(requirement)
-            if match and (name := match[0].lower()) not in versions:
-                with suppress(metadata.PackageNotFoundError):  # it is for another platform
-                    pending.append(metadata.distribution(name))
-                    versions[name] = pending[-1].version
+        requirements: list[str] = []
+        with suppress(FileNotFoundError):  # since Python 3.15, for a distribution without METADATA
+            requirements = pending.pop().requires or []
+        for match in filter(None, map(_REQUIREMENT_PATTERN.match, requirements)):
+            if (name := match[0].lower()) not in versions:
+                # A requirement may be for another platform.
+                with suppress(metadata.PackageNotFoundError, FileNotFoundError):
+                    required = metadata.distribution(name)
+                    versions[name] = required.version
+                    pending.append(required)
     return {name: versions[name] for name in versions.keys() - USED_BY_PYBOINC}
 
 
