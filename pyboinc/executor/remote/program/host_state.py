@@ -261,6 +261,8 @@ class StateRecorder:
 
     def _check_unsendable(self, name: VariableName, value: Any) -> None:
         """Check a used variable that is not sent: a record part by part, any other as a whole."""
+        if is_copy_of_environment(value):  # the job makes its own, and no item may be sent
+            return
         if type(value) is dict and all(type(key) is str and key.isidentifier() for key in value):
             parts = dict(value)
             items = set(map(id, parts.values()))
