@@ -294,7 +294,8 @@ def test_upgraded_slave_package_counts_as_slave_change(tmp_path: Path) -> None:
     ("requirement", "code"), [("swinging-things>=1", 4), ("swinging-things; extra == 'plots'", 0)]
 )
 def test_package_that_the_slaves_package_requires_counts(tmp_path, requirement, code):
-    site, other_site = tmp_path / "a" / "site-packages", tmp_path / "b" / "site-packages"
+    site = tmp_path / "a" / "site-packages"
+    other_site = tmp_path / "b" / "site-packages"
     file_writer("clocks.py", "")(other_site)
     file_writer("clocks-1.0.dist-info/RECORD", "clocks.py,,\n")(other_site)
     file_writer("clocks-1.0.dist-info/METADATA", f"Requires-Dist: {requirement}\n")(other_site)

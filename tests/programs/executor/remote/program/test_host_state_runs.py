@@ -278,7 +278,9 @@ NOISE = [random.random() for _ in range(200_000)]
 class Journal:
     shared = None
     def __init__(self):
-        self.file, self.started, self.folder = open(__file__), time.time(), FOLDER
+        self.file = open(__file__)
+        self.started = time.time()
+        self.folder = FOLDER
 
 JOURNAL = Journal()
 
