@@ -1,0 +1,107 @@
+"""Words what calls need on public hosts as lines for ``pyboinc.toml``.
+
+    >>> toml_line("outputs", output_patterns(["fit_1.csv", "fit_2.csv"], "/no/such/project"))
+    'outputs = ["fit_*.csv"]'
+
+File names are relative to a *root* directory, and so are the patterns that are made from them.
+"""
+
+from __future__ import annotations
+
+import glob
+import posixpath
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Set
+from pathlib import Path
+
+from pyboinc.shipping.analysis.send_policy import (
+    RequestedBy,
+    has_suspicious_name,
+    problem_with_input_name,
+    reason_not_to_send,
+)
+from pyboinc.slave.files_left import is_hidden
+
+_NUMBER_PATTERN = re.compile(r"[0-9]+(?:\.[0-9]+)*")
+_SUFFIX_PATTERN = re.compile(r"(\.[A-Za-z][A-Za-z0-9]*|)\Z")
+
+
+def toml_line(name: str, values: Iterable[str]) -> str:
+    """Return the line that sets *name* to the list of *values*.  It is safe to print."""
+    strings = (f'"{"".join(map(_in_toml_string, value))}"' for value in values)
+    return f"{name} = [{', '.join(strings)}]"
+
+
+def _in_toml_string(character: str) -> str:
+    if character.isprintable():
+        return f"\\{character}" if character in '"\\' else character
+    code = 0xFFFD if "\ud800" <= character <= "\udfff" else ord(character)  # TOML is UTF-8
+    return f"\\u{code:04X}" if code <= 0xFFFF else f"\\U{code:08X}"
+
+
+def include_patterns(names: Iterable[str], root: str) -> list[str]:
+    """Return entries for ``include`` that match the files *names*, and no other existing file.
+
+    Files that may be secret, or that cannot be sent, are left out.
+    """
+    sendable = {
+        name
+        for name in names
+        if not has_suspicious_name(posixpath.basename(name))
+        and not problem_with_input_name(name)
+        and not reason_not_to_send(name, Path(root, name), RequestedBy.CALL)
+    }
+    return _condense(sendable, root, sendable.__contains__)
+
+
+def output_patterns(names: Iterable[str], root: str) -> list[str]:
+    """Return entries for ``outputs`` that match the files *names*, except hidden ones.
+
+    A host may replace what they match.  So any other existing file that they match differs from
+    one of the *names* only in its numbers, as the output of an earlier run does.
+    """
+    visible = {name for name in names if not is_hidden(name)}
+    series = set(map(_with_any_numbers, visible))
+    return _condense(visible, root, lambda name: _with_any_numbers(name) in series)
+
+
+def _condense(names: Set[str], root: str, may_match: Callable[[str], bool]) -> list[str]:
+    """Replace several *names* by a pattern, if it *may_match* all that it finds in *root*."""
+    groups = defaultdict(set)
+    for name in names:
+        for pattern in () if is_hidden(name) else _patterns_for(name):
+            groups[pattern].add(name)
+    patterns = []
+    left = set(names)
+    # Of two patterns for as many names, the longer one is the more specific.
+    for pattern in sorted(groups, key=lambda text: (-len(groups[text]), -len(text), text)):
+        matches = (path.relative_to(root).as_posix() for path in Path(root).glob(pattern))
+        if len(groups[pattern] & left) > 1 and all(map(may_match, matches)):
+            patterns.append(pattern)
+            left -= groups[pattern]
+    return sorted({*patterns, *map(_escape, left)})
+
+
+def _patterns_for(name: str) -> Iterator[str]:
+    """``runs/a/fit_1.csv`` gives ``runs/a/fit_*.csv``, ``runs/*/fit_1.csv`` and the like."""
+    yield _with_any_numbers(name)
+    directory, file = posixpath.split(_escape(name))
+    stem, suffix = _SUFFIX_PATTERN.split(file)[:2]
+    first_word = "".join(re.findall(r"^[^\W_]+[_-]", stem))
+    files = {file, f"{first_word}*{suffix}", f"*{suffix}"}
+    directories = {directory}
+    if posixpath.basename(directory) not in ("", ".."):
+        directories.add(posixpath.join(posixpath.dirname(directory), "*"))
+    yield from (posixpath.join(folder, file) for folder in directories for file in files)
+
+
+def _with_any_numbers(name: str) -> str:
+    stem, suffix = _SUFFIX_PATTERN.split(_escape(name))[:2]
+    return _NUMBER_PATTERN.sub("*", stem) + suffix
+
+
+def _escape(name: str) -> str:
+    """Return a pattern for just *name*, which survives the reading of a setting."""
+    text = "".join(c if c.isprintable() and c != "\\" else "?" for c in glob.escape(name))
+    return re.sub(r"^[~ ]| $", r"[\g<0>]", text)
