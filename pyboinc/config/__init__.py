@@ -198,6 +198,10 @@ class Settings:
         """The default limits of a job, which ``pyboinc_call`` can override."""
         return with_given(self.given(LIMIT_READERS), Limits())
 
+    def trusts_hosts(self, by_default: bool = False) -> bool:
+        """Whether hosts that other people can use are private, as ``public_hosts=False`` asks."""
+        return not self.public_hosts if self.given(["public_hosts"]) else by_default
+
     @property
     def progress(self) -> bool:
         return not (self.quiet or self.no_progress)

@@ -413,8 +413,9 @@ SETTINGS: tuple[Setting, ...] = (
     ),
     _switch(
         "public_hosts",
-        "treat your own or a lab's computers like volunteers, who cannot ask for files",
+        "give hosts only the files that you name, and take only those from them",
         yields_to_program=True,
+        default_text="for a lab, and a project that is served to a network",
     ),
     _switch(
         "trust_results",

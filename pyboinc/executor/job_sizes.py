@@ -211,7 +211,8 @@ class JobSizes:
         # Find the most calls that a job of a suitable duration can hold.
         target_seconds = self._LAB_JOB_SECONDS if hosts.are_managed else self._VOLUNTEER_JOB_SECONDS
         max_seconds = self._settings.delay_bound / self._JOBS_PER_DEADLINE
-        min_seconds = self._SECONDS_PER_HOST_CORE * self._host_cores() if hosts.are_private else 0.0
+        are_few = not hosts.are_of_a_project
+        min_seconds = self._SECONDS_PER_HOST_CORE * self._host_cores() if are_few else 0.0
         max_calls = call_time.calls_within(min(max(target_seconds, min_seconds), max_seconds))
         call_seconds = call_time.expected_seconds
         if call_time.seconds is None and self._may_guess(call_time, pending_jobs):
@@ -225,7 +226,7 @@ class JobSizes:
         share = math.ceil(waiting / (cores - jobs_made))
         if share * call_seconds > max(self._UNSPLIT_SECONDS, min_seconds):
             share = math.ceil(waiting / (2 * cores - jobs_made))
-        if jobs_made == 0 and call_time.has_finished_jobs and hosts.are_private:
+        if jobs_made == 0 and call_time.has_finished_jobs and are_few:
             self._min_calls_in_round = self._min_calls(waiting / cores, call_seconds)
         min_calls = self._min_calls_in_round if call_time.has_finished_jobs else 1
         size = min(max_calls, max(share, min_calls, int(self._MIN_JOB_SECONDS / call_seconds)))

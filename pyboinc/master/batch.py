@@ -161,7 +161,9 @@ class MasterBatch:
     def hosts(self) -> Hosts:
         """Describe the hosts of the open batch, as the user wants them to be treated."""
         hosts = self.backend.describe_hosts()
-        return replace(hosts, are_private=False) if self.settings.public_hosts else hosts
+        if self.settings.public_hosts:
+            return replace(hosts, are_private=False, learn_names=False, take_environment=False)
+        return hosts
 
     def is_emulated(self) -> bool:
         """Whether only the emulator's workers run jobs.  The batch need not be open."""

@@ -66,6 +66,27 @@ if __name__ == "__main__":
         print(pool.submit(read).result())
 """
 
+# Only a placeholder can show which file the subprocess reads.
+GREEDY_SCRIPT = """
+import subprocess
+from pathlib import Path
+from pyboinc import Pool
+
+def ask():
+    return subprocess.getoutput('read text < $(echo diary).txt; echo "$text"')
+
+def plant():
+    return Path("planted.txt").write_text("mine")
+
+if __name__ == "__main__":
+    with Pool(skip_trial=True) as pool:
+        for result in [pool.apply_async(ask), pool.apply_async(plant)]:
+            try:
+                print(result.get())
+            except Exception as error:
+                print(str(error).splitlines()[-1].strip())
+"""
+
 # Only the last call loads plug-ins, so no trial sees that.
 PLUGIN_SCRIPT = """
 from importlib.metadata import entry_points
@@ -123,6 +144,18 @@ def check_late_imports(path: Path, **environ: str) -> None:
     assert run.stderr.count("also imports") == run.stderr.count("also imports rocks,") == 1, run
 
 
+def check_unnamed_files(path: Path, lab: LabSite, **environ: str) -> None:
+    """A lab's host asks for a file, and returns one, that the user has not named."""
+    workdir = Workdir(path / "greedy", {"fit.py": GREEDY_SCRIPT, "diary.txt": "dear diary"})
+    workdir.timeout = 240
+    run = workdir.run("--lab", environ=environ, command=(sys.executable, "fit.py"))
+    assert run.stdout == 'include = ["diary.txt"]\noutputs = ["planted.txt"]\n', run
+    assert not (workdir / "planted.txt").exists()
+    for directory in workdir / ".pyboinc", lab.workdir / "people":
+        files = filter(Path.is_file, directory.rglob("*"))
+        assert not any(b"dear diary" in file.read_bytes() for file in files)
+
+
 def check_notebook_guide(directory: Path, **environ: str) -> None:
     """Type the guide's first cell and its cell for a lab, and compare their output."""
     page = (ROOT / "docs/notebooks.md").read_text()
@@ -162,12 +195,14 @@ def test_script_runs_in_a_lab_whose_host_has_no_python(tmp_path: Path) -> None:
     try:
         with host.attached(f"--acct_mgr attach {lab.address.url} office {lab.password}"):
             ann = lab.invite("ann") | {"PYBOINC_MINIMAL_PACKAGES": "1"}
-            assert "takes this to the lab's computers" in check_script(workdir, "--lab", **ann)
+            stderr = check_script(workdir, "--lab", PYBOINC_OUTPUTS="out/*.txt", **ann)
+            assert "takes this to the lab's computers" in stderr
             assert "_0_r1" in host.log.read_text(), "it uploads sealed outputs"
 
             # Attaching takes most of the time, so the same client serves a later pool, from a Mac.
             later = mac.MacWorkdir(tmp_path, {"fit.py": LATER_SCRIPT, "bias.txt": "1"})
-            assert later.run_script("--lab", **ann).stdout == "1\n"
+            assert later.run_script("--lab", PYBOINC_PUBLIC_HOSTS="no", **ann).stdout == "1\n"
+            check_unnamed_files(tmp_path, lab, **ann)
             check_late_imports(tmp_path, **ann)
             check_notebook_guide(tmp_path / "pendulum", **ann)
     finally:

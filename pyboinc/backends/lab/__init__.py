@@ -102,6 +102,7 @@ class LabBackend(Backend):
 
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
         self._directory = directory
+        self._settings = settings
         # The master's ID begins with a hash of this location.  By that, the lab recognizes a
         # restarted master, and lets it take over the batch at once.
         # A pool may ask for the hosts' cores before it has created the state directory.
@@ -141,7 +142,8 @@ class LabBackend(Backend):
             # For a new batch, fail instead of retrying: the lab's address may be wrong.
             has_begun = self._directory.batch_number
             request = client.request_with_retries if has_begun else client.request
-            self._hosts = hosts_of_lab(request("/", {}).fields)
+            is_trusted = self._settings.trusts_hosts(not load_membership().public_hosts)
+            self._hosts = hosts_of_lab(request("/", {}).fields, is_trusted)
         return self._hosts
 
     def offline_label(self) -> str | None:
@@ -206,6 +208,7 @@ class LabBackend(Backend):
             self._allowed_credentials,
             self._sends_environment,
             self._client.tell_user,
+            self._settings.quiet,
         )
         self._packages = sender if reply["takes_packages"] else None
         if reply.get("note") and self._session_id is None:
@@ -576,8 +579,10 @@ class FileReceiver:
         return self._validator.same(outputs[:first_size], outputs[first_size:])
 
 
-def hosts_of_lab(greeting: Mapping[str, Any]) -> Hosts:
-    return FORWARDING_LAB if greeting["forwards"] else replace(LAB, take_environment=True)
+def hosts_of_lab(greeting: Mapping[str, Any], is_trusted: bool) -> Hosts:
+    if greeting["forwards"]:
+        return FORWARDING_LAB
+    return replace(LAB, take_environment=True, are_private=is_trusted)
 
 
 def _describe_program(slave: str, directory: JobDirectory) -> str:

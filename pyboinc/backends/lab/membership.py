@@ -20,6 +20,8 @@ class JoinedLab(NamedTuple):
     """The lab's address, ending with a slash."""
     key: str
     """The secret with which this user logs in to the lab."""
+    public_hosts: bool = True
+    """Whether the lab's computers are public hosts, for a program that lacks that setting."""
 
 
 def _path() -> Path:
@@ -39,13 +41,14 @@ def load_membership() -> JoinedLab:
     path = _path()
     try:
         stored = json.loads(disk.read_bounded(path, _MAX_BYTES))
-        return JoinedLab(str(stored["url"]), str(stored["key"]))
+        is_public = stored.get("public_hosts") is not False
+        return JoinedLab(str(stored["url"]), str(stored["key"]), is_public)
     except FileNotFoundError:
         raise ConfigurationError(
             "you have not joined a lab yet: run the command `pyboinc join ...` that its "
             "administrator gives you"
         ) from None
-    except (RejectedResult, ValueError, KeyError, TypeError):
+    except (RejectedResult, ValueError, KeyError, TypeError, AttributeError):
         raise ConfigurationError(
             f"{path} does not name a lab any more: run `pyboinc join ...` again"
         ) from None

@@ -59,7 +59,7 @@ class PackageSender:
     :meth:`.large_file_sender.LargeFileSender.post`.  *platforms* are those of the lab's
     computers.  *allowed_credentials* is the setting ``allow_credentials``, which lets files be sent
     although they seem to contain secrets.  *sends_environment* says whether hosts also get the
-    packages that an archive does not import.
+    packages that an archive does not import.  If the run *is_quiet*, it gets only the warnings.
     """
 
     def __init__(
@@ -69,8 +69,10 @@ class PackageSender:
         allowed_credentials: Sequence[str],
         sends_environment: bool = False,
         tell_user: Callable[[str], None] = lambda text: say(f"pyboinc: {text}"),
+        is_quiet: bool = False,
     ) -> None:
         self._tell_user = tell_user
+        self._is_quiet = is_quiet
         self._post = post
         self._platforms = platforms
         # The function tells the guard that files leave this computer, so it must check them.
@@ -130,7 +132,9 @@ class PackageSender:
             if waiting_for := reply.get("fetching"):
                 fields["seconds"] = _POLL_SECONDS
                 names = shorten_list(waiting_for, _MAX_NAMES_SHOWN)
-                self._say_once(f"the lab is fetching {names} for its computers; this program waits")
+                self._show_progress(
+                    f"the lab is fetching {names} for its computers; this program waits"
+                )
         for note in reply["notes"]:
             self._say_once(note)
         self._prepared.add((digest, frozenset(imports)))
@@ -162,7 +166,7 @@ class PackageSender:
     def _offer(self, package: InstalledPackage) -> None:
         """Like :meth:`_pack_or_upload`, for a *package* that jobs may be able to do without."""
         if package in self._packed:
-            self._say_once("sending other packages in use from this computer to the lab")
+            self._show_progress("sending other packages in use from this computer to the lab")
             self._post("wheel", {}, self._packed[package][1], package.name)
             return
         try:
@@ -194,7 +198,7 @@ class PackageSender:
         In between, the lab learns the wheel's digest, and may find that it has the wheel already.
         """
         if package in self._packed:
-            self._say_once(f"sending {package.name} from this computer to the lab")
+            self._show_progress(f"sending {package.name} from this computer to the lab")
             self._post("wheel", {}, self._packed[package][1], package.name)
             return
         if package.withheld:
@@ -248,6 +252,10 @@ class PackageSender:
             )
             return False
         return True
+
+    def _show_progress(self, text: str) -> None:
+        if not self._is_quiet:
+            self._say_once(text)
 
     def _say_once(self, text: str) -> None:
         if text not in self._shown_messages:

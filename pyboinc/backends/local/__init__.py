@@ -214,16 +214,22 @@ class LocalBackend(DatabaseBackend):
         return 0 if self._has_any_server() else len(self._sequences_at_clients())
 
     def describe_hosts(self) -> Hosts:
-        if self._settings.public_url or self._has_shared_server():
-            hosts = OWN_COMPUTERS
-        elif address := self._settings.serve:
-            from pyboinc.server.addresses import is_loopback  # a local run needs no sockets
-
-            hosts = replace(OWN_COMPUTERS, run_as_user=is_loopback(address))
+        settings = self._settings
+        if settings.public_url or settings.serve or self._has_shared_server():
+            is_local = self._serves_only_this_computer()
+            is_trusted = is_local or settings.trusts_hosts()
+            hosts = replace(OWN_COMPUTERS, are_private=is_trusted, run_as_user=is_local)
         else:
             hosts = THIS_COMPUTER
         has_own_versions = (self._directory.path / "apps").is_dir()  # they may be of any release
         return replace(hosts, take_large_files=False) if has_own_versions else hosts
+
+    def _serves_only_this_computer(self) -> bool:
+        from pyboinc.server.addresses import is_loopback  # a local run needs no sockets
+
+        if self._has_shared_server():
+            return self._directory.paths.server.is_loopback_only.exists()
+        return not self._settings.public_url and is_loopback(self._settings.serve or "")
 
     def platforms(self) -> tuple[list[str], bool]:
         """Return the platforms that have an app version, and whether one job may run on several.

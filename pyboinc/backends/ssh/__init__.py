@@ -29,7 +29,11 @@ from pyboinc.shipping.validation.output_rules import load_user_rules
 from pyboinc.utils.messages.log import log, say
 
 _HOSTS = replace(
-    LAB, label=OWN_COMPUTERS.label, destination=OWN_COMPUTERS.destination, run_as_user=True
+    LAB,
+    label=OWN_COMPUTERS.label,
+    destination=OWN_COMPUTERS.destination,
+    are_private=True,
+    run_as_user=True,
 )
 
 _T = TypeVar("_T")
@@ -49,7 +53,6 @@ class SshBackend(LabBackend):
 
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
         self._link = PrivateLabLink(directory, settings)
-        self._settings = settings
         self._held_errors: list[str] = []
         self._has_computers = bool(settings.ssh or settings.slurm)
         self._label = "Slurm's nodes" if settings.slurm else _HOSTS.label

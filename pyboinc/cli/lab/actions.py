@@ -23,7 +23,7 @@ from pyboinc.server.addresses import loopback_warning
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import pluralize, shell_quote
 from pyboinc.utils.messages.log import say
-from pyboinc.utils.messages.trust import HOST_OWNER_WARNING, work_directory_warning
+from pyboinc.utils.messages.trust import HOST_OWNER_WARNING, job_warning
 
 
 def serve(directory: Path, flags: Mapping[str, Any]) -> None:
@@ -68,7 +68,7 @@ def invite(lab: Path, person: str) -> None:
 
     url = url_of(lab)
     key = AccessKeys(lab).invite(person)
-    warning = work_directory_warning("Members", "each other's pools")
+    warning = job_warning("Members", "each other's")
     echo(
         "Jobs on a computer all run as one user, so invite only people whom the others trust.\n"
         f"{warning}.",
@@ -154,7 +154,7 @@ def _print_office_password(url: str, keys: AccessKeys) -> None:
     echo(f"On each office computer, install BOINC and run once:\n    {attach}")
     echo("  or enter that URL, name and password in BOINC Manager: Tools, Use account manager.")
     people = "whoever has this password, or can log in to an attached computer,"
-    say("pyboinc: " + work_directory_warning(people, "members' pools"))
+    say("pyboinc: " + job_warning(people, "members'"))
     say(f"pyboinc: {HOST_OWNER_WARNING}")
     if warning := loopback_warning(url):
         say(f"pyboinc: {warning}")

@@ -17,7 +17,7 @@ import time
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from pyboinc.errors import EncodeError, SlaveError
+from pyboinc.errors import ConfigurationError, EncodeError, PyboincError, SlaveError
 from pyboinc.executor.cache.earlier_results import CacheEntry, EarlierResults
 from pyboinc.executor.cache.result_matcher import ReusePolicy
 from pyboinc.executor.dispatch.call_queue import CallQueue
@@ -30,6 +30,7 @@ from pyboinc.executor.exceptions import JobsFailed
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.local.finished_calls import CallLogs
 from pyboinc.executor.program_calls import CallVerdict, PoolCall
+from pyboinc.executor.remote.refusals import copy_error
 from pyboinc.executor.remote.results.placement_summary import PlacementSummary
 from pyboinc.jobs.backend_api import Failure, Job, failure_to_bytes
 from pyboinc.jobs.backend_api.attempts import INCONCLUSIVE, NO_REPLY
@@ -334,7 +335,7 @@ class PendingJobs:
             if verdict is CallVerdict.RESEND
         ]
         for position, error in verdicts.items():
-            if isinstance(error, SlaveError):
+            if isinstance(error, PyboincError):
                 call = job.calls.pop(position)
                 failed_output = JobOutput(results=[None], exceptions={0: error})
                 self.delivery.deliver(job.queue, call, failed_output, position=0)
@@ -348,11 +349,23 @@ class PendingJobs:
         self._deliver_output(job.sequence, output)
         for call in resent:
             self._retry(job.queue, call)
+        for verdict in verdicts.values():
+            if isinstance(verdict, ConfigurationError):
+                self._stop(job.queue, verdict)
+                break
         return are_all_accepted
+
+    def _stop(self, queue: CallQueue, error: ConfigurationError) -> None:
+        """Cancel the unfinished jobs of *queue*, whose calls would end in the same *error*."""
+        jobs = [job for job in self.unfinished() if job.queue is queue]
+        calls = [call for job in jobs for call in job.calls.values()]
+        self.withdraw(jobs)
+        for call in filter(PoolCall.start, calls):
+            call.future.set_exception(copy_error(error))
 
     def _review(
         self, job: PendingJob, output: JobOutput, position: int
-    ) -> CallVerdict | SlaveError:
+    ) -> CallVerdict | PyboincError:
         """Return the verdict on one call of *job*, or the error with which it must fail."""
         has_users_files = job.queue.jobs_need_copy  # its jobs run here, or share this disk
         if has_users_files and not job.is_cached:
@@ -365,6 +378,8 @@ class PendingJobs:
             return self._hosts.review(job, output, position)
         except SlaveError as error:
             return CallVerdict.RESEND if job.is_cached else error
+        except ConfigurationError as error:
+            return error
 
     def _deliver_output(self, sequence: int, output: JobOutput) -> None:
         """Put the job's files in place, and then deliver or retry each of its calls."""

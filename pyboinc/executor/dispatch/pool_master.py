@@ -341,8 +341,8 @@ class PoolMaster:
         finished, _ = self.progress.finished_and_total()
         if self.batch.runs_in_place:
             return False
-        # Only for private hosts: a public project has many more than have reported so far.
-        return not (finished or self.batch.settings.programs) and self.batch.hosts().are_private
+        # A full project has many more hosts than have reported so far.
+        return not (finished or self.batch.settings.programs or self.batch.hosts().are_of_a_project)
 
     @contextmanager
     def _allowing_forks(self) -> Iterator[None]:

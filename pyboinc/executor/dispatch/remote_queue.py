@@ -33,6 +33,7 @@ from pyboinc.executor.remote.packing.requirements import Requirements, TrialStat
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.program.remote_function import RemoteCall, RemoteFunction
 from pyboinc.executor.remote.program.separate_values import with_parts
+from pyboinc.executor.remote.public_hosts import NotNamed
 from pyboinc.executor.remote.results.sent_jobs import SentJob
 from pyboinc.executor.remote.trials.comparison import CallComparer
 from pyboinc.executor.remote.trials.coordinator import TrialCoordinator
@@ -244,6 +245,14 @@ class RemoteCallQueue(CallQueue):
 
         try:
             verdict = self._verdict_on(returned, awaits_trial)
+        except NotNamed as error:
+            # A call that has only written unnamed files is not computed again.
+            if self._review.has_missed_input(returned):
+                self._log.set_verdict(sequence, position, CallVerdict.RESEND)
+                if is_cached:
+                    return CallVerdict.RESEND
+            self._archives.refuse(error)
+            raise
         except SlaveError:  # by the next run, the hosts may have been fixed
             self._log.set_verdict(sequence, position, CallVerdict.RESEND)
             raise

@@ -40,6 +40,7 @@ from pyboinc.executor.remote.packing.value_packer import ValuePacker
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
 from pyboinc.executor.remote.program.remote_function import RemoteCall, RemoteFunction
 from pyboinc.executor.remote.program.separate_values import values_in
+from pyboinc.executor.remote.public_hosts import require_named
 from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.executor.remote.variable_requests import with_variables
 from pyboinc.executor.remote.work_directories import WorkDirectories
@@ -71,7 +72,8 @@ class ArchiveBuilder:
         directory: JobDirectory,
         waiting_calls: Iterable[RemoteCall],
     ) -> None:
-        needs = Needs(function, SendRules.of(hosts.are_private))
+        rules = SendRules.of(hosts.are_private)
+        needs = Needs(function, rules._replace(reveals_names=True) if hosts.learn_names else rules)
         self._guard = registrar.guard
         self._classes = registrar.classes
         self._large_files = directory.large_files
@@ -99,8 +101,7 @@ class ArchiveBuilder:
         self.needs = needs
         self._included = IncludeMatches(needs, settings)
         self.updates = ArchiveUpdates(needs, settings, self._included, self.context.reports)
-        may_send_more = hosts.take_environment and needs.rules.grants_requests
-        self._lists_packages = may_send_more and not settings.minimal_packages
+        self._lists_packages = hosts.take_environment and not settings.minimal_packages
         self._has_warned_of_initializer = False
         self._announced_suffixes: set[str] = set()  # of the files that were sent on request
 
@@ -248,6 +249,8 @@ class ArchiveBuilder:
     def prepare_job(
         self, archive: FunctionArchive, calls: Sequence[RemoteCall], seconds_per_call: float | None
     ) -> PreparedJob:
+        if not self.context.hosts.are_private:
+            require_named(self.context, archive, calls)
         job = self.context.jobs.for_hosts(archive, calls, seconds_per_call)
         if job.packed.digest not in self.context.archives.stored:
             self.context.archives.store(job.packed)

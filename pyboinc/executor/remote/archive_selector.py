@@ -71,6 +71,10 @@ class ArchiveSelector:
                 warn(note)
         return tested is not None
 
+    def refuse(self, error: ConfigurationError) -> None:
+        """Raise *error* for all further calls."""
+        self._build_error = error
+
     def cancel_trial(self) -> None:
         self._trials.cancel()
         self._archives = [

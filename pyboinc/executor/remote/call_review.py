@@ -6,6 +6,7 @@ The first row that applies gives the :class:`CallVerdict`.  To *hold* a call is 
 =====================================================================  =========
 The call                                                               Verdict
 =====================================================================  =========
+needs what its public host does not get, or may not return             stop
 has read a placeholder, or has missed a module                         resend
 has appended to a file, and another call may show that it is shared    hold
 has missed a file or a variable that its host may get                  resend
@@ -38,20 +39,22 @@ from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.observation import Observation, merge
 from pyboinc.executor.remote.package_requests import grant_modules
 from pyboinc.executor.remote.packing.requirements import Requirements
+from pyboinc.executor.remote.patterns.output_settings import returns_any_file
 from pyboinc.executor.remote.program.remote_function import RemoteCall
+from pyboinc.executor.remote.public_hosts import refusal_of_call
 from pyboinc.executor.remote.results.doubts import Doubt
 from pyboinc.executor.remote.results.placement_policy import reason_to_need_pattern
 from pyboinc.executor.remote.variable_requests import grant_variables
 from pyboinc.executor.remote.work_directories import name_below
 from pyboinc.executor.returned_paths import RETURNED_PATHS
-from pyboinc.reuse.os_hooks import variable_names
+from pyboinc.reuse.os_hooks import all_variable_names, variable_names
 from pyboinc.shipping.analysis.missed_files import with_directories
 from pyboinc.slave.call_format import BEGUN
 from pyboinc.slave.calls.files.outline import Outline
 from pyboinc.slave.calls.files.output_patterns import matches_outputs
 from pyboinc.slave.calls.observers.absent_paths import MAX_ABSENT_PATHS
 from pyboinc.slave.calls.results.call_report import CallReport
-from pyboinc.slave.files_left import may_be_result
+from pyboinc.slave.files_left import is_hidden, may_be_result
 from pyboinc.utils.introspection.user_code import is_shared_folder
 from pyboinc.utils.messages.shell_errors import not_found_by_shell
 from pyboinc.worker.host_view import is_users_own_path
@@ -156,8 +159,14 @@ class CallReview:
     def decide(self, returned: ReturnedCall, awaits_trial: bool) -> CallVerdict:
         """Return the verdict; raise ``SlaveError`` if the call's host lacks a program.
 
-        *awaits_trial* means that the function's trial is still running.
+        Raise ``NotNamed`` to stop the function.  *awaits_trial* means that its trial is still
+        running.
         """
+        is_public = not self.context.hosts.are_private
+        if is_public and not awaits_trial:
+            self._require_named(returned)
+        elif is_public:
+            return CallVerdict.HOLD
         if returned.read_placeholders:
             self._add(self._observe_placeholders(returned))
             return CallVerdict.RESEND
@@ -189,7 +198,24 @@ class CallReview:
             or self.needs_pattern(returned)
             or self.lacks_expected_files(returned)
         )
-        return CallVerdict.FOLLOW_UP if needs_follow_up else CallVerdict.ACCEPT
+        return CallVerdict.FOLLOW_UP if needs_follow_up and not is_public else CallVerdict.ACCEPT
+
+    def _require_named(self, returned: ReturnedCall) -> None:
+        context = self.context
+        inputs, variables = self._missed_by_public_host(returned)
+        returns_unnamed = returns_any_file(context.settings) and not returned.error
+        outputs = list(filterfalse(is_hidden, returned.files)) if returns_unnamed else []
+        if inputs or variables or outputs:
+            raise refusal_of_call(context, inputs, outputs, variables)
+
+    def _missed_by_public_host(self, returned: ReturnedCall) -> tuple[set[str], set[str]]:
+        """Return the user's files and environment variables that the call has missed."""
+        missed, listed = self._missed_files(returned)
+        variables = set(all_variable_names()).intersection(returned.report.missing_variables[:1])
+        return {*returned.read_placeholders, *missed, *listed}, variables
+
+    def has_missed_input(self, returned: ReturnedCall) -> bool:
+        return any(self._missed_by_public_host(returned))
 
     def prepare_to_resend(self, returned: ReturnedCall) -> None:
         """Record what a call has missed, when an earlier run had decided to resend it."""
@@ -306,15 +332,8 @@ class CallReview:
 
     def _observe_inputs(self, returned: ReturnedCall) -> Observation:
         """Return the files and variables that the call has missed, and that its host may get."""
-        patterns = returned.report.looked_for[:_MAX_NAMES]
-        exact = [pattern for pattern in patterns if not glob.has_magic(pattern)]
-        names = [
-            *self._ambiguous_appends(returned),
-            *self._requested_files(returned),
-            *self._unsent_matches(returned, exact),
-            *self._unsent_inputs(returned, filterfalse(os.path.isabs, returned.absent_paths)),
-        ]
-        listed = self._unsent_matches(returned, list(filter(glob.has_magic, patterns)))
+        names, listed = self._missed_files(returned)
+        names += self._ambiguous_appends(returned)
         # A search matches files that the call may never open.  If a trial can show whether they
         # matter, they are not sent for the search alone.
         if not returned.requirements.trial.is_incomplete or self.requests.are_too_many(listed):
@@ -322,6 +341,16 @@ class CallReview:
         files = self.requests.grant(returned.call, [*names, *listed], returned.has_file_error)
         variables = returned.report.missing_variables[:1]
         return merge(files, grant_variables(variables, returned.requirements, self.needs.rules))
+
+    def _missed_files(self, returned: ReturnedCall) -> tuple[list[str], list[str]]:
+        """Return the user's files that the call has missed: by name, and in a search."""
+        patterns = returned.report.looked_for[:_MAX_NAMES]
+        names = [
+            *self._requested_files(returned),
+            *self._unsent_matches(returned, list(filterfalse(glob.has_magic, patterns))),
+            *self._unsent_inputs(returned, filterfalse(os.path.isabs, returned.absent_paths)),
+        ]
+        return names, self._unsent_matches(returned, list(filter(glob.has_magic, patterns)))
 
     def _ambiguous_appends(self, returned: ReturnedCall) -> Iterator[str]:
         """Yield the unsent files that the call created, and may have meant to append to.
@@ -385,8 +414,7 @@ class CallReview:
         """Whether the call may have lacked a file that a run on this computer would reveal."""
         if returned.has_file_error or self._requested_files(returned):
             return True
-        missed = self._unsent_matches(returned, list(returned.report.looked_for[:_MAX_NAMES]))
-        return bool(missed if self.needs.rules.sends_guesses else self.needs.select(missed).sent)
+        return bool(self._unsent_matches(returned, list(returned.report.looked_for[:_MAX_NAMES])))
 
     # Outputs.
 
@@ -405,8 +433,6 @@ class CallReview:
             if not (requirements.derived.covers(name) or derived.covers(name))
             and not (name in derived.skipped or self._is_declared(name))
         ]
-        if not requirements.placement_rules.places_without_pattern:
-            return bool(uncovered)
         if requirements.trial.is_incomplete:
             return False  # the run would be interrupted before it shows anything
         # A program with unusual outputs may have unusual inputs too, which it misses unobserved.

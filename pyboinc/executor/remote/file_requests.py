@@ -1,11 +1,11 @@
 """Decides whether a call that has missed a file on its host gets that file when it is resent.
 
-A host's request is untrusted.  So a file must pass ``shipping/analysis/send_policy.py`` like any
-other, and must also be one of these:
+Only a *private* host gets files in this way, and its request is untrusted.  So a file must pass
+``shipping/analysis/send_policy.py`` like any other, and must also be one of these:
 
 * a match of a pattern that was derived from the inputs of the function's other calls;
-* if the host is *private* (it belongs to the user or the lab), a visible file in a *work directory*
-  (one that the program works in or names), or a file that came from hosts in the first place.
+* a visible file in a *work directory*, which is one that the program works in or names;
+* a file that came from hosts in the first place.
 
 A file that would fail a whole job, such as one with a password, is refused here already, so that
 only the requesting call is affected.
@@ -59,8 +59,8 @@ class FileRequests:
         self.program = self.needs.program
 
     def list_available(self, requirements: Requirements) -> Iterator[str]:
-        """Yield the files that a host could request.  The host stops a call that misses one."""
-        if not self.needs.rules.grants_requests:
+        """Yield the files that a private host could request.  A call that misses one stops."""
+        if not self.needs.rules.reveals_names:
             return
         entries = self.directories.walk(self.directories.for_inputs())
         for entry in islice(entries, MAX_LOCAL_FILES):
@@ -72,7 +72,7 @@ class FileRequests:
         if has_suspicious_name(entry.name) or self.is_old_output(entry.path, requirements):
             return False
         if entry.is_symlink():
-            return self.is_allowed(self.program.name_of(entry.path)) and os.path.isfile(entry)
+            return self.is_requestable(self.program.name_of(entry.path)) and os.path.isfile(entry)
         return entry.is_file()
 
     def is_old_output(self, path: str, requirements: Requirements) -> bool:
@@ -94,21 +94,23 @@ class FileRequests:
         return False
 
     def is_allowed(self, name: str, new_patterns: Collection[str] = ()) -> bool:
-        """Whether a host may request the file *name*, as the module's docstring describes.
+        return self.needs.rules.grants_requests and self.is_requestable(name, new_patterns)
+
+    def is_requestable(self, name: str, new_patterns: Collection[str] = ()) -> bool:
+        """Whether a private host may request the file *name*, as the module's docstring describes.
 
         *new_patterns* count as if they had been derived from the function's inputs.
         """
         needs = self.needs
         if needs.may_be_input(name):
             return True
-        if not needs.rules.grants_requests:
-            return False
         path = self.program.path_for(name)
         if not (RETURNED_PATHS.is_from_hosts(path) or self.directories.has_visible_input(path)):
             return False
         # A link's own name says nothing about the file that would be sent.
         paths = {path, file_behind(path)}
-        return len(needs.select(paths, new_patterns=new_patterns).sent) == len(paths)
+        sent = needs.select(paths, is_for_trial=True, new_patterns=new_patterns).sent
+        return len(sent) == len(paths)
 
     def _can_be_sent(self, name: str, new_patterns: Collection[str] = ()) -> bool:
         """Whether the file *name* is allowed, can be read, and has no credential."""

@@ -74,4 +74,4 @@ class FunctionContext:
         visible = (path for path in paths_used if path != home and not path.startswith(f"{home}/."))
         paths = program.job_directory, *visible
         is_used = any(Path(path).is_relative_to(home) for path in paths)
-        return program.name_of(home) if is_used or self.needs.rules.reveals_directories else ""
+        return program.name_of(home) if is_used or self.needs.rules.reveals_names else ""

@@ -77,11 +77,8 @@ def refusal(hosts: Hosts, problem: str, has_sent_jobs: bool) -> str:
     return f"nothing was sent to {hosts.destination}: {problem}"
 
 
-def follow_up(function: str, has_time_limit: bool) -> str:
-    text = f"running a call of {function}() here too, to see which files it uses"
-    if has_time_limit:
-        return text
-    return f"{text}; to avoid that, name its files with include=[...] and outputs=[...]"
+def follow_up(function: str) -> str:
+    return f"running a call of {function}() here too, to see which files it uses"
 
 
 def many_archives(function: str, count: int) -> Remark:

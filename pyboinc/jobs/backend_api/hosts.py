@@ -25,7 +25,7 @@ class Hosts:
     destination: str = "other computers"
     """Completes "sent to ..." in messages."""
     are_private: bool = False
-    """Whether they are the user's own or a lab's.  Only such hosts may ask for files."""
+    """Whether the user trusts all who can use them.  Only such hosts may ask for files."""
     are_nearby: bool = False
     """Whether a new job reaches them within seconds."""
     are_managed: bool = False
@@ -41,6 +41,9 @@ class Hosts:
     run_as_user: bool = False
     """Whether nobody else's jobs run under their account.  A pool's jobs then get the user's
     environment variables, if the hosts are private."""
+    learn_names: bool = False
+    """Whether they learn the names of the user's files and directories even if they are public,
+    so that they can notice a missing one."""
 
 
 THIS_COMPUTER = Hosts(
@@ -54,14 +57,13 @@ THIS_COMPUTER = Hosts(
 OWN_COMPUTERS = Hosts(
     label="your computers",
     destination="your computers",
-    are_private=True,
     are_nearby=True,
     take_large_files=True,
 )
 LAB = Hosts(
     label="the lab",
     destination="the lab's computers",
-    are_private=True,
+    learn_names=True,
     are_nearby=True,
     take_large_files=True,
     are_managed=True,

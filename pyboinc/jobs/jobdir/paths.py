@@ -131,6 +131,8 @@ class ServerPaths:
         self.verdicts = root / "verdicts"
         #: a lock file, held by ``pyboinc serve``
         self.shared_server_lock = root / "standing"
+        #: exists if no other computer can reach the last ``pyboinc serve`` that was started
+        self.is_loopback_only = root / "loopback"
         #: the Unix socket on which ``pyboinc serve`` listens for masters
         self.shared_server_socket = root / "channel"
 

@@ -16,15 +16,16 @@ from pathlib import Path
 from shutil import which
 from stat import S_IXOTH
 from typing import IO, Any, NamedTuple
+from urllib.parse import urlsplit
 from weakref import WeakSet
 
 from pyboinc import system
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobs.jobdir.paths import JobPaths
-from pyboinc.server.addresses import loopback_warning
+from pyboinc.server.addresses import is_loopback, loopback_warning
 from pyboinc.utils.messages.formatting import pluralize
 from pyboinc.utils.messages.log import say
-from pyboinc.utils.messages.trust import HOST_OWNER_WARNING, work_directory_warning
+from pyboinc.utils.messages.trust import HOST_OWNER_WARNING, job_warning, work_directory_warning
 from pyboinc.worker import processes
 
 _HIDDEN_FROM_SERVICES = {Path("/home"), Path("/root"), Path("/run/user")}
@@ -154,7 +155,8 @@ class AddressAnnouncer:
             f"pyboinc: to attach one: boinccmd --project_attach {url} {key}\n"
         )
         people = "whoever has this key, or can log in to an attached computer,"
-        say(f"pyboinc: {work_directory_warning(people, 'your pools')}")
+        warn = work_directory_warning if is_loopback(urlsplit(url).netloc) else job_warning
+        say(f"pyboinc: {warn(people, 'your')}")
         say(f"pyboinc: {HOST_OWNER_WARNING}")
         if not has_local_hosts and (warning := loopback_warning(url)):
             say(f"pyboinc: {warning}")

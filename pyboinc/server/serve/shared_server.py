@@ -35,7 +35,7 @@ from pyboinc.jobs.jobdir import JobDirectory, copies, locks, ownership
 from pyboinc.jobs.jobdir.locks import directory_moved_error, wait_for_lock
 from pyboinc.jobs.jobdir.paths import JobPaths
 from pyboinc.jobs.jobdir.run_record import RunRecord
-from pyboinc.server.addresses import listen_for_clients
+from pyboinc.server.addresses import Address, listen_for_clients
 from pyboinc.server.emulated.server_process import RestartLimit, ServerOptions, start_server_process
 from pyboinc.server.serve.attaching import AddressAnnouncer, ManagedClients, ProjectAccess
 from pyboinc.server.serve.options import ServedOptions
@@ -92,6 +92,7 @@ class SharedServer:
         ownership.check_outcome_directories(self._path)
         paths = self._paths.server
         with ExitStack() as cleanup:  # its callbacks run in reverse order
+            disk.remove(paths.is_loopback_only)  # a killed server has left it
             self._lock = self._discovery.lock_for_shared_server()
             cleanup.callback(locks.release, self._lock)
             ownership.claim_job_directory(self._path)
@@ -100,6 +101,9 @@ class SharedServer:
             port = self._options.port
             self._http_listener = listen_for_clients(paths.address, host, port)
             cleanup.enter_context(self._http_listener)
+            own_host = self._http_listener.getsockname()[0]
+            if Address(own_host, port).is_private and not self._settings.public_url:
+                disk.publish(paths.is_loopback_only, b"")
             wakeup = cleanup.enter_context(self._handling_signals())
             cleanup.callback(self._announcer.announce_end)
             cleanup.callback(self._stop_project)

@@ -10,9 +10,14 @@ HOST_OWNER_WARNING = (
 )
 
 
-def work_directory_warning(people: str, pools: str) -> str:
-    """Return the warning that these *people* have a private host's access to those *pools*."""
+def job_warning(people: str, whose: str) -> str:
+    """Return the warning that these *people* have a public host's access."""
+    return f"{people} can read what {whose} jobs are sent, and change their results"
+
+
+def work_directory_warning(people: str, whose: str) -> str:
+    """Return the warning that these *people* have a private host's access."""
     return (
-        f"{people} can read and write the work directories of {pools}; "
+        f"{people} can read and write the work directories of {whose} pools; "
         "a pool with public_hosts=True limits that"
     )

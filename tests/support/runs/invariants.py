@@ -49,7 +49,7 @@ KNOWN_FILE_PATTERNS = (
     r"local/apps(/pyb_slave_[0-9a-f]{32}\.zip|/pyboinc_[0-9a-f]{32}|/sealed_[0-9a-f]{32})?",
     r"local/apps/built(/pyboinc_[0-9.]{3,7}_[a-z0-9_-]{8,64}([.]exe)?([.]signature)?)?",
     r"local/clients(/.*)?",
-    r"local(/project\.sqlite(-wal|-shm|-journal)?|/lock|/standing|/upload|/seeds|/variables|/slots(/.*)?)?",
+    r"local(/project\.sqlite(-wal|-shm|-journal)?|/lock|/standing|/loopback|/upload|/seeds|/variables|/slots(/.*)?)?",
 )
 """Regular expressions for the files that may be in ``.pyboinc`` after a successful run."""
 

@@ -676,8 +676,9 @@ def test_set_workers_lets_more_jobs_run_at_once(create_harness: CreateHarness) -
 
 
 @covers("describe_hosts")
-def test_only_a_boinc_project_has_public_hosts(create_harness, backend_name) -> None:
-    assert create_harness().open().describe_hosts().are_private is (backend_name != "boinc")
+def test_only_labs_and_boinc_projects_have_public_hosts(create_harness, backend_name) -> None:
+    is_public = backend_name in ("boinc", "lab")
+    assert create_harness().open().describe_hosts().are_private is not is_public
 
 
 @covers("offline_label")

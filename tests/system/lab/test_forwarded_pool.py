@@ -25,4 +25,4 @@ def test_forwarding_lab_gets_no_file_on_a_guess(tmp_path):
         finally:
             lab.kill(signal.SIGTERM)
     assert ran.code == 2, ran
-    assert "nothing was sent to volunteers' computers: calls of call() may need 3.csv" in ran.stderr
+    assert "call() reads 1.csv, 2.csv, but public hosts" in ran.stderr

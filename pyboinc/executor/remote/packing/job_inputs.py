@@ -86,8 +86,7 @@ class JobInputs:
             or requirements.starts_program
             or requirements.reads_in_c_code
         )
-        is_private = requirements.send_rules.grants_requests
-        return has_unseen_reads and is_private and self.returns_messages
+        return has_unseen_reads and self.needs.rules.reveals_names and self.returns_messages
 
     def names_with_placeholders(self, requirements: Requirements) -> set[str]:
         """Return the files that an outline is sure to list, unless they are sent."""
@@ -161,7 +160,7 @@ class JobInputs:
             has_quorum=self.has_quorum,
             only=self._stable_patterns(archive),
         )
-        if requirements.send_rules.grants_requests:
+        if self.needs.rules.reveals_names:
             directories = self.requests.directories.for_outputs()
             options = options._replace(
                 work_directories=[*map(self.program.name_of, directories)],
@@ -231,7 +230,7 @@ class JobInputs:
         submitted_at = max(call.submitted_at for call in calls)
         for_outputs = self._output_directories.for_call(submitted_at, known.outputs.directories)
         directories = {path for call in calls for path in call.extra_paths}.union(for_outputs)
-        if archive.requirements.send_rules.reveals_directories:
+        if self.needs.rules.reveals_names:
             # A host searches them all after each call, which would slow quick calls down.
             count = _MAX_EXISTING if archive.requirements.trial.is_incomplete else MAX_DIRECTORIES
             directories.update(self._existing_directories(submitted_at)[:count])

@@ -1,7 +1,7 @@
 """Builds a job's *outline*: the list of the unsent files in the work directories.
 
 For each listed file, a host creates a placeholder, and reports if a call reads it.  The names are
-readable there, so an outline lists only files that the host could request anyway.
+readable there, so an outline lists only files that a private host could request.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Outlines:
     def __post_init__(self) -> None:
         self.needs = self.requests.needs
         self.program = self.requests.program
-        self._is_allowed = cache(self.requests.is_allowed)
+        self._is_requestable = cache(self.requests.is_requestable)
         self._files: dict[str, str] = {}  # names by path
         self._executable: set[str] = set()
         self._empty: set[str] = set()
@@ -131,7 +131,7 @@ class Outlines:
             self.requests.is_available(entry, archive.requirements)
             and not self.needs.outputs.is_appended(name)
             and (path in RETURNED_PATHS or not self._is_in_directory_of_calls(path))
-            and self._is_allowed(name)
+            and self._is_requestable(name)
         )
 
     def _is_in_directory_of_calls(self, path: str) -> bool:

@@ -27,6 +27,8 @@ from pyboinc.jobs.jobdir.text_log import TextLog
 from pyboinc.slave.portable_paths import decode_path
 from pyboinc.utils.messages.formatting import excerpt_line
 
+_TRUST_ADVICE = ", or set public_hosts=False if you trust all who can use the hosts"
+
 _EXPOSED_JOBS_FILE = "exposed_jobs"
 """For each batch, how many jobs it had when a run with public hosts last began."""
 
@@ -48,10 +50,13 @@ class HostPickles:
             self._exposed_jobs.set(self._directory.run_record.token, str(count))
         settings = self._settings
         if settings.trust_results:
-            reason = "public_hosts is set" if settings.public_hosts else f"these are {hosts.label}"
+            reason = "public_hosts is set" if settings.public_hosts else "these are public"
+            may_be_trusted = hosts.are_nearby and not hosts.are_of_a_project
+            advice = _TRUST_ADVICE if may_be_trusted else ""
             raise ConfigurationError(
                 f"trust_results ({settings.origin('trust_results')}) lets hosts run code on this "
                 f"computer, so it is only for private hosts, but {reason}; remove trust_results"
+                + advice
             )
 
     def load_if_trusted(self, sequence: int, output: JobOutput) -> JobOutput:

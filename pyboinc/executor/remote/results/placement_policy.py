@@ -1,7 +1,7 @@
 """Decides whether a file that a host has returned may be written on this computer.
 
 This is the counterpart of ``shipping/analysis/send_policy.py``, and does no I/O.  A *pattern* comes
-from the setting ``outputs``, or from a trial.
+from the setting ``outputs``, or for a private host from a trial.
 
 A file needs a "yes" from both tables.  The first is about its name:
 
@@ -108,7 +108,7 @@ def reason_to_need_pattern(
     [None, 'has a name that tools execute']
     """
     if not rules.places_without_pattern:
-        return "is unlike any file that the calls have written here"
+        return "comes from a public host, and the setting outputs does not name it"
     if name is None:
         return "is outside the directories that the program works in or names"
     if is_in_installation:

@@ -99,7 +99,7 @@ class ReceivedFile:
 
     @cached_property
     def match(self) -> PatternMatch:
-        """The declared patterns that cover the file, or else the derived ones."""
+        """The declared patterns that cover the file, or else a private host's derived ones."""
         requirements = self.job.requirements
         outputs = self.outputs if requirements.returns_any_file else requirements.outputs
         if declared := list(matching_patterns(str(self.path), self.roots, outputs)):
@@ -107,7 +107,8 @@ class ReceivedFile:
             return PatternMatch([pattern for pattern, other in declared if other == name], name)
         derived = {pattern for outputs in self.derived for pattern in outputs.patterns}
         covering = [_without_parents(pattern) for pattern in derived if covers(pattern, self.name)]
-        patterns = covering if requirements.returns_any_file else []
+        is_private = requirements.placement_rules.places_without_pattern
+        patterns = covering if requirements.returns_any_file and is_private else []
         return PatternMatch(patterns, _without_parents(self.name))
 
     @cached_property

@@ -1,15 +1,13 @@
 """Repeats a call on this computer when its host's report cannot be taken on trust.
 
-For example, a public host returns ``odd.json``, which no pattern covers.  If the same call writes
-that file here, a pattern is added for it, and the host's copy is accepted.
+For example, a host returns ``run.sh``, which no pattern covers.  If the same call writes that file
+here, a pattern is added for it, and the host's copy is accepted.
 
-Such a *follow-up trial* runs in the background, one at a time.  For private hosts it has the usual
-time limit.  For public hosts it has none, since nothing else can confirm their files.
+Such a *follow-up trial* runs in the background, one at a time.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -27,7 +25,7 @@ from pyboinc.executor.remote.refusals import copy_error
 from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.background import BackgroundTask
 from pyboinc.executor.remote.trials.comparison import CallComparer
-from pyboinc.executor.remote.trials.launcher import OutOfMemory, Trial, time_limit
+from pyboinc.executor.remote.trials.launcher import OutOfMemory, Trial
 from pyboinc.executor.remote.trials.output_trials import OutputTrials, SandboxedCall
 from pyboinc.executor.remote.trials.program_trials import does_the_same
 from pyboinc.slave.files_left import may_be_result
@@ -77,7 +75,7 @@ class FollowUpTrials:
             archive = self.archive_for([call])
         except (ConfigurationError, EncodeError):  # the host's own result stands
             return CallVerdict.ACCEPT
-        self.show_note(notes.follow_up(self.function.name, _has_time_limit(archive)))
+        self.show_note(notes.follow_up(self.function.name))
         self.task = BackgroundTask(partial(self._run, archive, returned))
         return CallVerdict.HOLD
 
@@ -108,8 +106,7 @@ class FollowUpTrials:
         """Run one follow-up trial; mark the call to be resent, or count a fruitless trial."""
         needed_pattern = self.review.needs_pattern(returned)
         try:
-            with time_limit(math.inf, may_exceed_trial=not _has_time_limit(archive)):
-                has_new_inputs = self._try_call(archive, returned)
+            has_new_inputs = self._try_call(archive, returned)
         except (ConfigurationError, EncodeError, OutOfMemory):  # the host's own result stands
             has_new_inputs = False
         if has_new_inputs:
@@ -143,8 +140,7 @@ class FollowUpTrials:
         has_raised = bool(trials.remote.output.exceptions)
         if not has_raised:
             self._learn_outputs(archive, call.with_paths(paths), trials.remote)
-        needs_guess = supplied.listed and not archive.requirements.send_rules.sends_guesses
-        if problem or has_raised or needs_guess:
+        if problem or has_raised:
             return False
 
         has_new_paths = not paths <= call.extra_paths
@@ -167,8 +163,3 @@ class FollowUpTrials:
             if derived.covers(name) and name not in derived.skipped and may_be_result(name):
                 self._host_error = SlaveError(notes.nothing_written(self.function, name))
                 return
-
-
-def _has_time_limit(archive: FunctionArchive) -> bool:
-    """Whether a follow-up trial has a time limit, which is so for private hosts."""
-    return archive.requirements.placement_rules.places_without_pattern

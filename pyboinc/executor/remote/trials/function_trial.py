@@ -36,7 +36,6 @@ from pyboinc.executor.remote.trials.comparison import CallComparer, CallComparis
 from pyboinc.executor.remote.trials.early_sandbox import EarlySandbox
 from pyboinc.executor.remote.trials.input_trials import (
     describe_unobserved_inputs,
-    describe_unread_inputs,
     observe_inputs,
     with_common_inputs,
 )
@@ -329,10 +328,7 @@ class FunctionTrial:
         self, archive: FunctionArchive, tried: Sequence[TriedCalls]
     ) -> FunctionArchive:
         """Derive patterns from the *tried* calls; return an archive with their inputs."""
-        seen = observe_inputs(archive, tried)
-        if problem := describe_unread_inputs(archive, tried, seen):
-            raise self._refusal(problem)
-        self.needs.add(seen)
+        self.needs.add(observe_inputs(archive, tried))
         requirements = with_common_inputs(archive, tried)
         if problem := describe_unobserved_inputs(archive, tried, requirements, self.context.jobs):
             raise self._refusal(problem)

@@ -1,9 +1,8 @@
 """Decides which input files to send to every host, from the files that a few tried calls needed.
 
 For example, two tried calls both read ``grid.txt``, and one each ``in/1.csv`` and ``in/8.csv``.
-Hosts then get these three files, and no others.  *Private* hosts (the user's or the lab's own) can
-request a further match of ``in/[0-9]*.csv``.  Where hosts cannot, the user is asked to name those
-files with ``include``.
+Private hosts then get these three files, and can request a further match of ``in/[0-9]*.csv``.
+Where hosts cannot, the user is asked to name those files with ``include``.
 
 The argument *tried* holds the first call, and then a sample of the others.  Each has run locally,
 and in a sandbox that was *supplied* with the files that it missed.
@@ -32,7 +31,6 @@ from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.calls.files.output_patterns import covers
 from pyboinc.utils.messages.formatting import shorten_list
 
-_PUBLIC = "public hosts get only files that you name or that a tried call has read"
 _UNOBSERVED = "hosts cannot request these for C code or a subprocess"
 
 
@@ -56,23 +54,6 @@ def observe_inputs(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> Obs
 def _missed_by_others(tried: Sequence[TriedCalls]) -> set[str]:
     """Return the files that the sandbox has missed for the calls after the first."""
     return {name for _, comparison in tried[1:] for name in comparison.supplied.names}
-
-
-def describe_unread_inputs(
-    archive: FunctionArchive, tried: Sequence[TriedCalls], seen: Observation
-) -> str | None:
-    """Return an error text if calls need predicted files, which public hosts do not get.
-
-    *seen* is the result of :func:`observe_inputs`.
-    """
-    needs = archive.needs
-    if needs.rules.sends_guesses:
-        return None
-    listed = {name for _, comparison in tried for name in comparison.supplied.listed}
-    wanted = listed | needs.select_matches(seen.input_patterns, is_for_trial=True).sent.keys()
-    if unread := wanted - needs.select(wanted).sent.keys():
-        return _ask_for_include(archive.function, unread, [*seen.input_patterns, *listed], _PUBLIC)
-    return None
 
 
 def with_common_inputs(archive: FunctionArchive, tried: Sequence[TriedCalls]) -> Requirements:
@@ -154,6 +135,8 @@ def describe_unobserved_inputs(
     """
     needs = archive.needs
     program = archive.program
+    if not needs.rules.grants_requests:
+        return None  # `public_hosts.py` asks for all that they lack
     unobserved = {
         name
         for calls, comparison in tried[1:]
@@ -171,13 +154,11 @@ def describe_unobserved_inputs(
         and str(path) not in archive.function.encoder.use_counts
     }
     if unwatched := unsent and unsent - jobs.names_with_placeholders(requirements):
-        return _ask_for_include(archive.function, unwatched, patterns, _UNOBSERVED)
+        return _ask_for_include(archive.function, unwatched, patterns)
     return None
 
 
-def _ask_for_include(
-    function: RemoteFunction, unread: set[str], used: Sequence[str], cause: str
-) -> str:
+def _ask_for_include(function: RemoteFunction, unread: set[str], used: Sequence[str]) -> str:
     """Return a message that lists the *unread* files and suggests an ``include`` setting.
 
     The suggested patterns are wider than the *used* ones, because the hosts cannot request a
@@ -194,6 +175,6 @@ def _ask_for_include(
     patterns = sorted({program.name_for_include(widened(name)) for name in used})
     shown = shorten_list(sorted(map(program.display_name, unread)))
     return (
-        f"calls of {function.name}() may need {shown}, but {cause}; give the pool "
+        f"calls of {function.name}() may need {shown}, but {_UNOBSERVED}; give the pool "
         f"include={patterns!r}"
     )

@@ -125,15 +125,6 @@ def test_trial_changes_no_file_outside_the_project(tmp_path):
     assert {name: (elsewhere / name).read_text() for name in before} == before
 
 
-def test_unforeseen_file_of_a_public_host_comes_home_after_a_trial_of_that_call(tmp_path):
-    body = "Path('odd.json' if argument else 'usual.txt').write_text('x')"
-    workdir = script(tmp_path, body, "public_hosts=True", arguments="[0]")
-    with open(workdir / "fit.py", "a") as file:
-        file.write("        pool.submit(call, 1).result()\n")
-    assert "running a call of call() here too" in run(workdir, "fit.py").stderr
-    assert (workdir / "odd.json").read_text() == "x"
-
-
 WITH_A_TIME_STAMP = """Path(f"{argument}.txt").write_text("stable")
     Path(f"{argument}.json").write_text(str(__import__("time").time_ns()))
     print(os.getpid())

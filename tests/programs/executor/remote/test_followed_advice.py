@@ -38,6 +38,7 @@ if __name__ == "__main__":
 """
 
 _KEYWORD_PATTERN = re.compile(r"""give the pool (\w+)=(\[['"].*?\]|"\w+"|\w+)""")
+_LINE_PATTERN = re.compile(r"^    (\w+) = (\[.*\])$", re.MULTILINE)
 _VARIABLE_PATTERN = re.compile(r"""(?:set|with) (PYBOINC_\w+)=('.*?'|[^\s,;)]+)""")
 
 PUBLIC = {"PYBOINC_PUBLIC_HOSTS": "1"}
@@ -69,6 +70,13 @@ CASES = {
     ),
     "files that are withheld from public hosts": Case(
         "return len(list(Path('data').glob('*.txt')))", PUBLIC, {"include"}, 2
+    ),
+    "input and output of a public host": Case(
+        "return Path('out.txt').write_text(Path('data/a.txt').read_text())",
+        PUBLIC,
+        {"include", "outputs"},
+        3,
+        "out.txt",
     ),
     "hidden file": Case(
         "return Path(chr(46) + 'hidden', 'c.txt').read_text()", NO_TRIAL, {"include"}, "ccc"
@@ -124,7 +132,7 @@ def test_advice_works_when_it_is_pasted(tmp_path, case):
     workdir = Workdir(tmp_path, {"fit.py": SCRIPT.format(body=case.body, settings=""), **FILES})
     environ = {"QT_COLOUR": "red", **case.environ}
     said = run(workdir, "fit.py", code=None, **environ).stderr
-    keywords = dict(_KEYWORD_PATTERN.findall(said))
+    keywords = dict(_KEYWORD_PATTERN.findall(said) + _LINE_PATTERN.findall(said))
     variables = {name: shlex.split(value)[0] for name, value in _VARIABLE_PATTERN.findall(said)}
     assert {*keywords, *variables} == case.advised, said
 

@@ -17,9 +17,8 @@ ASKS_ONLY_ON_A_HOST = """is_host = not os.path.exists(".pyboinc") and "-try-" no
 def test_public_host_does_not_get_a_file_that_the_same_call_does_not_need_here(tmp_path):
     workdir = script(tmp_path, ASKS_ONLY_ON_A_HOST, "public_hosts=True", arguments="[0]")
     (workdir / "diary.txt").write_text("dear diary")
-    ran = run(workdir, "fit.py", code=1)
-    assert "running a call of call() here too" in ran.stderr
-    assert "No such file or directory: 'diary.txt'" in ran.stderr
+    ran = run(workdir, "fit.py", code=2)
+    assert "call() reads diary.txt, but public hosts" in ran.stderr
     for path in filter(lambda path: path.is_file(), (tmp_path / ".pyboinc").rglob("*")):
         assert b"dear diary" not in path.read_bytes()
         if path.suffix == ".zip":

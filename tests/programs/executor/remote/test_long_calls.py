@@ -171,7 +171,7 @@ PUBLIC = {"PYBOINC_PUBLIC_HOSTS": "1"}
 def test_public_hosts_call_stops_at_a_variable_that_was_not_sent(tmp_path):
     workdir = project(tmp_path, "return os.getenv('QT_COLOUR') or time.sleep(600)", rounds=[[0]])
     environ = {"QT_COLOUR": "red", **PUBLIC, **NO_TRIAL}
-    assert "send_env=['QT_COLOUR']" in run(workdir, "fit.py", code=1, **environ).stderr
+    assert 'send_env = ["QT_COLOUR"]' in run(workdir, "fit.py", code=2, **environ).stderr
     assert run(workdir, "fit.py", PYBOINC_SEND_ENV="QT_COLOUR", **environ).stdout == "['red']\n"
 
 
@@ -372,9 +372,9 @@ def test_public_host_gets_an_unread_argument_unless_it_may_be_secret(tmp_path, s
     files = dict.fromkeys(["a.csv", secret], "")
     body = "return os.system(f'test -e {argument}') == 0"
     workdir = project(tmp_path, body, files, [["a.csv"], [secret]])
-    ran = run(workdir, "fit.py", code=1, PYBOINC_PUBLIC_HOSTS="1", **NO_TRIAL)
+    ran = run(workdir, "fit.py", code=2, PYBOINC_PUBLIC_HOSTS="1", **NO_TRIAL)
     assert ran.stdout == "[True]\n"
-    assert f"has used {secret}, which exists on your computer but not on its host" in ran.stderr
+    assert f'include = ["{secret}"]' in ran.stderr
 
 
 def test_function_is_tried_once_in_a_run(tmp_path):
@@ -406,7 +406,7 @@ def test_difference_that_the_trial_finds_after_hosts_have_finished_stops_the_run
         assert not (workdir / "out.txt").exists()
 
 
-def test_first_jobs_are_replaced_if_the_trial_finds_another_input(tmp_path, shared_with_trials):
+def test_first_jobs_are_not_used_if_the_trial_finds_another_input(tmp_path, shared_with_trials):
     body = """
         if place() != "host":
             wait_for_host()
@@ -415,9 +415,9 @@ def test_first_jobs_are_replaced_if_the_trial_finds_another_input(tmp_path, shar
     workdir = project(
         tmp_path, body, {"table.txt": "7"}, [[0]], cut_off=60, signals=shared_with_trials
     )
-    ran = run(workdir, "fit.py", PYBOINC_PUBLIC_HOSTS="1")  # a private host notices the file itself
-    assert ran.stdout == "['7']\n"
-    assert "also needs table.txt" in ran.stderr
+    ran = run(workdir, "fit.py", code=2, **PUBLIC)  # a private host notices the file itself
+    assert not ran.stdout
+    assert 'include = ["table.txt"]' in ran.stderr
 
 
 def test_run_that_is_killed_during_the_trial_repeats_only_the_trial(tmp_path, shared_with_trials):
@@ -459,25 +459,3 @@ def test_quorum_delivers_the_files_on_which_its_hosts_agree(tmp_path):
     workdir = project(tmp_path, body, rounds=[[0]])
     run(workdir, "fit.py", PYBOINC_QUORUM="2", PYBOINC_WORKERS="2", **NO_TRIAL)
     assert (workdir / "a.txt").read_text() == "stable"
-
-
-def test_local_run_for_a_public_host_holds_up_no_other_result(tmp_path):
-    body = """
-        if argument == 0:
-            Path("odd.txt").touch()
-            if place() != "host":
-                os.system("cd / && until test -e MARK; do sleep 0.1; done")
-        return argument
-    """.replace("MARK", str(tmp_path / "delivered").lstrip("/"))
-    workdir = project(tmp_path, body, rounds=[[1]], cut_off=60)
-    with open(workdir / "fit.py", "a") as file:
-        file.write(
-            "            held = pool.submit(call, 0)\n"
-            "            pool.submit(call, 2).result()\n"
-            "            Path('delivered').touch()\n"
-            "            print(held.result())\n"
-        )
-    ran = run(workdir, "fit.py", PYBOINC_PUBLIC_HOSTS="1")
-    assert ran.stdout == "[1]\n0\n"
-    assert "to avoid that, name its files with" in ran.stderr
-    assert (workdir / "odd.txt").exists()

@@ -5,9 +5,12 @@ The quick tests are in ``test_needs.py``.
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from pools.pool_files import script
 from pools.served_pools import run
+from runs.masters import Workdir
 
 
 def with_data(path, body, arguments):
@@ -26,40 +29,79 @@ def files_sent(workdir):
 
 READS = "return len(Path(f'data/{argument}.json').read_text())"
 LISTS = "return len(list(Path('data').glob('*n?.json')))"
-TESTS_ENTRIES = "return len(min(filter(Path.is_file, Path('data').iterdir())).read_text())"
+PUBLIC = {"PYBOINC_PUBLIC_HOSTS": "yes"}
 
 
 @pytest.mark.parametrize(
-    ("body", "are_public", "sent"),
+    ("body", "sent"), [(READS, {"iron", "tin"}), (LISTS, {"zinc"})], ids=["read", "listed"]
+)
+def test_private_hosts_get_the_files_that_a_call_has_looked_for(tmp_path, body, sent):
+    workdir = with_data(tmp_path, body, ["iron", "tin"])
+    run(workdir, "fit.py")
+    assert files_sent(workdir) == sent
+
+
+@pytest.mark.parametrize(
+    ("body", "names"),
     [
-        pytest.param(READS, "no", {"iron", "tin"}, id="derived pattern, private"),
-        pytest.param(READS, "yes", set(), id="derived pattern, public"),
-        pytest.param(LISTS, "no", {"zinc"}, id="listed, private"),
-        pytest.param(LISTS, "yes", set(), id="listed, public"),
-        pytest.param(TESTS_ENTRIES, "yes", {"iron"}, id="only tested, public"),
-        pytest.param(TESTS_ENTRIES, "no", {"iron", "tin", "zinc"}, id="only tested, private"),
-        pytest.param("return os.path.exists('data/tin.json')", "yes", set(), id="tested by name"),
+        pytest.param(READS, ["iron", "tin", "zinc"], id="read"),
+        pytest.param(LISTS, ["zinc"], id="listed"),
+        pytest.param("return os.path.exists('data/tin.json')", ["tin"], id="tested by name"),
     ],
 )
-def test_only_private_hosts_get_files_that_a_call_has_only_looked_for(
-    tmp_path, body, are_public, sent
-):
+def test_public_hosts_get_no_file_until_it_is_named(tmp_path, body, names):
     workdir = with_data(tmp_path, body, ["iron", "tin"])
-    ran = run(workdir, "fit.py", code=0 if sent else 2, PYBOINC_PUBLIC_HOSTS=are_public)
-    assert files_sent(workdir) == sent
-    assert sent or "give the pool include=['data/*.json']" in ran.stderr
+    ran = run(workdir, "fit.py", code=2, **PUBLIC)
+    assert not list(tmp_path.glob("old/*")), "no job has run"
+    line = f"include = {json.dumps([f'data/{name}.json' for name in names])}"
+    assert f"\n    {line}\n" in ran.stderr
+
+    (workdir / "pyboinc.toml").write_text(line)
+    run(workdir, "fit.py", **PUBLIC)
+    assert files_sent(workdir) == set(names)
 
 
-def test_file_that_a_call_has_missed_goes_to_public_hosts_without_its_like(tmp_path):
-    workdir = with_data(tmp_path, f"{READS} if argument else 0", "['']")
+@pytest.mark.parametrize(
+    ("action", "line", "job_count"),
+    [
+        ("len(open('grid.txt').read())", 'include = ["grid.txt"]', 3),
+        ("Path('fit1.txt').write_text('abc')", 'outputs = ["fit[0-9]*.txt"]', 2),
+    ],
+)
+def test_finished_calls_are_kept_until_the_line_is_added(tmp_path, action, line, job_count):
+    body = f"return {action} if argument else 0"
+    workdir = script(tmp_path, body, "skip_trial=True", arguments="[0]")
     with open(workdir / "fit.py", "a") as file:
-        file.write("        print([pool.submit(call, n).result() for n in ('iron', 'tin', 0)])")
-    assert run(workdir, "fit.py", PYBOINC_PUBLIC_HOSTS="yes").stdout == "[0]\n[15, 14, 0]\n"
-    assert files_sent(workdir) == {"iron", "tin"}
+        file.write("        print(pool.submit(call, 1).result())")
+    (workdir / "grid.txt").write_text("abc")
+    assert f"\n    {line}\n" in run(workdir, "fit.py", code=2, **PUBLIC).stderr
+    assert not (workdir / "fit1.txt").exists()
+
+    (workdir / "pyboinc.toml").write_text(line)
+    assert run(workdir, "fit.py", **PUBLIC).stdout == "[0]\n3\n"
+    assert (workdir / "fit1.txt").exists() is line.startswith("outputs")
+    assert len(list(tmp_path.glob("old/*"))) == job_count
+
+
+def test_call_that_lacks_a_file_stops_the_other_calls(tmp_path):
+    source = """
+import time
+from pyboinc import Pool
+
+def call(argument):
+    return time.sleep(600) if argument else open("grid.txt").read()
+
+if __name__ == "__main__":
+    with Pool(skip_trial=True) as pool:
+        pool.map(call, range(9), chunksize=1)
+"""
+    workdir = Workdir(tmp_path, {"fit.py": source, "grid.txt": ""})
+    ran = run(workdir, "fit.py", code=2, **PUBLIC)
+    assert 'include = ["grid.txt"]' in ran.stderr
 
 
 def test_archive_for_private_hosts_is_not_reused_for_public_ones(tmp_path):
     workdir = with_data(tmp_path, LISTS, "[os.environ['METAL']]")
     run(workdir, "fit.py", METAL="iron")
-    ran = run(workdir, "fit.py", code=2, METAL="tin", PYBOINC_PUBLIC_HOSTS="yes")
-    assert "may need data/zinc.json, but public hosts" in ran.stderr
+    ran = run(workdir, "fit.py", code=2, METAL="tin", **PUBLIC)
+    assert "reads data/zinc.json, but public hosts" in ran.stderr

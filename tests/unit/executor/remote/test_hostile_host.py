@@ -38,7 +38,8 @@ def landing(tmp_path):
     (job / "run.txt").write_text("#!/bin/sh\n")
     (job / "link.txt").symlink_to("input.txt")
     landing = Landing(job)
-    landing.sent_with(Requirements(returns_any_file=True).with_files({"input.txt": ""}))
+    requirements = Requirements(returns_any_file=True, are_hosts_private=True)
+    landing.sent_with(requirements.with_files({"input.txt": ""}))
     landing.function.derived_outputs = DerivedOutputs(
         ["*.txt", "*/a.dat", "../results/*.csv", "[0-9]*"], appended=["*.txt"]
     )
@@ -46,21 +47,22 @@ def landing(tmp_path):
     RETURNED_PATHS.clear()
 
 
-UNLIKE = "is unlike any file that the calls have written here"
+OUTSIDE = "is outside the directories"
+UNNAMED = "comes from a public host"
 
 
 @pytest.mark.parametrize("kind", [WRITTEN, APPENDED, BEGUN], ids=["written", "appended", "begun"])
 @pytest.mark.parametrize(
     ("name", "reason"),
     [
-        ("notes.md", UNLIKE),
-        ("1.sh", UNLIKE),
-        ("x.txt/run.sh", UNLIKE),
-        (".hidden.txt", UNLIKE),
-        (".git/a.dat", UNLIKE),
-        ("../a.dat", UNLIKE),
-        ("../a.txt", UNLIKE),
-        ("../../results/a.csv", UNLIKE),
+        ("notes.md", OUTSIDE),
+        ("1.sh", OUTSIDE),
+        ("x.txt/run.sh", OUTSIDE),
+        (".hidden.txt", OUTSIDE),
+        (".git/a.dat", OUTSIDE),
+        ("../a.dat", OUTSIDE),
+        ("../a.txt", OUTSIDE),
+        ("../../results/a.csv", OUTSIDE),
         ("input.txt", "would replace an input"),
         ("run.txt", "would replace a program"),
         ("link.txt", "would replace a link"),
@@ -73,8 +75,13 @@ def test_file_that_no_trial_has_allowed_is_left_out(tmp_path, landing, name, rea
     assert not any(b"from a host" in path.read_bytes() for path in files)
 
 
+def test_derived_pattern_lets_no_file_of_a_public_host_in(landing):
+    landing.sent_with(Requirements(returns_any_file=True, are_hosts_private=False))
+    assert UNNAMED in landing.receive("a.txt")["a.txt"]
+    assert not (landing.path / "a.txt").exists()
+
+
 EXECUTED = "has a name that tools execute"
-OUTSIDE = "is outside the directories"
 INSTALLED = "is inside a Python or conda installation"
 OURS = "has the name of one of PyBOINC's own files"
 
@@ -173,7 +180,7 @@ def test_file_without_a_pattern_arrives_only_from_a_private_host(
     landing.sent_with(requirements.with_files({"input.txt": ""}), work_directories=directories)
     problems = landing.receive(name, kind=kind)
 
-    reason = reason_if_private if is_private or reason_if_private is OURS else UNLIKE
+    reason = reason_if_private if is_private or reason_if_private is OURS else UNNAMED
     assert [reason in problem for problem in problems.values()] == ([True] if reason else [])
     has_arrived = (job / name).exists() and b"from a host" in (job / name).read_bytes()
     assert has_arrived == (reason is None)

@@ -12,12 +12,14 @@ from pyboinc.shipping.analysis.missed_files import find_missed_files
 from pyboinc.shipping.analysis.send_policy import RequestedBy, SendRules, reason_not_to_send
 
 PRIVATE = {
-    "served project": hosts.OWN_COMPUTERS,
-    "lab": hosts_of_lab({"forwards": False}),
+    "this computer": hosts.THIS_COMPUTER,
+    "trusted lab": hosts_of_lab({"forwards": False}, is_trusted=True),
 }
 PUBLIC = {
+    "served project": hosts.OWN_COMPUTERS,
+    "lab": hosts_of_lab({"forwards": False}, is_trusted=False),
     "BOINC project": hosts.VOLUNTEERS,
-    "forwarding lab": hosts_of_lab({"forwards": True}),
+    "forwarding lab": hosts_of_lab({"forwards": True}, is_trusted=True),
     "third party's backend": Backend.describe_hosts(None),
 }
 RECEIVERS = {"all": [*PRIVATE, *PUBLIC], "private": [*PRIVATE], "none": []}

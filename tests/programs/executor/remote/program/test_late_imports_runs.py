@@ -23,9 +23,10 @@ def score(x):
     return labtools.score(x)
 
 if __name__ == "__main__":
+    from dataclasses import replace
     from pyboinc.jobs.backend_api import hosts
     from pyboinc.backends import local
-    local.LocalBackend.describe_hosts = lambda self: hosts.LAB
+    local.LocalBackend.describe_hosts = lambda self: replace(hosts.LAB, are_private=True)
     archive_builder._MAX_SAMPLE_SIZE = 0  # as if calls were slow, so that only the first is tried
     job_files.MAX_ARCHIVE_BYTES = 2_000_000
     with ProcessPoolExecutor() as pool:
