@@ -22,6 +22,9 @@ on_trial_run: Callable[[], None] | None = None
 on_slow_trial: Callable[[int, float], None] | None = None
 """Called for a slow trial, with the number of calls and the seconds that the first has taken."""
 
+on_job_of_hosts: Callable[..., None] | None = None
+"""Called for each job that has come back, with the arguments of ``PublicSettings.add_job``."""
+
 around_call: Callable[[], None] | None = None
 """Called in a local worker before and after each call."""
 

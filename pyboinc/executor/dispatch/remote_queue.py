@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from pyboinc.errors import ConfigurationError, EncodeError, JobsFailed, SlaveError
+from pyboinc.executor import simulation_hooks
 from pyboinc.executor.cache.result_matcher import ReusePolicy
 from pyboinc.executor.cache.stored_jobs import attachments_in, digests_of_files, read_archive
 from pyboinc.executor.dispatch.call_queue import MAX_INPUT_BYTES, CallQueue
@@ -300,6 +301,8 @@ class RemoteCallQueue(CallQueue):
         job = self._log.sent_job(sequence)
         if job is None:
             return None
+        if simulation_hooks.on_job_of_hosts:
+            simulation_hooks.on_job_of_hosts(self._context, job, calls, output)
         report = FileReport.read(stderr_of_success(details.attempts))
         requirements = job.requirements
         if any(report):

@@ -12,7 +12,7 @@ random faults, and is the only one that is not in ``CHECKS``.  If the user gives
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
@@ -164,6 +164,12 @@ class CheckReport:
         notes += self.file_notes
         return [NO_GPU_NOTE, *notes] if lacks_gpu else notes
 
+    @property
+    def needed_settings(self) -> Sequence[tuple[str, list[str], bool]]:
+        """What pools lack for public hosts.  A run that has ended early cannot tell."""
+        is_known = self.has_answer and self.baseline.has_worked
+        return self.baseline.last_exit.report.needed_settings if is_known else ()
+
     def repeat_command(self, finding: Finding) -> str:
         """Return the command with which the user can reproduce *finding*."""
         strict = ("--strict",) if finding.severity is Severity.WARNING else ()
@@ -187,6 +193,7 @@ class CheckReport:
             and self.baseline.has_worked
             and all(verdict.is_same for verdict in self.verdicts)
         )
+        settings = {name: values for name, values, _ in self.needed_settings}
         return {
             "passed": self.has_passed,
             "complete": not (self.incomplete or self.is_stopped),
@@ -196,6 +203,7 @@ class CheckReport:
             "seed": self.options.seed,
             "answer": self.answer,
             **({"notes": self.notes} if self.notes else {}),
+            **({"needed_settings": settings} if settings else {}),
             "checks": [
                 {
                     "name": result.name,

@@ -13,7 +13,7 @@ from pathlib import Path
 from pyboinc import process_hooks
 from pyboinc.slave import INPUT
 from pyboinc.slave_detection import IN_SLOT
-from pyboinc_simulator.probes import debugger, temporary_names
+from pyboinc_simulator.probes import debugger, temporary_names, uses
 from pyboinc_simulator.repository import guard
 from pyboinc_simulator.repository.view import View
 
@@ -23,6 +23,7 @@ def install() -> None:
         view = View.load(directory)
         guard.install(view, is_job=True)
         temporary_names.use_digits()
+        uses.log_uses(Path(view.scratch))
 
         def on_breakpoint(*_: object) -> None:
             input = Path(os.environ[IN_SLOT], INPUT).read_bytes()

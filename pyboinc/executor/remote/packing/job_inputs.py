@@ -79,14 +79,14 @@ class JobInputs:
         """Whether jobs get an *outline*: a list of unsent files, whose use the host then watches.
 
         They need one if calls may read files that no trial has seen.  But not every host can use
-        one, so the hosts of a quorum or a simulation would disagree.
+        one, so the hosts of a quorum would disagree.
         """
         has_unseen_reads = (
             requirements.trial.is_incomplete
             or requirements.starts_program
             or requirements.reads_in_c_code
         )
-        return has_unseen_reads and self.needs.rules.reveals_names and self.returns_messages
+        return has_unseen_reads and self.needs.rules.reveals_names and not self.has_quorum
 
     def names_with_placeholders(self, requirements: Requirements) -> set[str]:
         """Return the files that an outline is sure to list, unless they are sent."""

@@ -6,6 +6,7 @@ The host only observes.  The submitting program decides what follows; see its ``
 from __future__ import annotations
 
 import os
+import sys
 from contextlib import ExitStack, contextmanager
 from typing import Iterable, Iterator, Mapping
 
@@ -131,6 +132,7 @@ class CallObserver:
         if self._is_in_call:
             for path in command.possible_inputs:
                 self._absent_paths.add(path)
+            sys.audit("pyboinc.uses", "send_env", command.variables)  # for the simulator
         if self._options.is_trial_incomplete:
             self._on_untried_command(command)
         self._programs.on_command(command)

@@ -15,6 +15,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import sys
 import time
 from collections import defaultdict
 from contextlib import contextmanager
@@ -168,7 +169,10 @@ class MissedPrograms:
     def on_command(self, command: ParsedCommand) -> None:
         """Record the missing programs that *command* may start, and add shims for them."""
         text = shell_text_of(command)
-        words = {*command_words(text), *(word for word in command.words if word in self._listed)}
+        started = set(command_words(text))
+        needed = {command.executable, *started}.difference(words_with_fallback(text))
+        sys.audit("pyboinc.uses", "programs", sorted(needed))  # for the simulator
+        words = {*started, *(word for word in command.words if word in self._listed)}
         has_lookup = not _LOOKUP_COMMANDS.isdisjoint(words)
         if has_lookup or command.executable in self._shims:
             self._shims.remove()

@@ -93,6 +93,8 @@ class UnsentVariables:
         if is_called_by_user(self._root):
             self._read_by_user = name
             raise CallStopped
+        if name not in self.read_by_libraries:
+            sys.audit("pyboinc.uses", "send_env", [name])  # for the simulator
         self.read_by_libraries.add(name)
 
 

@@ -119,6 +119,10 @@ class MasterReport(NamedTuple):
     """The notes about what hosts must have installed."""
     deliberate_stop: str = ""
     """The location at which the program has chosen to end with an error."""
+    needed_settings: Sequence[tuple[str, list[str], bool]] = ()
+    """What its pools lack for public hosts, as ``PublicSettings.lacking`` returns it."""
+    superseded_jobs: Sequence[int] = ()
+    """The jobs with a call that a pool has sent again, as with a file that the call had missed."""
 
 
 class _EmptyInput(io.RawIOBase):

@@ -142,8 +142,23 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     digests = dict(start.digests)
     shared_large_files.reuse_in_master(Path(start.large_files), digests)
 
+    public_settings = None
+
+    def on_job_of_hosts(*details: Any) -> None:
+        # This is slow to import, and only pools need it.
+        from pyboinc_simulator.campaign.masters.public_settings import PublicSettings
+
+        nonlocal public_settings
+        public_settings = public_settings or PublicSettings(view)
+        public_settings.add_job(*details)
+
     def send_report(killed_before: str | None, steps: list[tuple[str, str, int]]) -> None:
         report = observer.report(killed_before, steps, timeouts)
+        if public_settings:
+            report = report._replace(
+                needed_settings=public_settings.lacking(),
+                superseded_jobs=public_settings.superseded_jobs,
+            )
         report = report._replace(changed_variables=changed_variables(variables_log))
         channel.send([LAST_MESSAGE, *report._replace(digests=dict(digests))])
 
@@ -170,6 +185,8 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
         share_import_probes(scratch / "import-probes")
         simulation_hooks.kept_trials = scratch / "kept-trials"
         simulation_hooks.keeps_local_runs = start.is_like_baseline
+        if start.is_like_baseline and not kill_point:
+            simulation_hooks.on_job_of_hosts = on_job_of_hosts
     simulation_hooks.on_trial_run = lambda: channel.send([TRIAL_RUN_MESSAGE])
     simulation_hooks.on_slow_trial = lambda *values: channel.send([SLOW_TRIAL_MESSAGE, *values])
     if start.is_sampling:

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from itertools import groupby
 
+from pyboinc.executor.remote.needed_settings import toml_line
 from pyboinc.utils.messages.formatting import excerpt_line, pluralize, printable_line
 from pyboinc_simulator.checks import failed_job
 from pyboinc_simulator.checks.findings import CheckResult, CheckStatus, Finding, Severity
@@ -50,6 +51,7 @@ class TextReport:
         for result in report.results.values():
             yield from self._check_lines(result)
         yield ""
+        yield from _settings_lines(report)
         yield from (f"Note: {note}." for note in report.notes)
         results = report.results.values()
         if not self._is_verbose and any(each.exercised and each.not_checked for each in results):
@@ -80,6 +82,14 @@ class TextReport:
         label = f"{result.status:<{_STATUS_WIDTH}} {result.name:<{self._width}}"
         yield f"{label}  {first}"
         yield from (f"{'':<{len(label)}}  {remark}" for remark in others)
+
+
+def _settings_lines(report: CheckReport) -> Iterator[str]:
+    if report.needed_settings:
+        yield "For public hosts, such as a lab's, put this at the top of pyboinc.toml:"
+        for name, values, is_argument in report.needed_settings:
+            yield toml_line(name, values) + "  # change the pool's argument instead" * is_argument
+        yield ""
 
 
 def _abridged(result: CheckResult) -> CheckResult:

@@ -77,13 +77,15 @@ class JobExperiments:
         The list has a job from the middle, preferably one that saves checkpoints, and then the last
         and the first job.  These two are less useful, because their inputs are often special
         values, such as 0, with which a bug does not show.  Run times play no part in the choice,
-        because they depend on the computer's load.
+        because they depend on the computer's load.  A job that has missed a file is a last resort.
         """
         by_slave: dict[str, list[int]] = defaultdict(list)
         for job in self.succeeded(candidates):
             by_slave[self.calls[job].job.slave].append(job)
+        superseded = set(self.experiments.baseline.last_exit.report.superseded_jobs)
         samples = []
-        for all_jobs in by_slave.values():
+        for of_slave in by_slave.values():
+            all_jobs = [job for job in of_slave if job not in superseded] or of_slave
             jobs = [job for job in all_jobs if self.exit_of(job).saved_checkpoint] or all_jobs
             middle = jobs[max((len(jobs) - 1) // 2, min(len(jobs) - 1, 1))]
             samples.append(list(dict.fromkeys([middle, all_jobs[-1], all_jobs[0]])))

@@ -20,7 +20,15 @@ from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.master_program import MasterProgram
 from pyboinc_simulator.campaign.scenario import Scenario
 
-MASTER_SETTINGS = (*LIMIT_READERS, "max_output", "include", "outputs", "programs")
+MASTER_SETTINGS = (
+    *LIMIT_READERS,
+    "max_output",
+    "include",
+    "outputs",
+    "programs",
+    "send_env",
+    "skip_trial",
+)
 """The settings that are passed on to the master."""
 
 SIMULATION_SETTINGS = (*MASTER_SETTINGS, "failure_rate", "fault", "workers", "isolation")
