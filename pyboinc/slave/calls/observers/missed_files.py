@@ -101,6 +101,9 @@ class MissedFiles:
         if not paths and self._options.reports:
             files = filter(self._is_missing, self._uses.where(lambda use: use.may_be_missed))
             paths = sorted({*files, *self._uses.where(lambda use: use.may_lack_files)})
+        elif not (paths or self._options.stops_at_miss):  # a simulated call runs to its end
+            absent = filter(self._is_missing, self._uses.where(lambda use: use.was_absent))
+            paths = sorted(path for path in absent if path in self._available)
         return [self._program.name_of(path) for path in paths[:_MAX_NAMES]]
 
     def on_failed_lookup(self, path: str) -> None:
