@@ -23,14 +23,14 @@ from pyboinc.master.reporting.missed_files_check import MissedFilesCheck
 from pyboinc.master.reporting.slave_reports import note_on_programs
 from pyboinc.master.resuming.doubled_results import DoubledResultsCheck
 from pyboinc.reuse.program_files import PROGRAM_FILES
-from pyboinc.slave.files_left import warning_in
+from pyboinc.slave.files_left import list_names, setting_for, warning_in
 from pyboinc.utils.introspection.signatures import signature_of
 from pyboinc.utils.messages.formatting import Alert, excerpt_line, pluralize
 
 Handler = Callable[..., object]
 
 
-_MAX_WARNING_CHARACTERS = 400
+_MAX_WARNING_CHARACTERS = 600
 
 
 @dataclass
@@ -52,6 +52,7 @@ class OutcomeHandling:
         self._wants_job = wants_job(self.handle_result)
         self._new_outputs = 0
         self._has_mentioned_files = False
+        self._has_warned_of_files_left = False
         self._missed_files = MissedFilesCheck(self.batch)
 
     def replay(self) -> None:
@@ -104,7 +105,7 @@ class OutcomeHandling:
             self.doubled_results.before_new_result()
             if file.kind == OUTPUT:
                 job = Job(0, file.job_name, self.batch.backend.describe)  # loads attempts only once
-                self._warn_of_unused_files(file)
+                self._mention_returned_files(file)
                 self._examine_stderr(file, job)
                 self._missed_files.check_new_result(file, job)
             else:
@@ -119,13 +120,21 @@ class OutcomeHandling:
                 "`pyboinc simulate --select determinism` names a file that differs"
             )
 
-    def _warn_of_unused_files(self, file: OutcomeFile) -> None:
-        """Tell the user about files that jobs write, but that will not reach the handler."""
+    def _mention_returned_files(self, file: OutcomeFile) -> None:
+        """Tell the user once about returned files that the program may overlook."""
         batch = self.batch
-        archives = batch.calls.archives
-        may_overlook_files = archives.outputs and not (self._wants_job or self._has_mentioned_files)
-        if may_overlook_files and files_of_job(self._directory, file.sequence):
-            self._has_mentioned_files = True
+        names = batch.outcomes.file_names.get(file.sequence)
+        if self._has_mentioned_files or not names:
+            return
+        self._has_mentioned_files = True
+        if not batch.calls.archives.outputs:
+            self._alert(
+                file,
+                f"wrote {list_names(names)}; add {setting_for(names)}, or have the slave remove "
+                "what you do not need. Until then, files that fit are kept for job.files and "
+                "pyboinc.load_results()",
+            )
+        elif not self._wants_job:
             batch.warn_once(
                 "the setting outputs is given, but handle_result has no parameter `job`; add one "
                 "to get job.files, or read the files later with pyboinc.load_results()"
@@ -134,28 +143,32 @@ class OutcomeHandling:
     def _examine_stderr(self, file: OutcomeFile, job: Job) -> None:
         """Warn of files that a job has left on its host, and of programs that it has not found."""
         batch = self.batch
-        archives = batch.calls.archives
-        # Asking the project for a job's stderr takes time, so unless the program wants files back,
-        # only outputs 1, 2, 4, 8, ... count.
+        # Asking the project for a job's stderr takes time, so unless files are expected, only
+        # outputs 1, 2, 4, 8, ... count.
         self._new_outputs += 1
-        is_examined = archives.outputs or self._new_outputs.bit_count() == 1
-        if not is_examined:
+        has_files = batch.calls.archives.outputs or file.sequence in batch.outcomes.file_names
+        if not (has_files or self._new_outputs.bit_count() == 1):
             return
         stderr = stderr_of_success(job.attempts)
         if note := note_on_programs(stderr):
             batch.show_note_once(note)
-        if not archives.has_warned_of_files_left and (warning := warning_in(stderr)):
-            archives.has_warned_of_files_left = True
-            index = self._directory.program.call_of(file.sequence)
-            # Not `warn_once`: the simulator looks at every job itself.
-            text = f"job {index} {excerpt_line(warning, _MAX_WARNING_CHARACTERS)}"
-            batch.show_note_once(Alert(text) if archives.outputs else text)
+        if not self._has_warned_of_files_left and (warning := warning_in(stderr)):
+            self._has_warned_of_files_left = True
+            self._alert(file, warning)
+
+    def _alert(self, file: OutcomeFile, text: str) -> None:
+        index = self._directory.program.call_of(file.sequence)
+        # Not `warn_once`: the simulator looks at every job itself.
+        self.batch.show_note_once(
+            Alert(f"job {index} {excerpt_line(text, _MAX_WARNING_CHARACTERS)}")
+        )
 
     def _call_handler(self, file: OutcomeFile, outcome: Any) -> None:
         calls = self.batch.calls
         index = self._directory.program.call_of(file.sequence)
         assert index is not None
         calls_before = calls.position
+        self.batch.outcomes.file_names.pop(file.sequence, None)
         try:
             with calls.recording(), PROGRAM_FILES.in_handler():
                 if file.kind != OUTPUT:

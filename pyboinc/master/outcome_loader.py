@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from pyboinc import codec
 from pyboinc.codec.load_context import UnknownClass
-from pyboinc.codec.output_files import split
+from pyboinc.codec.output_files import MAGIC, split
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged, RejectedResult
 from pyboinc.jobs.backend_api import Failure, failure_from_bytes, failure_to_bytes
 from pyboinc.jobs.jobdir import ERROR, OutcomeFile
@@ -51,6 +51,8 @@ class OutcomeLoader:
         self._rules = UserRules() if submitter.backend.judged else load_user_rules(directory.path)
         self._refusals: Counter[int] = Counter()  # by job
         self._lost_jobs: set[int] = set()
+        self.file_names: dict[int, list[str]] = {}
+        """By job, the names in a loaded output that has a list of files, until it is handled."""
         self.unpack: Callable[[Any], Any] = lambda output: output
         """Converts a job's output to the handler's argument; may raise ``RejectedResult``."""
         self.check: Callable[[int, Any], None] = lambda sequence, content: None
@@ -81,6 +83,8 @@ class OutcomeLoader:
                 raise RejectedResult(refusal)
             content = self.unpack(output)
             self.check(arrival.sequence, content)
+            if data.startswith(MAGIC):
+                self.file_names[arrival.sequence] = sorted(files)
             return LoadedOutcome(content)
         except RejectedResult as refusal:
             if isinstance(refusal.__cause__, UnknownClass):

@@ -33,7 +33,6 @@ from pyboinc.shipping.archive.credential_guard import (
 from pyboinc.shipping.archive.packing import PackedArchive, SlavePacker
 from pyboinc.shipping.validation.output_rules import load_user_rules
 from pyboinc.shipping.validation.user_classes import UserClasses
-from pyboinc.slave.files_left import warning_in
 
 _DECODERS = {"numpy": "numpy", "pandas": "pyboinc.codec.tables"}
 """Maps a package to the module that decodes its values.
@@ -62,8 +61,6 @@ class SlaveArchives:
         self.outputs: tuple[str, ...] = ()
         #: the entries of the setting ``programs``
         self.programs: tuple[str, ...] = ()
-        #: whether the user knows that a slave writes files which are not returned
-        self.has_warned_of_files_left = False
         #: the digests of the archives that this run has stored
         self.stored: set[str] = set()
         self._directory = directory
@@ -94,7 +91,6 @@ class SlaveArchives:
         self._slaves[slave] = self._slaves[archive.slave] = archive
         self._packers.setdefault(archive.slave, self._packers[slave])
         self._warnings += archive.notes
-        self.has_warned_of_files_left |= any(map(warning_in, archive.notes))
         self._classes.add(archive.modules)
         return archive
 

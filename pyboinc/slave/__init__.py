@@ -52,6 +52,7 @@ OUTPUT = "out"
 CHECKPOINT = "checkpoint"
 OUTPUT_TOO_BIG = "output_too_big"  # tells the emulator the size of an output that was refused
 FILES_DIRECTORY = "files"
+ROOM_FILE_PREFIX = "pyboinc_file_room_"  # followed by `Instance.file_room`
 
 MAX_TRICKLE_BYTES = 8192
 MAX_OUTPUT = 64_000_000  # bytes, unless the master sets another limit
@@ -128,6 +129,12 @@ class Instance:
     task: Task | None = None
     """The connection to a BOINC client, which only a `ClientInstance` has."""
 
+    file_room = 0
+    """The size that the output may reach with files that nobody has asked for.
+
+    Only the server knows it, because such files might make the hosts of a quorum disagree.
+    """
+
     def __init__(self, slot: str, classes: ModuleRegistry, max_output: int = MAX_OUTPUT) -> None:
         self.slot = slot
         self.working_directory = f"{slot}/{FILES_DIRECTORY}"
@@ -173,6 +180,9 @@ class Instance:
         self._check_output_size(len(data))
         self._write_output(data)
         self.has_returned = True
+
+    def output_size(self) -> int:
+        return os.path.getsize(self._output_path())
 
     def add_files(self, paths: Mapping[str, str]) -> None:
         """Add the files at *paths*, by their names, to the output that the slave has returned."""
@@ -295,9 +305,12 @@ class ClientInstance(Instance):
     task: Task
 
     def __init__(self, slot: str, classes: ModuleRegistry, task: Task) -> None:
+        from pyboinc.slave.memory_use import read_limit
+
         # The client knows its project's size limit, and reports an oversized output itself.
         super().__init__(slot, classes, max_output=sys.maxsize)
         self.task = task
+        self.file_room = read_limit(slot, ROOM_FILE_PREFIX)
 
     def finish_if_returned(self) -> None:
         if self.has_returned:

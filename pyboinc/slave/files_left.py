@@ -1,11 +1,11 @@
 """Warns about files that a job writes on a host, and that the setting ``outputs`` does not declare.
 
-Such files are not sent back.  The warning goes to the job's stderr, where a master looks for it.  A
-pool finds it in its trial.
+A slave that has no ``outputs`` at all returns them, if its server offers room for that.  The
+warning about the others goes to the job's stderr, where a master looks for it.  A pool finds it in
+its trial.
 
-Without ``outputs``, a master examines only its first, second, fourth, eighth result and so on.  It
-notices a file above the working directory only if Python code has created it or its directory.  On
-a real host, that also needs ``outputs``.
+A file above the working directory is noticed only if Python code has created it or its directory.
+On a real host, that also needs ``outputs``.
 """
 
 from __future__ import annotations
@@ -18,16 +18,17 @@ from pyboinc.slave.stamps import Stamp
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
-    from collections.abc import Callable, Container, Iterator, Sequence
+    from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 
 _STAYS = "which stays on the computer that runs it: "
 
 FILES_LEFT_ADVICE = _STAYS + "return what you need, or name the file in the setting outputs"
-"""The end of the warning, which follows the names of the files."""
+"""The part of the warning that follows the names of the files."""
 
 _LOG_FILE_PATTERN = r"(?i)(?<![^\W_])logs?(/|[\W\d_]*(\.[a-z]+)?$)"
 
 _MAX_FILES_SHOWN = 3
+_MAX_PATTERNS_SHOWN = 8
 _MAX_FILES_COUNTED = 200_000
 
 
@@ -202,13 +203,34 @@ def describe_files_left(written: Sequence[str], is_slave: bool = True, reason: s
     """
     if not written:
         return ""
-    not_shown = len(written) - _MAX_FILES_SHOWN
-    listing = ", ".join(written[:_MAX_FILES_SHOWN])
-    if not_shown > 0:
-        listing += f" and {not_shown} more"
+    listing = list_names(written)
+    advice = _STAYS + reason if reason else FILES_LEFT_ADVICE
     if is_slave and written[0].startswith("../"):
         listing += " (outside the working directory, to which outputs is limited)"
-    return f"wrote {listing}, {_STAYS + reason if reason else FILES_LEFT_ADVICE}"
+    elif is_slave:
+        advice += f", as in {setting_for(written)}"
+    return f"wrote {listing}, {advice}"
+
+
+def list_names(names: Sequence[str]) -> str:
+    not_shown = len(names) - _MAX_FILES_SHOWN
+    return ", ".join(names[:_MAX_FILES_SHOWN]) + (f" and {not_shown} more" if not_shown > 0 else "")
+
+
+def setting_for(names: Iterable[str]) -> str:
+    """Return a setting that names these files, and those of other jobs that differ in a number.
+
+    >>> setting_for(["fit_0.25.h5", "fit_1.5.h5", "run7/a.png", "table.csv"])
+    "outputs=['fit_*.h5', 'run*/', 'table.csv']"
+    """
+    import re
+
+    patterns = set()
+    for name in names:
+        top, slash, _ = file_events.escape_wildcards(name).partition("/")
+        stem, suffix = re.split(r"(?=(?:\.[A-Za-z]\w*)?$)", top, maxsplit=1)
+        patterns.add(re.sub(r"[0-9]+(\.[0-9]+)?", "*", stem) + suffix + slash)
+    return f"outputs={sorted(patterns) if len(patterns) <= _MAX_PATTERNS_SHOWN else ['*']}"
 
 
 def write_to_stderr(line: str) -> None:

@@ -11,7 +11,7 @@ import time
 from contextlib import suppress
 from fnmatch import fnmatchcase
 
-from pyboinc.codec.output_files import MAX_FILES, check_names, header
+from pyboinc.codec.output_files import MAX_FILES, check_names, header, problem_with_name
 from pyboinc.errors import RejectedResult, SlaveError
 from pyboinc.slave.files import chunks_of, has_content_of, is_unchanged, read_bytes
 from pyboinc.slave.files_left import stamps_of_files, walk_files
@@ -23,6 +23,7 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 _COARSEST_CLOCK_SECONDS = 2
+_LONGEST_NUMBER = 10**20  # in a header
 
 _found_as_given: set[tuple[str, int, int]] = set()
 """Saves a pool's job from reading the same files again after each of its calls."""
@@ -94,6 +95,31 @@ def find_written(
             f"the job cannot return its files: {error}; rename that file, or put it into a zip file"
         ) from None
     return paths
+
+
+def select_returnable(paths: Mapping[str, str], room: int) -> dict[str, str] | None:
+    """Return those of the *paths* that can be returned in *room* bytes, the smallest first.
+
+    The result is None if not even an empty list of files fits.
+    """
+    room -= len(header(_LONGEST_NUMBER, []))
+    if room < 0:
+        return None
+    sizes = {
+        name: os.path.getsize(path) for name, path in paths.items() if os.access(path, os.R_OK)
+    }
+    unclosed = set(find_open({name: paths[name] for name in sizes}))
+    selected = {}
+    for name in sorted(sizes, key=sizes.__getitem__)[:MAX_FILES]:
+        if name not in unclosed and not problem_with_name(name):
+            room -= sizes[name] + len(header(0, [(name, _LONGEST_NUMBER, 0)]))
+            if room >= 0:
+                selected[name] = paths[name]
+    try:
+        check_names(selected)
+    except RejectedResult:  # two names differ only by case
+        return {}
+    return selected
 
 
 def _is_as_given(path: str, original: str | bytes) -> bool:

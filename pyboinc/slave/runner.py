@@ -145,7 +145,7 @@ def _return_files(
     beside_slave: dict[str, Stamp],
     above: FilesAbove,
 ) -> int:
-    """Add the declared files to the output, and warn about other ones; return the exit status.
+    """Add the job's files to its output, and warn about those that stay; return the exit status.
 
     *given* has the paths of the files that came with the job.  *beside_slave* has the stamps that
     the files in the program's directory had before it.
@@ -158,8 +158,7 @@ def _return_files(
         try:
             output_files.require_none_beside_slave(program.directory, program.outputs, beside_slave)
             paths = output_files.find_written(directory, program.outputs, given)
-            if output_files.find_open(paths) or os.name == "nt":
-                vars(program.main).clear()  # closes its files, as Python does when it exits
+            _close_files(program, paths)
             output_files.require_closed(paths)
             if paths:
                 instance.add_files(paths)
@@ -168,8 +167,38 @@ def _return_files(
             return 1
     unchanged = (path for path, original in given.items() if not _has_changed(path, original))
     left = stamps_of_files(directory, excluded={*unchanged, *paths.values()})
-    write_to_stderr(describe_files_left([*above.names(), *left]))
+    names_above = above.names()
+    if (left or names_above) and instance.file_room and not program.outputs:
+        try:
+            paths = _keep_undeclared(program, instance, left)
+        except OSError as error:
+            _print_line(error)
+            return 1
+    write_to_stderr(describe_files_left(names_above + [name for name in left if name not in paths]))
     return 0
+
+
+def _keep_undeclared(
+    program: SlaveProgram, instance: slave.Instance, stamps: dict[str, Stamp]
+) -> dict[str, str]:
+    """Add to the output those of the files that can be returned and fit; return their paths."""
+    from pyboinc.slave import output_files
+
+    directory = instance.working_directory
+    paths = {name: f"{directory}/{name}" for name in stamps if stamps[name].is_regular}
+    _close_files(program, paths)
+    room = instance.file_room - instance.output_size()
+    kept = output_files.select_returnable(paths, room)
+    if kept is not None:  # even an empty list of files makes the master read this job's stderr
+        instance.add_files(kept)
+    return kept or {}
+
+
+def _close_files(program: SlaveProgram, paths: dict[str, str]) -> None:
+    from pyboinc.slave.output_files import find_open
+
+    if find_open(paths) or os.name == "nt":
+        vars(program.main).clear()  # as Python does when it exits
 
 
 def _has_changed(path: str, original: str) -> bool:

@@ -3,7 +3,7 @@
     python -P boot.py ROOT keeper CONNECTION ISOLATION PRELOAD
     python -P boot.py ROOT forkserver ISOLATION PRELOAD
     python -P boot.py ROOT slave SERVER PRELOAD TMPDIR SLOT DIRECTORY NAME
-        MAX_OUTPUT FAULT SALT RESTART
+        MAX_OUTPUT FILE_ROOM FAULT SALT RESTART
 
 ROOT is the directory that contains the ``pyboinc`` package.  CONNECTION is the descriptor of the
 keeper's socket to its parent.  ISOLATION says how each slave is started: "fork" forks the fork

@@ -123,6 +123,7 @@ class _ForkingStarter:
         os.environ.update(processes.slot_variables(request.slot))
         program = self._activate(request)
         slave.set_current(EmulatedInstance(request.slot, program.classes, request.max_output))
+        slave.current().file_room = request.file_room
         pid = os.fork()
         if pid == 0:
             processes.exit_after(partial(_run_forked_slave, program, request))
@@ -212,7 +213,12 @@ def _spawn_slave(environment: dict[str, str], preload: list[str], request: RunRe
     hooks = [name for name in preload if name.partition(".")[0] in ("pyboinc", "pyboinc_simulator")]
     command = boot_command("slave", str(os.getpid()), ",".join(hooks), request.temporary_directory)
     command += [request.slot, request.program_directory, request.slave, str(request.max_output)]
-    command += [request.fault or "", str(request.salt), str(request.restart_point)]
+    command += [
+        str(request.file_room),
+        request.fault or "",
+        str(request.salt),
+        str(request.restart_point),
+    ]
     variables = environment | processes.slot_variables(request.slot) | variables_for(request.cores)
     variables |= _gpu_variables(request)
     was_inheritable = os.get_inheritable(LIFELINE)
@@ -229,7 +235,7 @@ def run_spawned_slave(arguments: list[str]) -> int:
     *arguments* is the command line built by :func:`_spawn_slave`.
     """
     server, hooks, temporary, *request = arguments
-    slot, directory, name, max_output, fault, salt, restart_point = request
+    slot, directory, name, max_output, file_room, fault, salt, restart_point = request
     os.set_inheritable(LIFELINE, False)
     processes.die_with_parent(LIFELINE, int(server))
     if gpu := os.environ.get(DEVICES_VARIABLE):
@@ -239,5 +245,6 @@ def run_spawned_slave(arguments: list[str]) -> int:
     program = SlaveProgram(directory, name)
     program.install()
     slave.set_current(EmulatedInstance(slot, program.classes, int(max_output)))
+    slave.current().file_room = int(file_room)
     send_to_stderr()
     return _run_and_record(program, fault, int(salt), int(restart_point))

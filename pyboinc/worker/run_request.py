@@ -11,6 +11,7 @@ class RunRequest:
     is emptied first unless the same instance is resuming there.  Paths are absolute.
 
     ``time_limit`` is in wall-clock seconds; ``memory``, ``disk`` and ``max_output`` are in bytes.
+    So is ``file_room``, which becomes that of the ``slave.Instance``.
     The slave's numerical libraries get a thread for each of its ``cores``.  ``gpu`` is its value
     of CUDA_VISIBLE_DEVICES: one device, or "" for none.  With None, the variable is not set.
 
@@ -47,6 +48,7 @@ class RunRequest:
         memory: float,
         disk: float,
         max_output: int,
+        file_room: int = 0,
         fault: str | None = None,
         salt: int = 0,
         suspended: bool = False,
@@ -67,6 +69,7 @@ class RunRequest:
         self.memory = memory
         self.disk = disk
         self.max_output = max_output
+        self.file_room = file_room
         self.fault = fault
         self.salt = salt
         self.suspended = suspended

@@ -51,6 +51,7 @@ from pyboinc.server.batch_database.records import (
     workunit_id,
 )
 from pyboinc.server.batch_database.store import Store
+from pyboinc.shipping.archive.job_kind import JobKind
 from pyboinc.shipping.validation.job_formats import format_of
 from pyboinc.shipping.validation.output_rules import Undecided, ValidatorProtocol
 from pyboinc.slave.needed_programs import read_missing
@@ -143,6 +144,16 @@ class BatchJobs:
             for result in job.results
             if result.server_state == ServerState.IN_PROGRESS
         ]
+
+    def file_room(self, job: StoredJob) -> int:
+        """Return the size that a slave's output may reach with files that it was not asked for.
+
+        Under a quorum there is none, because scratch files may differ between hosts.
+        """
+        if job.workunit.min_quorum > 1 or JobKind.of(job.details.slave).is_pool:
+            return 0
+        # The copy in the output counts towards the job's disk too.
+        return int(min(self.max_output, job.details.disk / 4))
 
     def archive_digest(self, job: StoredJob) -> str:
         """Return the digest of the code archive that *job* runs now."""

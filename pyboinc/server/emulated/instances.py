@@ -214,6 +214,7 @@ class InstanceRunner:
             memory=local_memory(details.memory),
             disk=local_disk(details.disk, self._directory),
             max_output=self._jobs.max_output,
+            file_room=self._jobs.file_room(job),
             fault=plan.slave_fault,
             salt=self._faults.salt(details.sequence, instance),  # seeds the details of the fault
             suspended=FaultKind.SUSPEND in plan.faults,

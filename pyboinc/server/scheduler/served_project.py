@@ -253,6 +253,7 @@ class ServedProject:
             app_version=version,
             are_gpus_reserved=self.jobs.has_gpu_jobs,
             max_memory=allowed.memory,
+            file_room=self.jobs.file_room(job),
             status_seconds=self.statuses.interval(request_seconds),
             command_line=self._inline_input(job) if may_inline else "",
         )

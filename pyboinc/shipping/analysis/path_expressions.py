@@ -30,14 +30,12 @@ from pyboinc.shipping.analysis.path_patterns import (
     has_wildcard,
 )
 from pyboinc.shipping.analysis.syntax import (
-    called_names,
     keyword_arguments,
     last_name,
     literal_text,
     operands_of,
     receiver_of,
 )
-from pyboinc.slave.files_left import is_log_file
 
 #: Functions of ``os`` and ``subprocess`` that run a command.
 _COMMAND_FUNCTIONS = frozenset(
@@ -206,37 +204,6 @@ def _updated_operand(call: ast.Call) -> ast.expr | None:
         if literal_text(argument) in _UPDATING_MODES:
             return receiver_of(call) if position == 0 else arguments[0]
     return None
-
-
-def files_only_written(tree: ast.AST) -> list[str]:
-    """Return globs for the files that the program writes and never uses otherwise.
-
-    Only files that may hold results count: those below the working directory that are not logs.
-    The list is empty if the program runs commands, which may read any file.
-    """
-    if called_names(tree) & _COMMAND_FUNCTIONS:
-        return []
-    written: dict[str, None] = {}  # an ordered set
-    used_otherwise: set[str] = set()
-    for use, patterns in paths_in(tree):
-        for pattern in patterns:
-            path = pattern.removeprefix(f"{MODULE_DIRECTORY}/").removeprefix("./")
-            if use is not PathUse.WRITTEN:
-                used_otherwise.add(path)
-            elif _is_result_file(path):
-                written[path] = None
-    return [path.replace(UNKNOWN, "*") for path in written if path not in used_otherwise]
-
-
-def _is_result_file(path: str) -> bool:
-    """Return whether *path* is recognisably a file below the working directory, and not a log."""
-    starts_elsewhere = path.startswith(("/", "~", "../", f"{UNKNOWN}/")) or MODULE_DIRECTORY in path
-    if starts_elsewhere or ANY_DEPTH in path or is_log_file(path):
-        return False
-    directory, _, name = path.rpartition("/")
-    has_stem_and_suffix = re.search(r"\w.*\.\w+$", path) is not None
-    is_in_known_directory = re.search(r"\w", directory) is not None
-    return has_stem_and_suffix or (is_in_known_directory and UNKNOWN in name)
 
 
 def paths_looked_for(tree: ast.AST) -> set[str]:

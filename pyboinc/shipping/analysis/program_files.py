@@ -22,7 +22,6 @@ from pyboinc.shipping.analysis.job_files import (
     check_member_count,
 )
 from pyboinc.shipping.analysis.master_outputs import add_master_outputs
-from pyboinc.shipping.analysis.path_expressions import files_only_written
 from pyboinc.shipping.analysis.program_modules import ProgramModules, is_master
 from pyboinc.shipping.analysis.send_policy import (
     RequestedBy,
@@ -31,7 +30,6 @@ from pyboinc.shipping.analysis.send_policy import (
     problem_with_input_name,
     reason_not_to_send,
 )
-from pyboinc.slave.files_left import FILES_LEFT_ADVICE
 from pyboinc.slave.output_files import is_declared
 from pyboinc.utils.messages.formatting import Remark, pluralize, printable_line, shorten_list
 
@@ -78,13 +76,6 @@ def find_program_files(
             raise ConfigurationError(f"{printable_line(name)} cannot be sent to hosts: {problem}")
     if note := included.note_on_files_left_out(program_files.files.contents):
         program_files.notes.append(note)
-    # Files that a slave writes and never reads stay on its host, so warn that they will be lost.
-    main = modules.parsed[0]
-    may_lose_files = not (main.belongs_to_master or outputs)
-    if may_lose_files and (lost_files := files_only_written(main.tree)):
-        program_files.notes.append(
-            f"{program_files.name} writes {_format_names(lost_files)}, {FILES_LEFT_ADVICE}"
-        )
     return program_files
 
 

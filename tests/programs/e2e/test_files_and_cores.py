@@ -182,7 +182,7 @@ def test_files_reach_the_handler_also_in_a_replay_and_in_load_results(tmp_path):
 
 
 def test_load_results_says_how_many_jobs_it_leaves_out(tmp_path, capfd):
-    workdir = program(tmp_path, "assert number", "max_errors=1", calls=4)
+    workdir = program(tmp_path, "assert number", "outputs=['b'], max_errors=1", calls=4)
     workdir.run()
     next((workdir / "old").glob("*_1.out")).write_bytes(output_with({"a.txt": b""}))
     next((workdir / "old").glob("*_2.out")).unlink()
@@ -194,11 +194,45 @@ def test_load_results_says_how_many_jobs_it_leaves_out(tmp_path, capfd):
     )
 
 
-def test_file_that_is_not_declared_names_the_setting(tmp_path):
-    workdir = program(tmp_path, "open(str(number), 'w').close()", calls=1)
-    (warning,) = (line for line in workdir.run().stderr.splitlines() if "outputs" in line)
-    assert warning.startswith("pyboinc: job 0 ")
-    assert warning.endswith("or name the file in the setting outputs")
+def test_files_of_a_slave_without_outputs_are_kept_and_named_once(tmp_path):
+    body = "file = open(f'fit_{number}.h5', 'w'); file.write('fit'); Path('run.log').touch()"
+    workdir = program(tmp_path, body)
+    run = workdir.run("--quiet")
+    assert run.stdout == "[(0, None, {'fit_0.h5': 'fit'}), (1, None, {'fit_1.h5': 'fit'})]\n"
+    assert run.stderr.count("add outputs=['fit_*.h5']") == 1
+    assert "stays on the computer" not in run.stderr
+    assert [len(result.files) for result in pyboinc.load_results(tmp_path)] == [1, 1]
+
+
+@pytest.mark.parametrize(
+    ("body", "name"),
+    [
+        ("Path('big.txt').write_text('x' * 10_000)", "big.txt"),
+        ("Path('made.py').touch()", "made.py"),
+        ("os.symlink('/', 'link')", "link"),
+    ],
+)
+def test_undeclared_file_that_cannot_be_kept_is_named_whichever_job_writes_it(tmp_path, body, name):
+    settings = "max_output=10_000, workers=1"
+    run = program(tmp_path, f"if number == 2: {body}", settings, calls=3).run("--quiet")
+    assert run.stdout == f"{[(number, None, {}) for number in range(3)]}\n"
+    assert f"job 2 wrote {name}, which stays on the computer" in run.stderr
+    assert f"outputs=['{name}']" in run.stderr
+
+
+def test_undeclared_files_that_fit_are_kept_although_another_does_not(tmp_path):
+    body = f"Path('big.txt').write_text('x' * 10_000); {WRITES_A_FILE}"
+    run = program(tmp_path, body, "max_output=10_000").run("--quiet")
+    assert run.stdout == WITH_FILES
+    assert "wrote big.txt, which stays on the computer" in run.stderr
+
+
+@pytest.mark.parametrize("settings", ["quorum=2", "outputs=['*.csv']"])
+def test_scratch_file_is_only_named_under_a_quorum_or_with_outputs(tmp_path, settings):
+    body = "Path('scratch').write_text(str(time.time_ns()))"
+    run = program(tmp_path, body, settings, calls=1).run("--quiet")
+    assert (run.code, run.stdout) == (0, "[(0, None, {})]\n")
+    assert "name the file in the setting outputs, as in outputs=['scratch']" in run.stderr
 
 
 def test_unclosed_file_of_a_script_is_returned_whole(tmp_path):
@@ -440,11 +474,11 @@ def test_missed_file_is_reported_even_if_it_matches_outputs(tmp_path, search, is
 
 @pytest.mark.parametrize("outputs", ["", "outputs=['out.txt']"])
 @pytest.mark.parametrize(("text", "is_reported"), [("new", True), ("old", False)])
-def test_sent_file_that_a_job_changes_is_left_behind(tmp_path, outputs, text, is_reported):
+def test_sent_file_that_a_job_changes_is_reported(tmp_path, outputs, text, is_reported):
     workdir = program(tmp_path, f"Path('d/a').write_text({text!r})", f"include=['d'], {outputs}")
     (workdir / "d").mkdir()
     (workdir / "d/a").write_text("old")
-    assert ("wrote d/a, which stays" in workdir.run().stderr) is is_reported
+    assert ("wrote d/a" in workdir.run().stderr) is is_reported
 
 
 def test_simulation_reports_an_unsent_file_that_a_job_only_tests_for(tmp_path):

@@ -402,7 +402,8 @@ pyboinc_return_output([state + 2, os.path.exists("mine")])
     ended = computer.run(program, fifo.path, sent=100.0)
     assert ended.exit_status == 0
     assert computer.output() == [42, True]
-    assert computer.stderr() == f"at None\nat 40\nwrote mine, {FILES_LEFT_ADVICE}\n"
+    warning = f"wrote mine, {FILES_LEFT_ADVICE}, as in outputs=['mine']"
+    assert computer.stderr() == f"at None\nat 40\n{warning}\n"
 
 
 def test_slot_creation_failure_is_reported(computer: Computer) -> None:

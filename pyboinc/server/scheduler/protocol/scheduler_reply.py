@@ -15,6 +15,7 @@ from xml.sax.saxutils import escape
 
 from pyboinc.config.limits import Limits
 from pyboinc.jobs.project import AbortRequest
+from pyboinc.slave import ROOM_FILE_PREFIX
 from pyboinc.slave.current_call import STOP_TIME
 from pyboinc.slave.gpus import GPU_MEMORY_FILE_PREFIX, GPU_TYPE, NO_GPU_FILE
 from pyboinc.slave.memory_use import LIMIT_FILE_PREFIX
@@ -105,6 +106,8 @@ class Assignment:
     """Whether the task must see no GPU unless its limits ask for one."""
     max_memory: float = 0.0
     """The bytes that the task may use, if that is more than its limits reserve."""
+    file_room: int = 0
+    """The size that the output may reach with files that ``outputs`` does not name."""
     status_seconds: int = 0
     """The interval at which the task is to send status reports; 0 for none."""
     command_line: str = ""
@@ -297,6 +300,8 @@ def _workunit(assignment: Assignment) -> str:
         markers.append(f"{GPU_MEMORY_FILE_PREFIX}{ceil(assignment.limits.gpu_memory)}")
     if assignment.max_memory > assignment.limits.memory:
         markers.append(f"{LIMIT_FILE_PREFIX}{ceil(assignment.max_memory)}")
+    if assignment.file_room:
+        markers.append(f"{ROOM_FILE_PREFIX}{assignment.file_room}")
     if assignment.status_seconds:
         markers.append(f"{INTERVAL_FILE_PREFIX}{assignment.status_seconds}")
     small_file = assignment.inputs[0 if assignment.command_line else -1]

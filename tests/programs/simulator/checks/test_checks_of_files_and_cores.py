@@ -280,7 +280,7 @@ def test_undeclared_file_of_any_job_is_pointed_out_but_fails_nothing(tmp_path: P
     report = simulate(program, "--select=baseline", "--strict")
     (note,) = check_of(report, "baseline")["not_checked"]
     assert note.startswith("job 2 wrote left3, which stays")
-    assert note.endswith("name the file in the setting outputs; so did 1 other job")
+    assert note.endswith("the setting outputs, as in outputs=['left*']; so did 1 other job")
     assert report["findings"] == []
 
 

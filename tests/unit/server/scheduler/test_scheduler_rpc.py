@@ -17,6 +17,7 @@ names in all such elements.  As in BOINC, an instance is also called a *task* or
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
@@ -808,3 +809,14 @@ def test_output_that_is_too_large_to_upload_is_explained_at_once(bench: ServedBe
     client.ask(seconds=0)
     (error,) = bench.jobs.first_errors
     assert error.startswith("1_0_0: the output is larger than the project allows")
+
+
+@pytest.mark.parametrize(
+    ("limits", "room"), [({}, MAX_OUTPUT), ({"disk": 400}, 100), ({"quorum": 2}, 0)]
+)
+def test_slave_has_room_for_undeclared_files_unless_hosts_must_agree(
+    bench: ServedBench, limits: dict[str, int], room: int
+) -> None:
+    bench.create(**limits)
+    offers = re.findall("<open_name>pyboinc_file_room_([0-9]+)<", bench.client().ask())
+    assert offers == ([str(room)] if room else [])

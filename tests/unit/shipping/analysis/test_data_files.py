@@ -182,41 +182,6 @@ def test_files_slave_does_not_read_are_not_sent(job_directory: Path, text: str) 
     assert not any("is sent with" in note for note in bundle.notes)
 
 
-@pytest.mark.parametrize(
-    ("text", "reported"),
-    [
-        ("np.savetxt('made_%d.txt' % 5, [1])", "made_*.txt"),
-        ("with open('a.csv', 'w') as f: f.write('1')", "a.csv"),
-        ("np.save('a.npy', [1])\nnp.load('a.npy')", ""),
-        ("open('in.txt', 'w').write('1')\nsubprocess.run(['solver'])", ""),
-        ("open('run.log', 'a').write('1')", ""),
-        ("open('catalog.csv', 'w')", "catalog.csv"),
-        ("open('/dev/null', 'w')", ""),
-        ("def f(folder): open(f'{folder}/a.txt', 'w')", ""),
-        ("os.makedirs('results')", ""),
-        ("def f(image, path): image.save(Path('thumbs') / path.name)", "thumbs/*"),
-        ("def f(image, path): image.save('thumbs/small_' + path)", "thumbs/small_*"),
-        ("def f(n): np.save(Path(__file__).parent / 'out' / f'{n}.npy', [n])", "out/*.npy"),
-        ("open(os.path.join(os.getcwd(), 'a.csv'), 'w')", "a.csv"),
-        ("def f(name): os.makedirs(f'runs/{name}')", ""),
-        ("def f(name): Path('runs', name).mkdir(exist_ok=True)", ""),
-        ("def f(name): open(f'work/{name}', 'w')\ndef g(name): os.remove(f'work/{name}')", ""),
-        ("open('a.txt', 'w')\nPath('a.txt').unlink()", ""),
-    ],
-)
-def test_slave_that_only_writes_results_to_files_gets_warning(
-    job_directory: Path, text: str, reported: str
-) -> None:
-    """Files that a slave writes stay on the host.  An empty *reported* expects no warning."""
-    notes = pack_slave(job_directory, text).notes
-
-    expected = (
-        f"app_slave.py writes {reported}, which stays on the computer that runs it: return what "
-        "you need, or name the file in the setting outputs"
-    )
-    assert list(notes) == ([expected] if reported else [])
-
-
 def test_data_is_found_relative_to_slave_or_job_directory(job_directory: Path) -> None:
     text = "open('near.txt'), open('slaves/near.txt'), open('power.txt')"
 
