@@ -6,14 +6,7 @@ Select it with ``parallel_config``::
         search.fit(X, y)
 
 The backend takes the keyword arguments of :class:`pyboinc.ProcessPoolExecutor`, and forwards each
-call to such an executor.  Cached results of earlier runs are therefore reused, even if some calls
-are new.
-
-Unless *private_files* is false, each job has private files, as in :class:`pyboinc.Executor`: other
-jobs do not see its writes until it ends.  But if *private_files* is not given and an *initializer*
-or *mp_context* is, the calls run in long-lived worker processes, which use the real files.  The
-calls then take turns: one that is about to overwrite a file waits if another call, which is still
-running, has overwritten the same file.
+call to such an executor.  As with joblib's own backends, the calls use the real files.
 """
 
 from __future__ import annotations
@@ -32,9 +25,7 @@ from joblib.parallel import FallbackToBackend, ParallelBackendBase, ThreadingBac
 
 from pyboinc import system
 from pyboinc.executor.executor import ProcessPoolExecutor
-from pyboinc.executor.local import job_server
 from pyboinc.executor.remote.refusals import note_passed_on
-from pyboinc.utils.messages.log import say
 
 _CLAIMED_PARALLEL_JOBS = 10_000
 """The parallelism that we report to joblib, so that it hands the executor many calls at once."""
@@ -47,25 +38,13 @@ _NOTE_ON_LOST_WRITES = (
     "not reach the program: give it the whole array, or return the values"
 )
 
-_WARNING_ON_REAL_FILES = (
-    "pyboinc: warning: with an initializer or mp_context, the calls of PyboincBackend share real "
-    "files, so calls that use the same scratch file can get wrong results; pass private_files=True "
-    "to separate them, or private_files=False if they use different files"
-)
-
-_NOTE_ON_PRIVATE_FILES = (
-    "pyboinc: the calls of PyboincBackend have private files, so they cannot use lock files or "
-    "signal each other through files; if they do, pass private_files=False and run once with "
-    "PYBOINC_FRESH=1, and otherwise pass private_files=True to hide this note"
-)
-
 
 class PyboincBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has no types
     """Runs the calls of each ``joblib.Parallel`` on a :class:`pyboinc.ProcessPoolExecutor`.
 
     The keyword arguments are passed to that executor::
 
-        with joblib.parallel_config(backend=PyboincBackend(private_files=True)):
+        with joblib.parallel_config(backend=PyboincBackend(workers=2)):
             roots = joblib.Parallel()(joblib.delayed(math.sqrt)(n) for n in range(100))
     """
 
@@ -81,17 +60,6 @@ class PyboincBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has n
             "mp_context": get_context("fork") if system.CAN_FORK else None,
             **settings,
         }
-        self._executor_class = ProcessPoolExecutor
-        if settings.get("private_files") is None:
-            if settings.get("initializer") or settings.get("mp_context"):
-                self._executor_class = _ExecutorWithTurns
-                say(_WARNING_ON_REAL_FILES)
-            else:
-                self._settings["private_files"] = True
-                # Always show the note, because it is impossible to detect whether calls communicate
-                # through files.  Without private files, the pool has a warning of its own.
-                if system.HAS_OVERLAYS:
-                    say(_NOTE_ON_PRIVATE_FILES)
 
     def effective_n_jobs(self, n_jobs: int) -> int:
         """Return the local parallelism, from which scikit-learn derives its number of threads."""
@@ -118,10 +86,7 @@ class PyboincBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has n
 
     def start_call(self) -> None:
         """Create an executor for each call of a ``Parallel``: it must see the current variables."""
-        # A job can't start jobs of its own.  There, ProcessPoolExecutor() returns an ordinary pool
-        # of the standard library, whereas its subclasses would raise an error.
-        executor_class = ProcessPoolExecutor if job_server.is_in_job else self._executor_class
-        self._executor = executor_class(**self._settings)
+        self._executor = ProcessPoolExecutor(**self._settings)
 
     def submit(
         self, func: Any, callback: Callable[[Future[Any]], object] | None = None
@@ -148,18 +113,12 @@ class PyboincBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has n
         """End all calls, as joblib's own processes do after an exception or a timeout."""
         if isinstance(self._executor, ProcessPoolExecutor):
             self._executor.kill_workers()
-        else:  # inside a job
+        else:  # inside a job, it is a pool of the standard library
             self._executor.shutdown(wait=False, cancel_futures=True)
 
     def stop_call(self) -> None:
         """Stop accepting calls.  The emulator keeps running briefly, in case more calls follow."""
         self._executor.shutdown(wait=False)
-
-
-class _ExecutorWithTurns(ProcessPoolExecutor):
-    """An executor whose calls wait to overwrite a file that a running call has overwritten."""
-
-    _takes_turns = True
 
 
 class _BatchResults(Future[list[Any]]):

@@ -70,66 +70,32 @@ def test_reused_parallel_submits_all_calls_with_current_variables(tmp_path: Path
     assert (ran.code, ran.stdout) == (0, "44850\n448500\n"), ran.stderr
 
 
-SCRATCH_FILE = """
-import multiprocessing, os, subprocess, time
+SHARED_FILES = """
+import multiprocessing
 from pathlib import Path
 from joblib import Parallel, delayed
 from pyboinc.joblib_backend import PyboincBackend
 
-written = [multiprocessing.Event(), multiprocessing.Event()]
-devices = multiprocessing.Queue()
-devices.put(0)
-devices.put(1)
+both_running = multiprocessing.Barrier(2)
 
-def take_device():
-    devices.get(timeout=30)  # a third worker would get none
-
-def with_a_program(number):
-    subprocess.run(f"echo {number} > input.dat", shell=True)
-    written[number % 2].set()
-    assert all(event.wait(60) for event in written)
-    return read(number)
-
-def with_python(number):
-    Path("input.dat").write_text(str(number))
-    time.sleep(0.1)  # without turns, the other worker overwrites it meanwhile
-    return read(number)
-
-def with_a_child(number):
-    Path(f"result_{number}").write_text("begun")
-    child = multiprocessing.Process(target=Path(f"result_{number}").write_text, args=[str(number)])
-    child.start()
-    child.join(30)
-    child.kill()
-    return f"result_{number}"
-
-def read(number):
-    Path(f"result_{number}").write_text(Path("input.dat").read_text())
-    return f"result_{number}"
+def count_files(number):
+    Path(f"{number}.dat").touch()
+    both_running.wait(60)
+    count = len(list(Path().glob("*.dat")))
+    both_running.wait(60)
+    return count
 
 backend = PyboincBackend(workers=2, SETTINGS)
-names = Parallel(2, backend)(delayed(SOLVE)(number) for number in range(4))
-print([int(Path(name).read_text()) for name in names])
+print(Parallel(2, backend)(delayed(count_files)(number) for number in range(2)))
 """
 
 
-@pytest.mark.parametrize(
-    ("solve", "settings"),
-    [
-        pytest.param("with_a_program", "", marks=pytest.mark.linux),  # private files
-        ("with_python", "initializer=take_device"),
-        # A spawned child would run the script, which has no `if __name__` guard, again.
-        pytest.param("with_a_child", "initializer=take_device", marks=pytest.mark.linux),
-    ],
-)
-def test_calls_can_share_a_scratch_file(tmp_path: Path, solve: str, settings: str) -> None:
-    """Calls that all write and then read input.dat must not get each other's data.
-
-    By default, each call has *private files*: the others do not see what it writes while it runs.
-    With an initializer, calls use the real files and *take turns*: a call waits to overwrite a file
-    until the running call that has overwritten it has ended.
-    """
-    program = SCRATCH_FILE.replace("SOLVE", solve).replace("SETTINGS", settings)
-    workdir = Workdir(tmp_path, {"app.py": program})
+@pytest.mark.linux  # the barrier reaches only forked workers
+@pytest.mark.parametrize(("settings", "count"), [("", 2), ("private_files=True", 1)])
+def test_calls_see_each_others_files_unless_they_are_private(
+    tmp_path: Path, settings: str, count: int
+) -> None:
+    workdir = Workdir(tmp_path, {"app.py": SHARED_FILES.replace("SETTINGS", settings)})
     ran = workdir.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
-    assert (ran.code, ran.stdout) == (0, "[0, 1, 2, 3]\n"), ran.stderr
+    assert (ran.code, ran.stdout) == (0, f"{[count, count]}\n"), ran.stderr
+    assert "private_files" not in ran.stderr

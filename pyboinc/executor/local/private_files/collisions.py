@@ -8,7 +8,7 @@ path.  If another process already holds that lock, there are two possible reacti
 
 * On a system that cannot provide private files, the job writes the path into the lock file
   (:func:`watch_for_collisions`), and the pool warns the user (:func:`find_collision`).
-* A worker process of the joblib backend waits until the other call has ended (:class:`Turns`).
+* A long-lived worker process waits until the other call has ended (:class:`Turns`).
 
 Appends, and files that a subprocess writes, have neither protection.
 """
