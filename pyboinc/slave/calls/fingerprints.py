@@ -5,7 +5,7 @@ program decides which parts may differ between computers, such as a path or a st
 fingerprint lists their positions, so that the host leaves out the same ones.
 
 An object of a library is *opaque*, unless it is an array, a table or a simple value such as a
-``Decimal``.  Opaque objects are left out too.
+``Decimal``.  Opaque objects are left out too.  A value whose inspection raises matches nothing.
 """
 
 from __future__ import annotations
@@ -54,38 +54,41 @@ class Fingerprint(NamedTuple):
         if self.is_blank:
             return value is not None and not (type(value) is str and not value)
         left_out = set(self.left_out)
-        return _digest(value, modules, lambda position, *_: position in left_out) == self.digest
+        found = _fingerprint(value, modules, lambda position, _: position in left_out)
+        return found == self != MATCHES_NOTHING
+
+
+MATCHES_NOTHING = Fingerprint(b"")
 
 
 def fingerprint_of(
     value: Any, modules: Container[str], may_differ: Callable[[Any], bool]
 ) -> Fingerprint:
     """Return the fingerprint of *value*, without its opaque parts and those that *may_differ*."""
-    left_out = set()
-
-    def is_left_out(position: int, item: Any, has_no_parts: bool) -> bool:
-        if has_no_parts or may_differ(item):
-            left_out.add(position)
-        return position in left_out
-
-    digest = _digest(value, modules, is_left_out)
-    return Fingerprint(digest, tuple(sorted(left_out)))
+    return _fingerprint(value, modules, lambda _, item: may_differ(item))
 
 
-def _digest(
-    value: Any, modules: Container[str], is_left_out: Callable[[int, Any, bool], bool]
-) -> bytes:
+def _fingerprint(
+    value: Any, modules: Container[str], is_left_out: Callable[[int, Any], bool]
+) -> Fingerprint:
     result = sha256()
+    left_out = []
     seen: dict[int, Any] = {}  # the objects are kept, so that their ids are not reused
     pending = [value]
     position = -1
     while pending:
         item = pending.pop()
         position += 1
-        parts = ("again", ()) if id(item) in seen else _try_parts(item, modules)
-        if is_left_out(position, item, parts is None):
+        parts: _Parts | None = None
+        if not is_left_out(position, item):
+            try:
+                parts = ("again", ()) if id(item) in seen else _parts(item, modules)
+            except Exception:  # noqa: BLE001  # the user's classes may raise anything
+                return MATCHES_NOTHING
+        if parts is None:
+            left_out.append(position)
             continue
-        own, held = parts or ("opaque", ())
+        own, held = parts
         # Whether equal tuples are the same object depends on the compiler.
         if held and not issubclass(type(item), tuple):
             seen[id(item)] = item
@@ -93,18 +96,11 @@ def _digest(
         result.update(b"%d %d " % (len(data), len(held)))
         result.update(data)
         pending += held
-    return result.digest()[:_DIGEST_BYTES]
+    return Fingerprint(result.digest()[:_DIGEST_BYTES], tuple(left_out))
 
 
 def is_opaque(value: Any, modules: Container[str]) -> bool:
-    return _try_parts(value, modules) is None
-
-
-def _try_parts(item: Any, modules: Container[str]) -> _Parts | None:
-    try:
-        return _parts(item, modules)
-    except Exception:  # noqa: BLE001  # the user's classes may raise anything
-        return None
+    return _fingerprint(value, modules, lambda position, _: position > 0).is_blank
 
 
 def _parts(item: Any, modules: Container[str]) -> _Parts | None:

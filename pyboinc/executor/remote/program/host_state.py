@@ -24,8 +24,9 @@ from types import FunctionType
 from typing import Any
 
 from pyboinc.executor.local.dependency_hashes import find_dependencies
+from pyboinc.executor.remote.program.assignments import Assignments
 from pyboinc.executor.remote.program.imported_files import ImportedFiles
-from pyboinc.executor.remote.program.library_settings import LibrarySettings
+from pyboinc.executor.remote.program.library_settings import library_settings
 from pyboinc.executor.remote.program.separate_values import (
     PickledVariables,
     ValueEncoder,
@@ -45,6 +46,7 @@ from pyboinc.reuse.variables.reachable_variables import is_plain_instance
 from pyboinc.shipping.archive.credential_guard import CredentialSearch, is_copy_of_environment
 from pyboinc.slave.calls import STATE_FILE, by_value, update_file
 from pyboinc.slave.calls.fingerprints import (
+    MATCHES_NOTHING,
     Fingerprint,
     fingerprint_of,
     is_opaque,
@@ -58,9 +60,11 @@ from pyboinc.slave.random_generators import generators_in
 _SET_IT_THERE = "set it in the pool's initializer, or outside the `if __name__` block"
 _NOT_NAMED = f"no code that calls are known to run names it, so it was not sent: {_SET_IT_THERE}"
 _UNSENDABLE = f"it cannot be sent: {_SET_IT_THERE}"
+_NOT_COMPARED = (
+    "that must be assumed, since it cannot be compared: set it in the pool's initializer"
+)
 _SECRET = "it holds a credential: keep that elsewhere, or set PYBOINC_ALLOW_CREDENTIALS={}"
 
-_MATCHES_NOTHING = Fingerprint(b"")
 _MATCHES_ANY_OBJECT = Fingerprint(b"", left_out=(0,))
 
 
@@ -78,7 +82,7 @@ class StateRecorder:
     ) -> None:
         paths = program.modules | ({"__main__": program.script} if program.script else {})
         self._modules = frozenset(paths)
-        self._libraries = LibrarySettings(
+        self._assignments = Assignments(
             {module: program.sources[program.name_of(path)] for module, path in paths.items()}
         )
         self._encoder = encoder
@@ -181,8 +185,9 @@ class StateRecorder:
         update = Dependencies(name for found in used for name in found.names_read)
         update.definitions = [item for found in used for item in found.definitions]
         new_packages = packages - self._packages - sys.stdlib_module_names
+        settings = library_settings(self._assignments, new_packages, used) if new_packages else {}
         self._packages |= new_packages
-        for name, value in self._libraries.values(new_packages).items() if new_packages else ():
+        for name, value in settings.items():
             if name[0] not in self._modules and not self._secrets_in(name, value):
                 update.variables[name] = value
         # The modules are pickled too, so that a host imports them.
@@ -208,7 +213,7 @@ class StateRecorder:
         for name, value in secret.items():
             if not is_copy_of_environment(value) and self._pickle(value):
                 self._checks[name] = VariableCheck(
-                    _MATCHES_NOTHING, b"", _SECRET.format(shown_name(*name))
+                    MATCHES_NOTHING, b"", _SECRET.format(shown_name(*name))
                 )
                 del unsent[name]
         return unsent
@@ -338,6 +343,8 @@ class StateRecorder:
             return is_sent or is_clock_reading(item) or self._has_own_path(item)
 
         fingerprint = fingerprint_of(value, self._modules, may_differ)
+        if fingerprint == MATCHES_NOTHING:
+            remedy = _NOT_COMPARED
         is_copied = has_copy and not secrets and not generators_in(value, enters_closures=True)
         self._checks[name] = VariableCheck(
             fingerprint, self._pickle(value) if is_copied else b"", remedy

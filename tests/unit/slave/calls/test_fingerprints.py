@@ -88,3 +88,22 @@ def test_opaque_value_matches_all_but_an_empty_one(value, matches):
     fingerprint = fingerprint_of(numpy.random.default_rng(), MODULES, lambda _: False)
 
     assert fingerprint.matches(value, MODULES) is matches
+
+
+class LockedTable(dict):
+    def __getitem__(self, key):
+        raise PermissionError(key)
+
+
+@pytest.mark.parametrize("wrap", [lambda table: table, lambda table: [1, table]])
+def test_value_whose_inspection_raises_matches_nothing_on_either_side(wrap):
+    locked, plain = wrap(LockedTable(rate=1)), wrap({"rate": 1})
+
+    assert not fingerprint_of(locked, MODULES, lambda _: False).matches(locked, MODULES)
+    assert not fingerprint_of(plain, MODULES, lambda _: False).matches(locked, MODULES)
+
+
+def test_part_that_is_left_out_is_not_inspected():
+    fingerprint = fingerprint_of([1, threading.Lock()], MODULES, lambda _: False)
+
+    assert fingerprint.matches([1, LockedTable(rate=1)], MODULES)

@@ -24,6 +24,12 @@ SHAPES = {}
 REPORTER = None
 PASSWORD = None
 
+class Sealed(dict):
+    def __getitem__(self, key):
+        raise PermissionError(key)
+
+SEALED = Sealed(rate=1)
+
 def energy(x):
     return x
 
@@ -90,6 +96,8 @@ class Star(Body):
         return PARAMETERS["extinction"] * self.size
     def shape(self):
         return SHAPES["disc"](self.size)
+    def sealed(self):
+        return SEALED.get("rate")
     def log_in(self):
         return bool(PASSWORD)
     def rated(self):
@@ -105,6 +113,13 @@ context = types.SimpleNamespace(places=1)
 def set_base(base):
     global BASE
     BASE = base
+
+class Device:
+    def set_mode(self, mode):
+        self.chosen = mode
+    mode = property(lambda self: 1 / 0, set_mode)
+
+device = Device()
 
 def show(x):
     return x, DIGITS, BASE, context.places
@@ -222,12 +237,33 @@ def test_settings_of_a_library_reach_hosts(tmp_path: Path) -> None:
     digits.DIGITS = 2
     digits.set_base(16)
     context.places = 3"""
-    packages = tmp_path / "site-packages"
-    packages.mkdir()
-    (packages / "digits.py").write_text(LIBRARY)
+    workdir = with_library(tmp_path, "import digits; return digits.show(1)", main)
+    assert_as_in_pythons_pool(workdir, PYTHONPATH=str(tmp_path / "site-packages"))
+
+
+def with_library(tmp_path: Path, work: str, main: str) -> Workdir:
+    (tmp_path / "site-packages").mkdir()
+    (tmp_path / "site-packages/digits.py").write_text(LIBRARY)
     (tmp_path / "study").mkdir()
-    workdir = workdir_with(tmp_path / "study", "import digits; return digits.show(1)", main)
-    assert_as_in_pythons_pool(workdir, PYTHONPATH=str(packages))
+    return workdir_with(tmp_path / "study", work, main)
+
+
+SET_MODE = "import digits; digits.device.mode = 2"
+GET_MODE = "import digits; return digits.device.chosen"
+
+
+def test_setting_of_a_library_that_cannot_be_read_is_refused_by_name(tmp_path: Path) -> None:
+    workdir = with_library(tmp_path, GET_MODE, SET_MODE)
+    ran = on_hosts(workdir, code=2, PYTHONPATH=str(tmp_path / "site-packages"))
+    assert "digits.device.mode cannot be sent to hosts" in ran.stderr
+
+
+@pytest.mark.parametrize(
+    "work", [f"{SET_MODE}; {GET_MODE}", f"{GET_MODE}\n{SET_MODE}"], ids=["call", "import"]
+)
+def test_unreadable_setting_that_hosts_make_themselves_is_fine(tmp_path: Path, work: str) -> None:
+    workdir = with_library(tmp_path, work, "import digits")
+    assert on_hosts(workdir, PYTHONPATH=str(tmp_path / "site-packages")).stdout == "[2, 2]\n"
 
 
 HIDDEN_NAME = "''.join(['dim', 'ming'])"
@@ -237,6 +273,7 @@ FAILING = {
         f"return getattr(star, {HIDDEN_NAME})()",
         'model.PARAMETERS["extinction"] = 0.5',
     ),
+    "model.SEALED": ("return getattr(star, 'SEALED'.lower())()", "model.SEALED.update(rate=2)"),
     "model.LIMIT": (
         "try: return eval('model.LIMIT + 1')\n    except: return 0",
         "model.LIMIT = 3",
