@@ -319,11 +319,16 @@ class StateRecorder:
         known = {*self._used, *self._checks}
         # `pyboinc run` adds its public names to a script, and a host has stubs for some.
         public = vars(sys.modules["pyboinc"])
+        rebound = self._assignments.rebound()
         for name, value in self._new_among(variables, known).items():
             if name[1] not in public or public[name[1]] is not value:
                 # A tripwire would not notice the usual test of these, which is `is`.
                 is_constant = value is None or issubclass(type(value), bool | Enum)
                 self._check(name, value, _NOT_NAMED, has_copy=is_constant)
+                check = self._checks.get(name)
+                # A fingerprint would miss it if the program has put in another path or opaque part.
+                if check and check.fingerprint.left_out and ".".join(name) in rebound:
+                    self._checks[name] = check._replace(fingerprint=MATCHES_NOTHING)
 
     def _check(self, name: VariableName, value: Any, remedy: str, has_copy: bool = False) -> None:
         # Default arguments are part of their function's check.

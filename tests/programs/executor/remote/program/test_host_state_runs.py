@@ -15,8 +15,11 @@ from pools.served_pools import run
 from runs.masters import Run, Workdir
 
 MODEL = """
-import functools, threading
+import functools, math, threading
 
+FOLDER = "/data/old"
+CURVE = math.sin
+ROOTS = ["/data/old"]
 PARAMETERS = {"extinction": 0.0}
 OFFSET = 0
 LIMIT = 0
@@ -40,6 +43,10 @@ def cached(x):
 @functools.singledispatch
 def describe(x):
     return "something"
+
+def use_roots(*roots):
+    global ROOTS
+    ROOTS = list(roots)
 
 def counter():
     step = 1
@@ -274,6 +281,9 @@ FAILING = {
         'model.PARAMETERS["extinction"] = 0.5',
     ),
     "model.SEALED": ("return getattr(star, 'SEALED'.lower())()", "model.SEALED.update(rate=2)"),
+    "model.FOLDER": ("return getattr(model, 'folder'.upper()) + '/'", "model.FOLDER = '/data/new'"),
+    "model.CURVE": ("return getattr(model, 'curve'.upper())(0)", "model.CURVE = model.math.cos"),
+    "model.ROOTS": ("return getattr(model, 'roots'.upper())[0]", "model.use_roots('/data/new')"),
     "model.LIMIT": (
         "try: return eval('model.LIMIT + 1')\n    except: return 0",
         "model.LIMIT = 3",
