@@ -19,12 +19,13 @@ from pyboinc.executor.cache.stored_calls import StoredCalls
 from pyboinc.jobs.backend_api.attempts import SUCCESS
 from pyboinc.jobs.jobdir import ERROR
 from pyboinc.jobs.jobdir.compact import jobs_in
-from pyboinc.jobs.jobdir.output_files import OutputFiles, files_of_job, require_declared
+from pyboinc.jobs.jobdir.output_files import OutputFiles, files_of_job
 from pyboinc.jobs.jobdir.spool import SpooledCall
 from pyboinc.jobs.jobdir.wrong_outputs import WRONG_OUTPUTS_ALERT, has_wrong_outputs
 from pyboinc.master.outdated_results import is_removed
 from pyboinc.master.stored_runs import ReadOnlyBatch, StoredRun, StoredRuns
 from pyboinc.shipping.archive.job_kind import JobKind
+from pyboinc.shipping.validation.declared_files import require_declared
 from pyboinc.shipping.validation.job_formats import format_of
 from pyboinc.shipping.validation.output_rules import load_user_rules
 from pyboinc.shipping.validation.user_classes import UserClasses

@@ -17,8 +17,8 @@ from pyboinc.codec.output_files import MAGIC, split
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged, RejectedResult
 from pyboinc.jobs.backend_api import Failure, failure_from_bytes, failure_to_bytes
 from pyboinc.jobs.jobdir import ERROR, OutcomeFile
-from pyboinc.jobs.jobdir.output_files import require_declared
 from pyboinc.master.submitter import Submitter
+from pyboinc.shipping.validation.declared_files import require_declared
 from pyboinc.shipping.validation.output_rules import UserRules, load_user_rules
 from pyboinc.shipping.validation.user_classes import UserClasses
 from pyboinc.utils.filesystem.disk import crash_point

@@ -7,7 +7,7 @@ are first needed, and made again if they have been changed or removed since.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path, PurePath
@@ -16,9 +16,7 @@ from typing import overload
 from pyboinc.codec.output_files import split
 from pyboinc.errors import DirectoryDamaged, RejectedResult
 from pyboinc.jobs.jobdir import OUTPUT, JobDirectory, read_outcome
-from pyboinc.shipping.archive.job_kind import JobKind
 from pyboinc.slave import MAX_OUTPUT
-from pyboinc.slave.output_files import is_declared
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import shorten_list
 
@@ -82,27 +80,6 @@ class OutputFiles(Sequence[Path]):
 
     def __repr__(self) -> str:
         return f"<OutputFiles {list(self._paths)}>"
-
-
-def require_declared(directory: JobDirectory, sequence: int, names: Collection[str]) -> None:
-    """Raise ``RejectedResult`` unless the job *sequence* may return files with these *names*.
-
-    A slave without ``outputs`` may return any.  They are unpacked only if the program asks.
-    """
-    if not names:
-        return
-    record = directory.run_record
-    call = directory.spool.call(sequence)
-    original = call.bundle
-    # The job may have run with a version in between, whose results were trusted.
-    archives = {original, record.archive_to_run(original), *record.mixed_archives.get(original, ())}
-    declared = [directory.archives.listed_files(archive).outputs for archive in archives]
-    if not (all(declared) or JobKind.of(call.slave).is_pool):
-        return
-    patterns = set().union(*declared)
-    for name in names:
-        if not is_declared(name, patterns):
-            raise RejectedResult(f"its file {name!r} does not match the setting outputs")
 
 
 def files_of_job(directory: JobDirectory, sequence: int) -> OutputFiles:

@@ -15,6 +15,7 @@ The master and the commands use it to decode values and to show them.  The modul
     stand_in_classes    compares outputs on a server that must not import the user's code
     placeholders        decodes a value for display, without the user's code
     job_formats         shows and compares the input and output of each kind of job
+    declared_files      checks the names of the files in an output
     call_outputs        reads the output of a job that holds several calls
     differences         says where two values differ
 """
