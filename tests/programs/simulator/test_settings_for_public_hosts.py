@@ -36,10 +36,14 @@ ALL_SETTINGS = {
 }
 
 
-@pytest.fixture(params=["with a trial", "without a trial"])
-def project(request, tmp_path, monkeypatch):
-    if request.param == "without a trial":
-        monkeypatch.setenv("PYBOINC_SKIP_TRIAL", "1")
+@pytest.fixture
+def skips_trial():
+    return "yes"
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch, skips_trial):
+    monkeypatch.setenv("PYBOINC_SKIP_TRIAL", skips_trial)
     monkeypatch.setenv("MODEL", "linear")
     root = tmp_path / "project"
     (root / "in").mkdir(parents=True)
@@ -60,6 +64,7 @@ def needed(project, body, **parts):
 
 
 class TestSettingsForPublicHosts:
+    @pytest.mark.parametrize("skips_trial", ["yes", "no"])
     def test_the_printed_lines_are_all_that_is_lacking(self, project):
         printed = simulate(project, USES_EVERYTHING)
         lines = printed.partition("pyboinc.toml:\n")[2].partition("\n\n")[0]
@@ -86,10 +91,14 @@ class TestSettingsForPublicHosts:
 
         assert 'outputs = ["a*.txt", "b*.txt"]  # change the pool\'s argument instead' in printed
 
+    @pytest.mark.parametrize("skips_trial", ["yes", "no"])
     def test_files_that_arguments_name_need_no_setting(self, project):
         items = "sorted(Path('in').iterdir())"
 
         assert needed(project, "return item.read_text()", items=items) is None
+
+    def test_an_empty_list_of_outputs_is_respected(self, project):
+        assert needed(project, "Path('scratch').touch()", options="outputs=[]") is None
 
     def test_no_pattern_matches_an_unused_file(self, project):
         body = """return Path(f"in/{item}.csv").read_text()"""
@@ -118,6 +127,7 @@ class TestSettingsForPublicHosts:
         assert needed(project, body, options="optional_programs=['awk']") is None
 
     @pytest.mark.linux
+    @pytest.mark.parametrize("skips_trial", ["yes", "no"])
     def test_a_file_that_only_a_subprocess_reads_is_noticed(self, project):
         body = """command = f"open('in/%d.csv' % {item}).read()"
     return subprocess.run([sys.executable, "-c", command], capture_output=True).returncode"""

@@ -88,7 +88,11 @@ class PublicSettings:
             lasting = (path for path in paths if not is_within(path, tempfile.gettempdir()))
             return [relative_name(self._view.real(path), root) for path in lasting]
 
-        left = {absolute_path(name, program.working_directory) for name in uses["outputs"]}
+        outputs = set(self._outputs)
+        if context.settings.outputs:  # with `outputs = []`, the user wants no file
+            outputs.update(
+                absolute_path(name, program.working_directory) for name in uses["outputs"]
+            )
         # Libraries also read what describes this computer, which would be wrong on a host.
         variables = self._variables | (uses["send_env"] & inherited_variables(THIS_COMPUTER).keys())
         variables -= {"TZ", *variables_matching(context.settings.send_env)}
@@ -96,7 +100,7 @@ class PublicSettings:
         started = programs.observe_commands(uses["programs"]).programs.keys()
         return {
             "include": include_patterns(names_of({*filter(os.path.isfile, self._inputs)}), root),
-            "outputs": output_patterns(names_of(self._outputs | left), root),
+            "outputs": output_patterns(names_of(outputs), root),
             "send_env": sorted(variables),
             "programs": sorted(started - {*declared, *programs.optional}),
         }
