@@ -20,15 +20,7 @@ from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.master_program import MasterProgram
 from pyboinc_simulator.campaign.scenario import Scenario
 
-MASTER_SETTINGS = (
-    *LIMIT_READERS,
-    "max_output",
-    "include",
-    "outputs",
-    "programs",
-    "send_env",
-    "skip_trial",
-)
+MASTER_SETTINGS = (*LIMIT_READERS, "max_output", "include", "outputs", "programs")
 """The settings that are passed on to the master."""
 
 SIMULATION_SETTINGS = (*MASTER_SETTINGS, "failure_rate", "fault", "workers", "isolation")
@@ -90,7 +82,8 @@ class Options:
     def master_program(self) -> MasterProgram:
         # Pass only the settings that the user has given.  If a default were passed as a flag, the
         # master would mistake it for the user's choice.
-        flags = tuple(config.as_argv(self.settings.given(MASTER_SETTINGS)))
+        names = *MASTER_SETTINGS, "send_env", "skip_trial"  # `simulate` has no flags for these two
+        flags = tuple(config.as_argv(self.settings.given(names)))
         path, module, console_script = self.program
         return MasterProgram(path.absolute(), self.arguments, flags, module, console_script)
 
