@@ -415,7 +415,7 @@ SETTINGS: tuple[Setting, ...] = (
         "public_hosts",
         "give hosts only the files that you name, and take only those from them",
         yields_to_program=True,
-        default_text="for a lab, and a project that is served to a network",
+        default_text="true for a lab, and a project that is served to a network",
     ),
     _switch(
         "trust_results",

@@ -48,6 +48,8 @@ class FileReport(NamedTuple):
     with_host_paths: Collection[str] = ()
     #: the warning about the files that stay on the host; see ``files_left.py``
     left_warning: str = ""
+    #: a pool's files that the setting ``outputs`` does not name, relative to the working directory
+    undeclared: Collection[str] = ()
 
     def exact(self) -> FileReport:
         """Return the report without the patterns that were widened."""
@@ -68,6 +70,8 @@ class FileReport(NamedTuple):
             report["extended"] = sorted(self.extended)[:_MAX_NAMES]
         if self.with_host_paths:
             report["with_host_paths"] = sorted(self.with_host_paths)[:_MAX_NAMES]
+        if self.undeclared:
+            report["undeclared"] = sorted(self.undeclared)[:_MAX_NAMES]
         if self.absent:
             report["absent"] = _fitted(self.absent)
         widened = [name for name in ("searched", "absent") if not _fits(getattr(self, name))]

@@ -84,7 +84,7 @@ if __name__ == "__main__":
             try:
                 print(result.get())
             except Exception as error:
-                print(str(error).splitlines()[-1].strip())
+                print(str(error).splitlines()[1].strip())
 """
 
 # Only the last call loads plug-ins, so no trial sees that.

@@ -29,7 +29,7 @@ class ServedBackend(LocalBackend):
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
         super().__init__(directory, settings)
         self._clients = ManagedClients(directory.path, settings.boinc_clients, settings.quiet)
-        self._announcer = AddressAnnouncer(directory.path, settings.quiet)
+        self._announcer = AddressAnnouncer(directory.path, settings)
         self.access: ProjectAccess | None = None
         """The project's URLs and account keys, once the server has sent them."""
 

@@ -34,7 +34,7 @@ from pyboinc.executor.remote.packing.requirements import Requirements, TrialStat
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.program.remote_function import RemoteCall, RemoteFunction
 from pyboinc.executor.remote.program.separate_values import with_parts
-from pyboinc.executor.remote.public_hosts import NotNamed
+from pyboinc.executor.remote.public_hosts import NotNamed, refusal_of_call
 from pyboinc.executor.remote.results.sent_jobs import SentJob
 from pyboinc.executor.remote.trials.comparison import CallComparer
 from pyboinc.executor.remote.trials.coordinator import TrialCoordinator
@@ -223,6 +223,40 @@ class RemoteCallQueue(CallQueue):
         is_cached: bool,
         details: Job | None = None,
     ) -> CallVerdict:
+        try:
+            verdict = self._review_call(sequence, output, position, call, is_cached, details)
+            if verdict is CallVerdict.ACCEPT and details and not self._context.hosts.are_private:
+                self._require_some_output(output, position, details)
+        except NotNamed as error:
+            if not error.is_result_complete:
+                self._log.set_verdict(sequence, position, CallVerdict.RESEND)
+                if is_cached:  # its job was sent with the settings of an earlier run
+                    return CallVerdict.RESEND
+            self._archives.refuse(error)
+            raise
+        return verdict
+
+    def _require_some_output(self, output: JobOutput, position: int, details: Job) -> None:
+        """Raise if the call has returned no file, and its job has left some that are not named.
+
+        Files beside the named ones are taken for scratch files, as all are with ``outputs=[]``.
+        """
+        has_failed = position in output.exceptions
+        if has_failed or position in output.returned_files or not self._context.outputs:
+            return
+        if left := FileReport.read(stderr_of_success(details.attempts)).undeclared:
+            paths = [os.path.join(self._program.working_directory, name) for name in left]
+            raise refusal_of_call(self._context, outputs=[*map(self._program.name_of, paths)])
+
+    def _review_call(
+        self,
+        sequence: int,
+        output: JobOutput,
+        position: int,
+        call: RemoteCall,
+        is_cached: bool,
+        details: Job | None,
+    ) -> CallVerdict:
         has_result = position < len(output.results) and position not in output.exceptions
         self._failures.raised.has_any_result |= has_result
         job = self._log.sent_job(sequence)
@@ -246,14 +280,6 @@ class RemoteCallQueue(CallQueue):
 
         try:
             verdict = self._verdict_on(returned, awaits_trial)
-        except NotNamed as error:
-            # A call that has only written unnamed files is not computed again.
-            if self._review.has_missed_input(returned):
-                self._log.set_verdict(sequence, position, CallVerdict.RESEND)
-                if is_cached:
-                    return CallVerdict.RESEND
-            self._archives.refuse(error)
-            raise
         except SlaveError:  # by the next run, the hosts may have been fixed
             self._log.set_verdict(sequence, position, CallVerdict.RESEND)
             raise

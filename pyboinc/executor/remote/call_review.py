@@ -6,9 +6,9 @@ The first row that applies gives the :class:`CallVerdict`.  To *hold* a call is 
 =====================================================================  =========
 The call                                                               Verdict
 =====================================================================  =========
-needs what its public host does not get, or may not return             stop
 has read a placeholder, or has missed a module                         resend
 has appended to a file, and another call may show that it is shared    hold
+needs what its public host does not get, or may not return             stop
 has missed a file or a variable that its host may get                  resend
 has succeeded without a program that takes no input                    follow up
 has missed a program that this computer has                            resend
@@ -54,7 +54,7 @@ from pyboinc.slave.calls.files.outline import Outline
 from pyboinc.slave.calls.files.output_patterns import matches_outputs
 from pyboinc.slave.calls.observers.absent_paths import MAX_ABSENT_PATHS
 from pyboinc.slave.calls.results.call_report import CallReport
-from pyboinc.slave.files_left import is_hidden, may_be_result
+from pyboinc.slave.files_left import may_be_result
 from pyboinc.utils.introspection.user_code import is_shared_folder
 from pyboinc.utils.messages.shell_errors import not_found_by_shell
 from pyboinc.worker.host_view import is_users_own_path
@@ -163,11 +163,9 @@ class CallReview:
         running.
         """
         is_public = not self.context.hosts.are_private
-        if is_public and not awaits_trial:
-            self._require_named(returned)
-        elif is_public:
+        if is_public and awaits_trial:
             return CallVerdict.HOLD
-        if returned.read_placeholders:
+        if returned.read_placeholders and not is_public:
             self._add(self._observe_placeholders(returned))
             return CallVerdict.RESEND
         if (missed := self._observe_modules(returned)).modules:
@@ -178,6 +176,8 @@ class CallReview:
         ambiguous = list(self._ambiguous_appends(returned))
         if ambiguous and (awaits_trial or self._shared_appends.start_waiting(returned.call)):
             return CallVerdict.HOLD
+        if is_public:
+            self._require_named(returned, ambiguous)
 
         missed = self._observe_inputs(returned)
         if missed == Observation():
@@ -200,22 +200,18 @@ class CallReview:
         )
         return CallVerdict.FOLLOW_UP if needs_follow_up and not is_public else CallVerdict.ACCEPT
 
-    def _require_named(self, returned: ReturnedCall) -> None:
-        context = self.context
-        inputs, variables = self._missed_by_public_host(returned)
-        returns_unnamed = returns_any_file(context.settings) and not returned.error
-        outputs = list(filterfalse(is_hidden, returned.files)) if returns_unnamed else []
-        if inputs or variables or outputs:
-            raise refusal_of_call(context, inputs, outputs, variables)
-
-    def _missed_by_public_host(self, returned: ReturnedCall) -> tuple[set[str], set[str]]:
-        """Return the user's files and environment variables that the call has missed."""
+    def _require_named(self, returned: ReturnedCall, appended: Sequence[str]) -> None:
+        """*appended* are the user's files that the call may have meant to continue."""
+        returns_unnamed = returns_any_file(self.context.settings) and not returned.error
+        outputs = list(returned.files) if returns_unnamed else []
         missed, listed = self._missed_files(returned)
+        inputs = {*returned.read_placeholders, *missed, *listed, *appended}
         variables = set(all_variable_names()).intersection(returned.report.missing_variables[:1])
-        return {*returned.read_placeholders, *missed, *listed}, variables
-
-    def has_missed_input(self, returned: ReturnedCall) -> bool:
-        return any(self._missed_by_public_host(returned))
+        if inputs or variables or outputs:
+            # Until `outputs` names them, the files of an earlier run look like inputs.
+            error = refusal_of_call(self.context, inputs.difference(outputs), outputs, variables)
+            error.is_result_complete = not (inputs or variables)
+            raise error
 
     def prepare_to_resend(self, returned: ReturnedCall) -> None:
         """Record what a call has missed, when an earlier run had decided to resend it."""
@@ -358,7 +354,7 @@ class CallReview:
         Such a call has found the file missing on its host, although the user has one.
         """
         requirements = returned.requirements
-        if not requirements.relies_on_requests:
+        if not requirements.trial.is_incomplete:
             return
         derived = self.needs.outputs
         for kind, name, _ in returned.output.returned_files.get(returned.position, ()):

@@ -62,8 +62,8 @@ def output_patterns(names: Iterable[str], root: str) -> list[str]:
     one of the *names* only in its numbers, as the output of an earlier run does.
     """
     visible = {name for name in names if not is_hidden(name)}
-    series = set(map(_with_any_numbers, visible))
-    return _condense(visible, root, lambda name: _with_any_numbers(name) in series)
+    series = set(map(with_any_numbers, visible))
+    return _condense(visible, root, lambda name: with_any_numbers(name) in series)
 
 
 def _condense(names: Set[str], root: str, may_match: Callable[[str], bool]) -> list[str]:
@@ -85,7 +85,7 @@ def _condense(names: Set[str], root: str, may_match: Callable[[str], bool]) -> l
 
 def _patterns_for(name: str) -> Iterator[str]:
     """``runs/a/fit_1.csv`` gives ``runs/a/fit_*.csv``, ``runs/*/fit_1.csv`` and the like."""
-    yield _with_any_numbers(name)
+    yield with_any_numbers(name)
     directory, file = posixpath.split(_escape(name))
     stem, suffix = _SUFFIX_PATTERN.split(file)[:2]
     first_word = "".join(re.findall(r"^[^\W_]+[_-]", stem))
@@ -96,8 +96,13 @@ def _patterns_for(name: str) -> Iterator[str]:
     yield from (posixpath.join(folder, file) for folder in directories for file in files)
 
 
-def _with_any_numbers(name: str) -> str:
-    stem, suffix = _SUFFIX_PATTERN.split(_escape(name))[:2]
+def with_any_numbers(name: str) -> str:
+    return widen_numbers(_escape(name))
+
+
+def widen_numbers(pattern: str) -> str:
+    """``run1/*.h5`` gives ``run*/*.h5``."""
+    stem, suffix = _SUFFIX_PATTERN.split(pattern)[:2]
     return _NUMBER_PATTERN.sub("*", stem) + suffix
 
 

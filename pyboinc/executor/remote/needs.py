@@ -134,7 +134,7 @@ class Needs:
         return list(self.select_matches(patterns & {*map(glob.escape, names)}).sent)
 
     def may_be_input(self, name: str) -> bool:
-        """Whether a derived pattern lets any host have the file *name* on request."""
+        """Whether a derived pattern lets a host have the file *name* on request."""
         is_covered = any(covers(pattern, name) for pattern in self._known.input_patterns)
         return is_covered and bool(self.select([name]).sent)
 

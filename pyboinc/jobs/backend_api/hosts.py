@@ -57,6 +57,7 @@ THIS_COMPUTER = Hosts(
 OWN_COMPUTERS = Hosts(
     label="your computers",
     destination="your computers",
+    learn_names=True,
     are_nearby=True,
     take_large_files=True,
 )

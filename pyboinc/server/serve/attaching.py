@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 from weakref import WeakSet
 
 from pyboinc import system
+from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobs.jobdir.paths import JobPaths
 from pyboinc.server.addresses import is_loopback, loopback_warning
@@ -136,11 +137,12 @@ def _find_client() -> str | None:
 
 
 class AddressAnnouncer:
-    """Tells the user how to reach the project in the job *directory*, unless *is_quiet*."""
+    """Tells the user how to reach the project in the job *directory*, unless a run is quiet."""
 
-    def __init__(self, directory: Path, is_quiet: bool) -> None:
+    def __init__(self, directory: Path, settings: Settings) -> None:
         self._snapshot = JobPaths(directory).server.saved_page
-        self._is_quiet = is_quiet
+        self._is_quiet = settings.quiet
+        self._trusts_hosts = settings.trusts_hosts
         self._has_announced = False
 
     def announce(self, access: ProjectAccess, has_local_hosts: bool) -> None:
@@ -155,7 +157,8 @@ class AddressAnnouncer:
             f"pyboinc: to attach one: boinccmd --project_attach {url} {key}\n"
         )
         people = "whoever has this key, or can log in to an attached computer,"
-        warn = work_directory_warning if is_loopback(urlsplit(url).netloc) else job_warning
+        are_private = self._trusts_hosts(by_default=is_loopback(urlsplit(url).netloc))
+        warn = work_directory_warning if are_private else job_warning
         say(f"pyboinc: {warn(people, 'your')}")
         say(f"pyboinc: {HOST_OWNER_WARNING}")
         if not has_local_hosts and (warning := loopback_warning(url)):

@@ -78,7 +78,7 @@ class SharedServer:
         self._options = replace(ServedOptions.extend(options, settings), is_open=True)
         self._discovery = ServerDiscovery(path)
         self._clients = ManagedClients(path, settings.boinc_clients, settings.quiet)
-        self._announcer = AddressAnnouncer(path, settings.quiet)
+        self._announcer = AddressAnnouncer(path, settings)
         self._is_stopping = False
         self._project: _ProjectProcess | None = None
         self._restart_time = 0.0  # when to start a project process, if no master has come by then

@@ -75,8 +75,6 @@ class Withheld(NamedTuple):
 class SendRules(NamedTuple):
     """What hosts get besides that which the user has named."""
 
-    sends_guesses: bool
-    """Whether they get related and guessed files, such as ``in/2.csv`` beside ``in/1.csv``."""
     grants_requests: bool
     """Whether a call that has missed a file or a variable is sent again with it."""
     reveals_names: bool
@@ -88,8 +86,8 @@ class SendRules(NamedTuple):
         return TO_PRIVATE_HOSTS if are_hosts_private else TO_PUBLIC_HOSTS
 
 
-TO_PRIVATE_HOSTS = SendRules(sends_guesses=True, grants_requests=True, reveals_names=True)
-TO_PUBLIC_HOSTS = SendRules(sends_guesses=False, grants_requests=False, reveals_names=False)
+TO_PRIVATE_HOSTS = SendRules(grants_requests=True, reveals_names=True)
+TO_PUBLIC_HOSTS = SendRules(grants_requests=False, reveals_names=False)
 
 
 class RequestedBy(Flag):
@@ -148,7 +146,7 @@ def reason_not_to_send(
             return Withheld("it may be private")
         if path.stat().st_size > MAX_AUTOMATIC_BYTES:
             return Withheld(f"it has {path.stat().st_size:,} bytes")
-    elif RequestedBy.PATTERN not in requested_by and not rules.sends_guesses:
+    elif RequestedBy.PATTERN not in requested_by and not rules.grants_requests:
         return Withheld("it is not named, and the hosts are public")
     return None
 

@@ -289,10 +289,10 @@ class _CallRunner:
         report_raised_calls(self._results.describe_exceptions(self._to_be_resent))
         files = self._files
         left = files.names_left()
-        if not self._options.returns_any_file:
-            sys.audit("pyboinc.uses", "outputs", left)  # for the simulator
+        undeclared = [] if self._options.returns_any_file else left
+        sys.audit("pyboinc.uses", "outputs", undeclared)  # for the simulator
         warning = describe_files_left(left, is_slave=False, reason=files.reason_left)
-        report = self._observer.unsent.report()
+        report = self._observer.unsent.report()._replace(undeclared=undeclared)
         report._replace(with_host_paths=files.names_with_host_paths(), left_warning=warning).write()
         return value
 

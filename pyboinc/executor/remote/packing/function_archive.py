@@ -236,7 +236,7 @@ class FunctionArchive:
         """
         program = self.program
         names = set(self._unread_arguments(calls))
-        if self.requirements.send_rules.sends_guesses:
+        if self.requirements.send_rules.grants_requests:
             paths = [path for call in calls for path in call.extra_paths]
             if self.requirements.trial.is_incomplete:
                 paths += map(program.path_for, [*self.named_files(calls), *self.added_files])
@@ -254,7 +254,7 @@ class FunctionArchive:
         for path in paths:
             file_name = os.path.basename(path)
             is_sensitive = is_hidden(program.name_of(path)) or may_name_a_secret(file_name)
-            is_withheld = is_sensitive and not self.requirements.send_rules.sends_guesses
+            is_withheld = is_sensitive and not self.requirements.send_rules.grants_requests
             if as_if_read.sends_named_file(path, program.output_roots) and not is_withheld:
                 yield program.name_of(path)
 

@@ -138,11 +138,6 @@ class Requirements:
     def placement_rules(self) -> PlacementRules:
         return PlacementRules.of(self.are_hosts_private)
 
-    @property
-    def relies_on_requests(self) -> bool:
-        """Whether hosts must ask for what calls need later, since the trial has not seen it."""
-        return self.trial.is_incomplete and self.send_rules.grants_requests
-
     def needed_programs(self) -> NeededPrograms:
         return programs_for_archive(self.declared_programs, self.programs)
 

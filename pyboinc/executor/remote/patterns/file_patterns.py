@@ -104,7 +104,7 @@ def _suffix(file: str) -> str:
     return suffix if suffix[1:2].isalpha() or suffix[1:3] == "7z" else ""
 
 
-def _any_numbers(text: str) -> str:
+def numbered_series(text: str) -> str:
     """Return a pattern for *text* with a wildcard in place of each number."""
     return _ANY_NUMBER.join(map(escape, _NUMBER_PATTERN.split(text)))
 
@@ -117,7 +117,7 @@ def _with_any_numbers(name: str) -> str:
 
 def _file_with_any_numbers(file: str) -> str:
     suffix = _suffix(file)
-    return _any_numbers(file.removesuffix(suffix)) + escape(suffix)
+    return numbered_series(file.removesuffix(suffix)) + escape(suffix)
 
 
 def _most_similar(name: str, others: Iterable[str]) -> str | None:
@@ -154,14 +154,14 @@ def _merge_paths(name: str, other: str) -> str:
 
 def _merge_components(text: str, other: str) -> str:
     """Return a pattern for two path components, keeping their common first and last words."""
-    if _any_numbers(text) == _any_numbers(other):
-        return _any_numbers(text)
+    if numbered_series(text) == numbered_series(other):
+        return numbered_series(text)
     words = _WORD_PATTERN.findall(text)
     other_words = _WORD_PATTERN.findall(other)
     start = [*_common_start(words, other_words)]
     rests = words[len(start) :], other_words[len(start) :]
     end = [*_common_start(*map(reversed, rests))]
-    pattern = f"{_any_numbers(''.join(start))}*{_any_numbers(''.join(reversed(end)))}"
+    pattern = f"{numbered_series(''.join(start))}*{numbered_series(''.join(reversed(end)))}"
     return pattern.replace("**", "*")
 
 

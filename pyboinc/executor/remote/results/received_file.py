@@ -133,8 +133,8 @@ class ReceivedFile:
             return self.kind == APPENDED or not self.is_scratch
         if any(outputs.is_rewritten(self.name) for outputs in self.derived):
             return False
-        # If the user has such a file, the call has been resent with it, where that is allowed.
-        return self.kind == APPENDED or self.job.requirements.relies_on_requests
+        # If the user has such a file, and the call may replace it, it has been resent with that.
+        return self.kind == APPENDED or self.job.requirements.trial.is_incomplete
 
     @property
     def is_scratch(self) -> bool:

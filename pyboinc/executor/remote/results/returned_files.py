@@ -102,8 +102,7 @@ class ReturnedFiles:
                 if may_be_allowed or problem == reason_to_add_pattern(file):
                     problem = f"{problem}; {advise_outputs(files)}"
                 left_out[file.display_name] = problem
-                is_usual = file.function.derived_outputs.covers(file.name)
-                if is_usual or not is_hidden(file.display_name):
+                if not is_hidden(file.display_name):
                     self._notes.left_out(file, problem)
         return left_out
 

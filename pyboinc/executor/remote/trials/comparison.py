@@ -277,7 +277,7 @@ class CallComparer:
         are_alike = trials.are_alike(self.program.job_directory)
         if are_alike and not any(self.file_differences(archive.requirements, trials)):
             return False
-        if archive.requirements.send_rules.sends_guesses:
+        if archive.requirements.send_rules.grants_requests:
             return True
         # For public hosts, extra files may stop the run with a request for `include`.  So files
         # that were only listed, or that the sandbox recreated, count only if the trials differ.

@@ -6,6 +6,8 @@ The quick tests are in ``test_needs.py``.
 from __future__ import annotations
 
 import json
+import re
+import tomllib
 
 import pytest
 from pools.pool_files import script
@@ -13,7 +15,7 @@ from pools.served_pools import run
 from runs.masters import Workdir
 
 
-def with_data(path, body, arguments):
+def with_data(path, body, arguments="range(3)"):
     workdir = script(path, body, arguments=arguments)
     (workdir / "data").mkdir()
     for name in ("iron", "tin", "zinc", "token"):
@@ -65,7 +67,7 @@ def test_public_hosts_get_no_file_until_it_is_named(tmp_path, body, names):
     ("action", "line", "job_count"),
     [
         ("len(open('grid.txt').read())", 'include = ["grid.txt"]', 3),
-        ("Path('fit1.txt').write_text('abc')", 'outputs = ["fit[0-9]*.txt"]', 2),
+        ("Path('fit1.txt').write_text('abc')", 'outputs = ["fit*.txt"]', 2),
     ],
 )
 def test_finished_calls_are_kept_until_the_line_is_added(tmp_path, action, line, job_count):
@@ -81,6 +83,59 @@ def test_finished_calls_are_kept_until_the_line_is_added(tmp_path, action, line,
     assert run(workdir, "fit.py", **PUBLIC).stdout == "[0]\n3\n"
     assert (workdir / "fit1.txt").exists() is line.startswith("outputs")
     assert len(list(tmp_path.glob("old/*"))) == job_count
+
+
+def follow_advice(workdir):
+    """Add the lines that each run prints, until one succeeds; return the final settings."""
+    lines = {}
+    for _ in range(4):
+        ran = run(workdir, "fit.py", code=None, PYBOINC_SKIP_TRIAL="1", **PUBLIC)
+        if ran.code == 0:
+            return tomllib.loads("\n".join(lines.values()))
+        lines |= {line.split()[0]: line for line in re.findall(r"(?m)^    (\w+ = .*)", ran.stderr)}
+        (workdir / "pyboinc.toml").write_text("\n".join(lines.values()))
+    raise AssertionError(ran)
+
+
+def test_call_whose_files_are_all_unnamed_stops_the_run(tmp_path):
+    body = "Path(f'{argument}.txt').write_text('x')"
+    workdir = script(tmp_path, body, arguments="['iron']")
+    with open(workdir / "fit.py", "a") as file:
+        file.write("        pool.submit(call, 'tin').result()")
+    assert follow_advice(workdir) == {"outputs": ["iron.txt", "tin.txt"]}
+    assert (workdir / "tin.txt").read_text() == "x"
+
+
+def test_advice_covers_a_numbered_series_but_no_other_file(tmp_path):
+    workdir = with_data(tmp_path, READS)
+    for number in range(3):
+        (workdir / f"data/{number}.json").touch()
+    assert follow_advice(workdir) == {"include": [f"data/{n}.json" for n in range(3)]}
+
+
+def test_old_output_in_a_command_is_not_taken_for_an_input(tmp_path):
+    workdir = script(tmp_path, "os.system(f'echo new > o{argument}.txt')")
+    (workdir / "o0.txt").write_text("old")
+    assert follow_advice(workdir) == {"outputs": ["o*.txt"]}
+    assert (workdir / "o0.txt").read_text() == "new\n"
+
+
+def test_calls_on_public_hosts_continue_a_common_file(tmp_path):
+    body = """header = "" if os.path.exists("r.csv") else "name\\n"
+    with open("r.csv", "a") as file:
+        file.write(f"{header}{argument}\\n")"""
+    workdir = script(tmp_path, body)
+    (workdir / "r.csv").write_text("name\nold\n")
+    follow_advice(workdir)
+    header, old, *rows = (workdir / "r.csv").read_text().split()
+    assert (header, old, sorted(rows)) == ("name", "old", ["0", "1", "2"])
+
+
+def test_stop_says_that_hidden_files_stay_on_hosts(tmp_path):
+    body = """os.makedirs("out/.state", exist_ok=True)
+    Path("out/.state/done.json").write_text("{}")"""
+    stderr = run(script(tmp_path, body, arguments="[0]"), "fit.py", code=2, **PUBLIC).stderr
+    assert "\n    outputs = []\n  out/.state/done.json is hidden" in stderr
 
 
 def test_call_that_lacks_a_file_stops_the_other_calls(tmp_path):

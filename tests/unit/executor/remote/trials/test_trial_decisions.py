@@ -37,7 +37,7 @@ def test_missing_files_are_supplied_only_if_the_runs_differ(are_alike, differenc
     comparer = SimpleNamespace(
         program=SimpleNamespace(job_directory="/job"), file_differences=lambda *_: differences
     )
-    rules = SimpleNamespace(sends_guesses=True)
+    rules = SimpleNamespace(grants_requests=True)
     archive = SimpleNamespace(requirements=SimpleNamespace(send_rules=rules))
     trials = SimpleNamespace(are_alike=lambda _: are_alike)
     assert CallComparer._should_supply(comparer, archive, trials, [], None) is expected
