@@ -107,8 +107,9 @@ class ReceivedFile:
             return PatternMatch([pattern for pattern, other in declared if other == name], name)
         derived = {pattern for outputs in self.derived for pattern in outputs.patterns}
         covering = [_without_parents(pattern) for pattern in derived if covers(pattern, self.name)]
-        is_private = requirements.placement_rules.places_without_pattern
-        patterns = covering if requirements.returns_any_file and is_private else []
+        # The first releases did not record the kind of host, and their stored files must arrive.
+        is_public = requirements.are_hosts_private is False
+        patterns = covering if requirements.returns_any_file and not is_public else []
         return PatternMatch(patterns, _without_parents(self.name))
 
     @cached_property
