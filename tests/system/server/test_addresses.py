@@ -235,6 +235,7 @@ if __name__ == "__main__":
 def test_real_client_works_behind_tls_proxy(tmp_path: Path, certificate: Path) -> None:
     """The jobs are a pool's calls, which need the script's globals and a data file."""
     workdir = Workdir(tmp_path / "job", {"fit.py": POOL, "more.txt": "1"})
+    (workdir / "pyboinc.toml").write_text('include = ["more.txt"]')
     install_keys(workdir / ".pyboinc/local")
     proxy = Proxy("/science", certificate)
     proxy.port = free_port()

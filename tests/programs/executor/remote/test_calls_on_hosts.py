@@ -342,20 +342,17 @@ def test_file_of_each_group_gets_one_header_in_all_rounds_and_runs(tmp_path, is_
 
 
 @pytest.mark.linux
-@pytest.mark.parametrize(
-    ("other", "is_public", "is_requested"),
-    [("train.en", False, True), ("odd.en", False, True), ("odd.en", True, False)],
-)
-def test_subprocess_of_an_untried_call_gets_its_input(tmp_path, other, is_public, is_requested):
+@pytest.mark.parametrize("other", ["train.en", "odd.en"])
+def test_subprocess_of_an_untried_call_gets_its_input(tmp_path, other):
     body = """__import__("time").sleep(2.1 * (argument == "train.de"))
     os.system(f"cp data/{argument} {argument[-2:]}.out")"""
     names = ["train.de", other, "train.it"]
-    workdir = script(tmp_path, body, f"public_hosts={is_public}", names)
+    workdir = script(tmp_path, body, arguments=names)
     (workdir / "data").mkdir()
     for name in names:
         (workdir / "data" / name).write_text(name)
     stderr = run(workdir, "fit.py").stderr
-    assert ("here too" in stderr, "has missed" in stderr) == (is_public, is_requested)
+    assert "has missed" in stderr and "here too" not in stderr
     assert (workdir / "en.out").read_text() == other
 
 

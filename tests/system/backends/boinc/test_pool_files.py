@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import sys
-from ast import literal_eval
 from contextlib import closing
 
 import pytest
@@ -35,11 +34,11 @@ def test_run_stops_before_the_first_job_and_prints_the_include_that_works(projec
 
     refused = workdir.run(command=command)
     assert (refused.code, workdir.select("select id from workunit")) == (2, [])
-    advice = re.search(r"may need data/set1\.csv, .* include=(\[.*\])", refused.stderr)
-    assert advice, refused
+    lines = re.findall(r"(?m)^    (\w+ = .*)", refused.stderr)
+    assert lines == ['include = ["data/set*.csv"]', 'outputs = ["*.out"]'], refused
 
-    environ = {"PYBOINC_INCLUDE": ",".join(literal_eval(advice[1]))}
+    (workdir / "pyboinc.toml").write_text("\n".join(lines))
     with closing(World(project)) as world, world.at_work():
-        ran = workdir.run(command=command, environ=environ)
+        ran = workdir.run(command=command)
     assert ran.code == 0, ran
     assert [(workdir / f"{number}.out").read_text() for number in range(3)] == ["00", "11", "22"]
