@@ -17,7 +17,7 @@ from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.results.host_pickles import HostPickles, load_pickles
 from pyboinc.executor.remote.results.sent_jobs import SentJobs
 from pyboinc.executor.remote.trials.launcher import Trial, TrialPair
-from pyboinc.jobs.backend_api.hosts import FORWARDING_LAB, LAB, VOLUNTEERS
+from pyboinc.jobs.backend_api.hosts import FORWARDING_LAB, LAB, THIS_COMPUTER, VOLUNTEERS
 from pyboinc.shipping.validation.job_formats import format_of
 from pyboinc.slave.call_format import join_pickles
 
@@ -57,14 +57,16 @@ def test_pickle_is_loaded_only_if_run_and_job_trust_its_host(tmp_path, monkeypat
         are_hosts_private=lacks != "job's hosts", trusts_results=lacks != "job's setting"
     )
     monkeypatch.setattr(SentJobs, "get", lambda *_: SimpleNamespace(requirements=requirements))
-    host_pickles(tmp_path, False).check_hosts(FORWARDING_LAB if lacks == "later hosts" else LAB)
+    host_pickles(tmp_path, False).check_hosts(LAB if lacks == "later hosts" else THIS_COMPUTER)
     output = unpack_output(None, None, RAW_OUTPUT)
     output = host_pickles(tmp_path, lacks != "setting").load_if_trusted(0, output)
     assert capsys.readouterr().out == ("" if lacks else "loaded\n")
     assert isinstance(output.exceptions.get(0), UnloadedPickle) == bool(lacks)
 
 
-@pytest.mark.parametrize("hosts", [VOLUNTEERS, FORWARDING_LAB], ids=["project", "lab"])
+@pytest.mark.parametrize(
+    "hosts", [VOLUNTEERS, FORWARDING_LAB, LAB], ids=["project", "forwards", "lab"]
+)
 def test_trust_is_refused_for_public_hosts(tmp_path, hosts):
     with pytest.raises(ConfigurationError, match="only for private hosts"):
         host_pickles(tmp_path, True).check_hosts(hosts)
