@@ -929,23 +929,20 @@ def double(x):
     print(f"{x} after {time.time() - start:.1f} s, {time.perf_counter() - begin:.1f} s, {now}")
     return 2 * x
 
-def began(x):
-    return start
-
 if __name__ == "__main__":
     with Executor(2) as pool:
         assert list(pool.map(double, range(9), chunksize=1)) == [*range(0, 18, 2)]
-        assert list(pool.map(began, range(2), chunksize=1)) == [start, start]
 """
 
 
+@pytest.mark.usefixtures("trusted_cache")
 def test_start_time_does_not_invalidate_cache(tmp_path: Path) -> None:
     workdir = make_workdir(tmp_path, TIMES)
     run(workdir)
     jobs = count_jobs(workdir)
     ran = run(workdir)
-    assert "double() is recomputed" not in ran.stderr, ran
-    assert count_jobs(workdir) < jobs + 9, "one is compared, and two of the others are made again"
+    assert "9 from the cache" in ran.stderr, ran
+    assert count_jobs(workdir) == jobs
 
 
 DRAWS = """
