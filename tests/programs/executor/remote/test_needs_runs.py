@@ -31,11 +31,14 @@ def files_sent(workdir):
 
 READS = "return len(Path(f'data/{argument}.json').read_text())"
 LISTS = "return len(list(Path('data').glob('*n?.json')))"
+TESTS_ENTRIES = "return len(min(filter(Path.is_file, Path('data').iterdir())).read_text())"
 PUBLIC = {"PYBOINC_PUBLIC_HOSTS": "yes"}
 
 
 @pytest.mark.parametrize(
-    ("body", "sent"), [(READS, {"iron", "tin"}), (LISTS, {"zinc"})], ids=["read", "listed"]
+    ("body", "sent"),
+    [(READS, {"iron", "tin"}), (LISTS, {"zinc"}), (TESTS_ENTRIES, {"iron", "tin", "zinc"})],
+    ids=["read", "listed", "only tested"],
 )
 def test_private_hosts_get_the_files_that_a_call_has_looked_for(tmp_path, body, sent):
     workdir = with_data(tmp_path, body, ["iron", "tin"])
