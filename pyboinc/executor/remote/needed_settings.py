@@ -15,6 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Set
 from pathlib import Path
 
+from pyboinc.executor.remote.patterns.file_patterns import NUMBER_PATTERN
 from pyboinc.shipping.analysis.send_policy import (
     RequestedBy,
     has_suspicious_name,
@@ -23,7 +24,6 @@ from pyboinc.shipping.analysis.send_policy import (
 )
 from pyboinc.slave.files_left import is_hidden
 
-_NUMBER_PATTERN = re.compile(r"[0-9]+(?:\.[0-9]+)*")
 _SUFFIX_PATTERN = re.compile(r"(\.[A-Za-z][A-Za-z0-9]*|)\Z")
 
 
@@ -103,7 +103,7 @@ def with_any_numbers(name: str) -> str:
 def widen_numbers(pattern: str) -> str:
     """``run1/*.h5`` gives ``run*/*.h5``."""
     stem, suffix = _SUFFIX_PATTERN.split(pattern)[:2]
-    return _NUMBER_PATTERN.sub("*", stem) + suffix
+    return NUMBER_PATTERN.sub("*", stem) + suffix
 
 
 def _escape(name: str) -> str:

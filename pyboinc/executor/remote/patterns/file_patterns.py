@@ -26,7 +26,7 @@ from operator import eq
 
 from pyboinc.slave.calls.files.output_patterns import covers, split_parents
 
-_NUMBER_PATTERN = re.compile(r"[0-9]+(?:\.[0-9]+)*")
+NUMBER_PATTERN = re.compile(r"[0-9]+(?:\.[0-9]+)*")
 _WORD_PATTERN = re.compile(r"[^\W_]+|.", re.DOTALL)
 _ANY_NUMBER = "[0-9]*"
 
@@ -95,7 +95,7 @@ def has_plain_numbers(pattern: str, name: str) -> bool:
 
 def with_zeros(name: str) -> str:
     """Return *name* with 0 in place of each number."""
-    return _NUMBER_PATTERN.sub("0", name)
+    return NUMBER_PATTERN.sub("0", name)
 
 
 def _suffix(file: str) -> str:
@@ -106,7 +106,7 @@ def _suffix(file: str) -> str:
 
 def numbered_series(text: str) -> str:
     """Return a pattern for *text* with a wildcard in place of each number."""
-    return _ANY_NUMBER.join(map(escape, _NUMBER_PATTERN.split(text)))
+    return _ANY_NUMBER.join(map(escape, NUMBER_PATTERN.split(text)))
 
 
 def _with_any_numbers(name: str) -> str:
