@@ -89,7 +89,7 @@ def local(options: argparse.Namespace, scratch: Path) -> Iterator[str]:
 
 
 def files(options: argparse.Namespace, scratch: Path) -> Iterator[str]:
-    """A served project with an emulated host.  The summary of what is sent ends the trial."""
+    """A served project with an emulated host.  The summary of what is sent starts the clock."""
     (scratch / "data").mkdir()
     for number in range(FILES):
         (scratch / f"data/{number}.txt").write_text(f"{number}\n" * 200)
@@ -106,10 +106,10 @@ def files(options: argparse.Namespace, scratch: Path) -> Iterator[str]:
         lines = [(time.time(), line) for line in script.stdout]
     if script.returncode:
         sys.exit("".join(line for _, line in lines))
-    trial_end = next(moment for moment, line in lines if "takes this to" in line)
+    sent_at = next(moment for moment, line in lines if "takes this to" in line)
     first_call = min(float(line.split()[1]) for _, line in lines if line.startswith("call "))
     what = f"first of {FILES:,} calls on a host ({first_call - start:.1f} s after the start)"
-    yield verdict(what, first_call - trial_end, "s after the trial", 10, at_least=False)
+    yield verdict(what, first_call - sent_at, "s after the summary", 10, at_least=False)
 
 
 PARTS = {part.__name__: part for part in (hosts, local, files)}

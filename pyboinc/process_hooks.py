@@ -17,11 +17,10 @@ In the program, and in its forks:
     ``ctrl_c``            the wakeup descriptor of signals
     ``script_exit``       the trace function, when the exit code is at stake
 In a local pool's worker, also:
-    ``program_copy``      signal handlers, as do ``workers`` and ``local_runner``; thread pools
+    ``program_copy``      signal handlers, as does ``workers``; thread pools
     ``job_server``        ``sys.stdout``, ``sys.stderr``
     ``call_recorder``     ``sys.argv``
     ``shared_files``      ``os.open``, with private files
-    ``trial_writes``      ``open``, in a trial
 In a slave's or a pool's job:
     this module           ``os.stat``, as above
     ``program``           ``__main__``, ``sys.argv``, ``sys.path``, ``sys.meta_path``
@@ -31,7 +30,7 @@ In a slave's or a pool's job:
     ``gpus``              the class of ``os.environ``, if the job has a GPU
     ``package_cache``     ``sys.prefix``, ``sys.executable``; ``shutil.copymode`` and ``copystat``
     ``restarts``          the profile function, to inject that fault
-In a pool's job on a host or in a trial's sandbox, also:
+In a pool's job on a host, also:
     ``script``            ``__main__``, ``sys.argv``, ``sys.path``, ``sys.meta_path``
     ``worker_name``       the name of ``multiprocessing.current_process()``; also with private files
     ``missing_packages``  ``__import__``, ``importlib.import_module``
@@ -43,9 +42,8 @@ In a pool's job on a host or in a trial's sandbox, also:
     ``missed_files``      ``sys.meta_path``
     ``call_interrupter``  the handler of SIGURG
     ``missed_programs``   ``shutil.which``
-    ``symptoms``          ``os.system``, ``Popen``, ``Logger.callHandlers``; also in a local trial
-    ``file_writes``       ``open``, if no trial has seen the calls to their end
-    ``program_hider``     ``os.access``, in a sandbox that hides a program
+    ``symptoms``          ``os.system``, ``Popen``, ``Logger.callHandlers``
+    ``file_writes``       ``open``
 In a simulation, before all of these:
     ``guard``             the functions for files, ``Popen``, ``sqlite3``; ``sys.meta_path``
 

@@ -261,7 +261,7 @@ def trusted_cache(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def shared_with_trials() -> Iterator[Path]:
-    """A directory that a trial's sandbox sees too, as it does the system's own."""
+def shared_directory() -> Iterator[Path]:
+    """A directory that stays visible where the user's files are hidden, as the system's own do."""
     with tempfile.TemporaryDirectory(dir="/var/tmp") as directory:
         yield Path(directory)

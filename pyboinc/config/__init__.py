@@ -167,7 +167,6 @@ class Settings:
     minimal_packages: bool
     public_hosts: bool
     trust_results: bool
-    skip_trial: bool
     keep_generators: bool
     allow_credentials: tuple[str, ...]
     reuse: str

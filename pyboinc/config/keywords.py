@@ -67,7 +67,6 @@ class SettingKeywords(LimitKeywords, total=False):
     minimal_packages: bool | str | None
     public_hosts: bool | str | None
     trust_results: bool | str | None
-    skip_trial: bool | str | None
     keep_generators: bool | str | None
     allow_credentials: Iterable[PurePath | str] | PurePath | None
     reuse: str | None

@@ -423,11 +423,6 @@ SETTINGS: tuple[Setting, ...] = (
         yields_to_program=True,
     ),
     _switch(
-        "skip_trial",
-        "send a pool's calls to hosts without trying any on this computer",
-        yields_to_program=True,
-    ),
-    _switch(
         "keep_generators",
         "do not reseed the random generators that a pool's calls share, as in Python's pools",
         yields_to_program=True,

@@ -41,7 +41,6 @@ UNWATCHED = Dependency(ReadKind.UNKNOWN)
 
 # States that are not digests.
 MISSING = "missing"
-EXAMINED = "examined"  # in a local test run, the call has read only the file's existence or status
 SERVER_REPLY = "?"  # marks the use of a socket in the results of earlier releases
 UNKNOWN = "changed while the call may have read it"  # never counts as unchanged
 APPENDED_MARK = "+ "  # starts the state of a file that the call appended to

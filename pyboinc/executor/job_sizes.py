@@ -38,16 +38,12 @@ class CallTime:
     _JOBS_ALWAYS_MEASURED = 10
     # After the first jobs, only one in this many is measured, because each needs a backend query.
     _MEASURING_INTERVAL = 20
-    _ASSUMED_SECONDS = 10.0  # about how long hosts wait for a trial
+    _ASSUMED_SECONDS = 10.0
     _MIN_SECONDS = 1e-5  # noise can make the difference of two measurements negative
 
     def __init__(self) -> None:
         self._seconds_by_job_size: dict[int, float] = {}
         self._jobs_done = 0
-        self.has_outlasted_estimate = False
-        """Whether a call on a host has taken far longer than :attr:`expected_seconds`."""
-        self.was_tried = False
-        """Whether a trial has run, even one that was too short to measure a call."""
 
     @property
     def seconds(self) -> float | None:
@@ -72,11 +68,6 @@ class CallTime:
         return self._ASSUMED_SECONDS if self.seconds is None else self.seconds
 
     @property
-    def is_unknown(self) -> bool:
-        """Whether there is no estimate, although a trial might give one."""
-        return self.seconds is None and not self.was_tried
-
-    @property
     def is_reliable(self) -> bool:
         """Whether a job with more than one call has been measured."""
         return max(self._seconds_by_job_size, default=0) > 1
@@ -85,19 +76,8 @@ class CallTime:
     def has_finished_jobs(self) -> bool:
         return self._jobs_done > 0
 
-    def adopt(self, other: CallTime) -> None:
-        """Start from the estimate of another pool with the same function."""
-        self._seconds_by_job_size = other._seconds_by_job_size | self._seconds_by_job_size
-        self.was_tried = True
-
     def record(self, call_count: int, seconds: float) -> None:
         self._seconds_by_job_size[call_count] = seconds
-
-    def record_trial(self, call_count: int, seconds: float, was_cut_short: bool) -> None:
-        """Record a trial's timing, unless its first call was cut short and so may take any time."""
-        self.was_tried = True
-        if self._seconds_by_job_size or call_count > 1 or not was_cut_short:
-            self.record(max(1, call_count), seconds)
 
     def record_job(self, job: Job, call_count: int) -> None:
         """Record the duration of a finished *job* of *call_count* calls, if that job is sampled."""
@@ -137,7 +117,6 @@ class JobSizes:
     _LAB_JOB_SECONDS = 20.0  # a lab's computers are few and nearby
     # A job should take at most a tenth of the delay bound, which leaves time for slow computers.
     _JOBS_PER_DEADLINE = 10
-    _MIN_CALLS_FOR_TIMING = 100
     _MIN_JOB_SECONDS = 1.0  # less work is not worth starting a job for
     # Splitting a core's work into two jobs saves at most half of its time, and each job costs a
     # BOINC client about a second.  So work of up to this length stays in one job.
@@ -189,10 +168,6 @@ class JobSizes:
         """Whether *pending_jobs* keep all hosts busy, so that further calls can be held back."""
         return pending_jobs >= 2 * self._expected_cores()
 
-    def needs_timing(self, waiting: int) -> bool:
-        """Whether this many *waiting* calls justify timing some locally before creating jobs."""
-        return self._estimates_work() and waiting >= self._MIN_CALLS_FOR_TIMING
-
     def calls_in_job(self, call_time: CallTime, waiting: int, pending_jobs: int) -> int:
         """Return how many of the *waiting* calls go into the next job.
 
@@ -215,8 +190,6 @@ class JobSizes:
         min_seconds = self._SECONDS_PER_HOST_CORE * self._host_cores() if are_few else 0.0
         max_calls = call_time.calls_within(min(max(target_seconds, min_seconds), max_seconds))
         call_seconds = call_time.expected_seconds
-        if call_time.seconds is None and self._may_guess(call_time, pending_jobs):
-            max_calls = max(1, int(min_seconds / call_seconds))
         if max_calls == 1 or call_seconds < self._MIN_CALL_SECONDS:
             return max_calls
 
@@ -243,17 +216,6 @@ class JobSizes:
         calls = calls_per_core * self._host_cores()
         half = self._REQUEST_SECONDS / 2
         return max(1, round(calls / (half + math.sqrt(half**2 + calls * seconds))))
-
-    def _may_guess(self, call_time: CallTime, pending_jobs: int) -> bool:
-        """Whether calls may be grouped by a guessed duration, as none ended during the trial.
-
-        They may take hours, so only the first job of each core takes that risk.  A job that proves
-        too long is split, which is impossible with a quorum and may be too late for a deadline.
-        """
-        settings = self._settings
-        may_split = settings.limits.quorum == 1 and settings.origin("delay_bound") == "default"
-        is_guess_plausible = call_time.was_tried and not call_time.has_outlasted_estimate
-        return may_split and is_guess_plausible and pending_jobs < self._count_cores()
 
     def _count_jobs_in_round(self, waiting: int, cores: int) -> int:
         """Return how many jobs the current round has.  Newly submitted calls begin a new round."""
@@ -288,8 +250,8 @@ class JobSizes:
 class InPlaceJobSizes(JobSizes):
     """The sizes and limits of jobs that run *in place*: on hosts that share the user's disk.
 
-    No trial has timed their calls.  But such a job reports each result at once, and its unstarted
-    calls can be taken back.  So each core gets an equal share, which is split if a core is idle.
+    Such a job reports each result at once, and its unstarted calls can be taken back.  So each core
+    gets an equal share from the start, which is split if a core is idle.
     """
 
     _JOB_SECONDS = 300.0

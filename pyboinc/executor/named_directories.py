@@ -1,8 +1,7 @@
 """Collects the directories outside the job directory that a function's data refers to.
 
-A path in a variable or an argument suggests that calls will use that directory.  So the trial
-watches it and hides its writes there, as in the job directory.  If a call misses a file on a host,
-the host also reports what it looked for in these directories.
+A path in a variable or an argument suggests that calls will use that directory.  So if a call
+misses a file on a host, the host also reports what it looked for in these directories.
 """
 
 from __future__ import annotations
@@ -10,7 +9,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 from pathlib import PurePath
-from tempfile import gettempdir
 
 from pyboinc.executor.paths_in_text import directory_for, expand_home, mark_paths_in, paths_in
 from pyboinc.utils.introspection.user_code import is_shared_folder, is_users_file
@@ -25,7 +23,6 @@ class NamedDirectories:
         self._job_directory = job_directory
         self._inside = os.path.join(job_directory, "")
         self.paths: set[str] = set()
-        self._untranslated: set[str] = set()  # paths inside texts, which hosts get unchanged
 
     def note(self, value: object) -> None:
         """Remember *value* if it is, or contains, a path outside the job directory."""
@@ -36,33 +33,22 @@ class NamedDirectories:
                 is_translated = mark_paths_in(path, self._job_directory) is not path
                 if is_translated:
                     self._note_path(path)
-                elif len(self._untranslated) < _MAX_PATHS:
-                    self._untranslated.add(path)
 
     def _note_path(self, text: str) -> None:
         may_be_path = len(text) < _MAX_PATH_LENGTH and "\0" not in text
         if may_be_path and text.startswith(("/", "..")) and not text.startswith(self._inside):
             self.paths.add(os.path.abspath(text))
 
-    def untranslated_paths(self, variables: Iterable[str], others: Iterable[str]) -> list[str]:
-        """Return the user's absolute paths that reach hosts unchanged.
-
-        They come from the noted values, from the environment *variables*, and from *others*.
-        """
-        values = (os.environ.get(name, "") for name in variables)
-        paths = {*self._untranslated, *filter(os.path.isabs, values), *others}
-        return sorted(path for path in paths if own_directories_of([path]))
-
     def outermost(self) -> list[str]:
         """Return up to ``_MAX_DIRECTORIES`` existing directories that cover the noted paths."""
-        directories = _outermost(own_directories_of(self.paths.copy()))
+        directories = _outermost(_own_directories_of(self.paths.copy()))
         if len(directories) > _MAX_DIRECTORIES:  # perhaps one for each call, so use their parents
             parents = set(filter(_is_own_directory, map(os.path.dirname, directories)))
             directories = _outermost(directories | parents)
         return sorted(directories)[:_MAX_DIRECTORIES]
 
 
-def own_directories_of(paths: Iterable[str]) -> set[str]:
+def _own_directories_of(paths: Iterable[str]) -> set[str]:
     """Return the directory of each of *paths* (see ``directory_for``), if it is the user's own."""
     directories = set(filter(None, map(directory_for, paths)))
     return set(filter(_is_own_directory, directories))
@@ -70,10 +56,7 @@ def own_directories_of(paths: Iterable[str]) -> set[str]:
 
 def _is_own_directory(path: str) -> bool:
     """Whether *path* is a directory of the user's, and not a general one such as ``/tmp``."""
-    if not (os.path.isdir(path) and is_users_file(path)) or is_shared_folder(path):
-        return False
-    # The trial itself works in the temporary directory, which therefore must not become private.
-    return not PurePath(os.path.realpath(gettempdir())).is_relative_to(os.path.realpath(path))
+    return os.path.isdir(path) and is_users_file(path) and not is_shared_folder(path)
 
 
 def _outermost(paths: set[str]) -> set[str]:

@@ -55,7 +55,6 @@ class CallVerdict(Enum):
     ACCEPT = auto()  # give its result to the program
     RESEND = auto()  # put it into a new job
     HOLD = auto()  # decide later, when more is known
-    FOLLOW_UP = auto()  # run it on this computer to decide
 
 
 @dataclass(eq=False, slots=True)

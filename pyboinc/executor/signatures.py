@@ -21,11 +21,6 @@ def create_secret_key(state_directory: Path) -> None:
         disk.publish(state_directory / _KEY_FILE, secrets.token_bytes(32))
 
 
-def copy_secret_key(state_directory: Path, destination: Path) -> None:
-    """Let the directory *destination* verify what *state_directory* has signed."""
-    (destination / _KEY_FILE).write_bytes((state_directory / _KEY_FILE).read_bytes())
-
-
 def signature(state_directory: str | Path, data: bytes) -> bytes:
     with open(f"{state_directory}/{_KEY_FILE}", "rb") as file:
         return hmac.digest(file.read(), data, "sha256")

@@ -128,10 +128,6 @@ class SlaveArchives:
         self._directory.archives.add(archive.digest, archive.data, archive.external)
         self.stored.add(archive.digest)
 
-    def store_large_files(self, archive: PackedArchive) -> None:
-        """Store only the large files of *archive*, for a trial."""
-        large_files.store(archive.large, self._directory)
-
     def has_large_files(self, digest: str) -> bool:
         """Return whether all large files of a stored archive are still there."""
         listed = self._directory.archives.listed_files(digest).large

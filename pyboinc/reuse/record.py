@@ -1,7 +1,7 @@
 """Computes the state of a thing that a slave or a pool's call has read.
 
-Local slaves write one small file per read (``read_by_slaves.py``).  What a call has read in a trial
-is stored with its archive (``executor/call_reads.py``).
+Local slaves write one small file per read (``read_by_slaves.py``).  The state of each file that a
+pool sends is stored with its archive (``executor/call_reads.py``).
 """
 
 from __future__ import annotations

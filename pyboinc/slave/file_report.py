@@ -38,8 +38,6 @@ class FileReport(NamedTuple):
 
     searched: Collection[str] = ()
     removed: Collection[str] = ()
-    #: the user's files to which the job has added, although it did not get them
-    extended: Collection[str] = ()
     #: patterns for the files that a pool's calls have looked for, and that the user lacked too
     absent: Collection[str] = ()
     #: the names of the fields whose patterns were too many, and were replaced by wider ones
@@ -66,8 +64,6 @@ class FileReport(NamedTuple):
 
     def _as_stored(self) -> dict[str, list[str]]:
         report = {"searched": _fitted(self.searched), "removed": sorted(self.removed)[:_MAX_NAMES]}
-        if self.extended:
-            report["extended"] = sorted(self.extended)[:_MAX_NAMES]
         if self.with_host_paths:
             report["with_host_paths"] = sorted(self.with_host_paths)[:_MAX_NAMES]
         if self.undeclared:
@@ -86,7 +82,8 @@ class FileReport(NamedTuple):
         _, found, rest = stderr.rpartition(_PREFIX)
         with suppress(ValueError, TypeError, RecursionError):
             stored = json.loads(rest.partition("\n")[0] if found else "")
-            report = cls(**stored, left_warning=left_warning)
+            fields = {name: stored[name] for name in cls._fields if name in stored}
+            report = cls(**fields, left_warning=left_warning)
             is_small = _fits(report.searched) and _fits(report.absent)
             if is_small and all(type(name) is str for names in report for name in names):
                 return report

@@ -1,8 +1,7 @@
 """Warns about files that a job writes on a host, and that the setting ``outputs`` does not declare.
 
 A slave that has no ``outputs`` at all returns them, if its server offers room for that.  The
-warning about the others goes to the job's stderr, where a master looks for it.  A pool finds it in
-its trial.
+warning about the others goes to the job's stderr, where a master or a pool looks for it.
 
 A file above the working directory is noticed only if Python code has created it or its directory.
 On a real host, that also needs ``outputs``.

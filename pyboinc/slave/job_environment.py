@@ -1,8 +1,8 @@
 """Gives a job and its subprocesses a temporary directory, and the commands python and python3.
 
 Everything that starts a job calls :func:`set_up` in the job's process: an app version, the
-emulator, a pool's trial, the simulator and ``pyboinc replay``.  Only a pool's local jobs do not,
-because they have the environment of the user's program, as with ``multiprocessing``.
+emulator, the simulator and ``pyboinc replay``.  Only a pool's local jobs do not, because they
+have the environment of the user's program, as with ``multiprocessing``.
 
 All of this is in the slot, beside the working directory.  So it survives a restart, is never taken
 for an output, and is removed with the job.

@@ -1,8 +1,8 @@
 """Gives a job on this computer a host's view of the files, which the kernel enforces.
 
-A pool's trial and ``pyboinc simulate`` both use it.  The job keeps its own files, Python and its
-packages, the programs on the user's ``PATH``, and the system's directories.  Everything else is
-missing, for C code and subprocesses too.
+``pyboinc simulate`` uses it.  The job keeps its own files, Python and its packages, the programs on
+the user's ``PATH``, and the system's directories.  Everything else is missing, for C code and
+subprocesses too.
 
 The kernel does not say which path a job has missed.  :func:`suspects_in` proposes some, and only an
 experiment in which the job gets those confirms them.

@@ -18,6 +18,8 @@ pytestmark = pytest.mark.parametrize("commit", WITH_VALUES)
 
 
 def lines_of(released: Released, *flags: str) -> list[str]:
+    script = released.path / "measure.py"
+    script.write_text(script.read_text().replace(", skip_trial=True", ""))  # as the changelog says
     run = released.run_pool(*flags)
     assert run.returncode == 0, run.stderr
     return run.stdout.splitlines()

@@ -62,27 +62,27 @@ MODEL = "def f(number):\n    return 2 * number\n"
 
 
 @pytest.fixture
-def host(shared_with_trials: Path) -> Iterator[SshHost]:
-    with SshHost(shared_with_trials / "host", shares_disk=True).running() as host:
+def host(shared_directory: Path) -> Iterator[SshHost]:
+    with SshHost(shared_directory / "host", shares_disk=True).running() as host:
         yield host
 
 
 @pytest.fixture
-def environ(shared_with_trials: Path, host: SshHost) -> Iterator[dict[str, str]]:
+def environ(shared_directory: Path, host: SshHost) -> Iterator[dict[str, str]]:
     yield {
         "PATH": f"{host.bin}:{os.environ['PATH']}",
-        "XDG_CACHE_HOME": str(shared_with_trials / "cache"),
+        "XDG_CACHE_HOME": str(shared_directory / "cache"),
         "PYBOINC_SSH": "ws1",
         "PYBOINC_SSH_CORES": "1",
         "COLOUR": "it's blue",
     }
     # The run's server ends a moment after the script, and logs that in the cache.
-    until(lambda: not any(processes_of(str(shared_with_trials / "study"))))
+    until(lambda: not any(processes_of(str(shared_directory / "study"))))
 
 
-def test_calls_in_place_resume_after_a_kill_and_ignore_an_edit(shared_with_trials, environ):
+def test_calls_in_place_resume_after_a_kill_and_ignore_an_edit(shared_directory, environ):
     workdir = Workdir(
-        shared_with_trials / "study", {"study.py": SCRIPT, "model.py": MODEL, "plug-in.py": MODEL}
+        shared_directory / "study", {"study.py": SCRIPT, "model.py": MODEL, "plug-in.py": MODEL}
     )
     started = workdir / "started.log"
     started.touch()
@@ -140,8 +140,8 @@ if __name__ == "__main__":
 """
 
 
-def test_calls_in_place_are_cancelled_and_crash_one_by_one(shared_with_trials, environ):
-    workdir = Workdir(shared_with_trials / "study", {"study.py": CANCELLING})
+def test_calls_in_place_are_cancelled_and_crash_one_by_one(shared_directory, environ):
+    workdir = Workdir(shared_directory / "study", {"study.py": CANCELLING})
     script = workdir.start(environ=environ, command=STUDY)
     until(lambda: list(workdir.path.glob(".pyboinc/*/*.stop")), seconds=180)
     (workdir / "go").touch()
@@ -165,14 +165,14 @@ with pyboinc.Pool() as pool:
 """
 
 
-def test_client_keeps_no_upload_of_a_finished_script(shared_with_trials, host, environ):
+def test_client_keeps_no_upload_of_a_finished_script(shared_directory, host, environ):
     """A script has its last result, and stops the client, before that has uploaded it."""
-    first = Workdir(shared_with_trials / "first", {"study.py": WITH_LARGE_RESULT, "go": ""})
+    first = Workdir(shared_directory / "first", {"study.py": WITH_LARGE_RESULT, "go": ""})
     assert finish(first.start(environ=environ, command=STUDY), 180).code == 0
     first.wait_for_processes()
     left = list(host.place.glob("project-*/projects/*/pyboinc_*_r?"))
 
-    second = Workdir(shared_with_trials / "second", {"study.py": WITH_LARGE_RESULT})
+    second = Workdir(shared_directory / "second", {"study.py": WITH_LARGE_RESULT})
     script = second.start(environ=environ, command=STUDY)
     until((second / "begun").exists, seconds=180)
     until(lambda: not any(path.exists() for path in left), seconds=40)
@@ -181,13 +181,13 @@ def test_client_keeps_no_upload_of_a_finished_script(shared_with_trials, host, e
     second.wait_for_processes()
 
 
-def test_slaves_use_the_users_python_and_keep_their_slots(shared_with_trials, environ):
+def test_slaves_use_the_users_python_and_keep_their_slots(shared_directory, environ):
     slave = (
         "import os, sys\nfrom app_types import *\nfrom pyboinc import *\n"
         f"assert sys.executable == {sys.executable!r} and '/slots/' in os.getcwd()\n"
         f"assert os.path.exists({__file__!r})\n"
     )
-    workdir = Workdir(shared_with_trials / "study")
+    workdir = Workdir(shared_directory / "study")
     (workdir / "app_slave.py").write_text(slave + (workdir / "app_slave.py").read_text())
     workdir.timeout = 180
     run = workdir.run(environ=environ)
@@ -203,7 +203,7 @@ def test_host_without_the_job_directory_is_not_used_in_place(environ):
 
 
 def test_checkpoint_is_ignored_after_a_change_of_a_file_that_its_call_read(
-    shared_with_trials, environ
+    shared_directory, environ
 ):
     script = """
 import os, signal, pyboinc
@@ -221,7 +221,7 @@ def study():
 with pyboinc.Pool() as pool:
     print(pool.apply(study))
 """
-    workdir = Workdir(shared_with_trials / "study", {"study.py": script, "factor.txt": "1"})
+    workdir = Workdir(shared_directory / "study", {"study.py": script, "factor.txt": "1"})
     first = workdir.start(environ=environ, command=STUDY)
     until((workdir / "saved").exists, seconds=180)
     os.kill(first.pid, signal.SIGKILL)
@@ -246,8 +246,8 @@ if __name__ == "__main__":
 """
 
 
-def test_run_stops_when_a_program_needs_the_scripts_temporary_file(shared_with_trials, environ):
-    workdir = Workdir(shared_with_trials / "study", {"study.py": WITH_TEMPORARY_DIRECTORY})
+def test_run_stops_when_a_program_needs_the_scripts_temporary_file(shared_directory, environ):
+    workdir = Workdir(shared_directory / "study", {"study.py": WITH_TEMPORARY_DIRECTORY})
     run = finish(workdir.start(environ=environ, command=STUDY), 240)
     scratch, printed = run.stdout.split()
     assert (run.code, printed) == (2, "works"), run
@@ -269,8 +269,8 @@ if __name__ == "__main__":
 """
 
 
-def test_file_left_by_a_call_stops_only_a_script_that_needs_it(shared_with_trials, environ):
-    workdir = Workdir(shared_with_trials / "study", {"study.py": WITH_LEFT_FILES})
+def test_file_left_by_a_call_stops_only_a_script_that_needs_it(shared_directory, environ):
+    workdir = Workdir(shared_directory / "study", {"study.py": WITH_LEFT_FILES})
     run = finish(workdir.start(environ=environ, command=STUDY), 240)
     (scratch,) = run.stdout.split()
     assert run.code == 2 and run.stderr.count(f"{scratch}/left") == 1, run

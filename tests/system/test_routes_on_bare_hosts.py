@@ -79,7 +79,7 @@ def plant():
     return Path("planted.txt").write_text("mine")
 
 if __name__ == "__main__":
-    with Pool(skip_trial=True) as pool:
+    with Pool() as pool:
         for result in [pool.apply_async(ask), pool.apply_async(plant)]:
             try:
                 print(result.get())
@@ -87,7 +87,7 @@ if __name__ == "__main__":
                 print(str(error).splitlines()[1].strip())
 """
 
-# Only the last call loads plug-ins, so no trial sees that.
+# Only the last call loads plug-ins.
 PLUGIN_SCRIPT = """
 from importlib.metadata import entry_points
 from pyboinc import Pool
@@ -99,7 +99,7 @@ def describe(number):
 if __name__ == "__main__":
     from pyboinc.shipping.app_versions import environment
     environment.MAX_UNREQUESTED_BYTES = 1_000_000  # the tests' own packages would take minutes
-    with Pool(skip_trial=True) as pool:
+    with Pool() as pool:
         print(pool.map(describe, range(3)))
 """
 OWN_PLUGIN = {

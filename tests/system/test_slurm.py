@@ -36,23 +36,21 @@ if __name__ == "__main__":
 
 
 @pytest.fixture
-def cluster(shared_with_trials: Path) -> Iterator[SlurmCluster]:
-    (shared_with_trials / "local").mkdir()
-    cluster = SlurmCluster(shared_with_trials / "slurm")
-    with cluster.running(hidden=[shared_with_trials / "local"]):
+def cluster(shared_directory: Path) -> Iterator[SlurmCluster]:
+    (shared_directory / "local").mkdir()
+    cluster = SlurmCluster(shared_directory / "slurm")
+    with cluster.running(hidden=[shared_directory / "local"]):
         yield cluster
 
 
 @pytest.fixture
-def environ(shared_with_trials: Path, cluster: SlurmCluster) -> dict[str, str]:
-    cache = str(shared_with_trials / "cache")
+def environ(shared_directory: Path, cluster: SlurmCluster) -> dict[str, str]:
+    cache = str(shared_directory / "cache")
     return cluster.environ | {"XDG_CACHE_HOME": cache, "SECONDS_OF_A_CALL": "30"}
 
 
-def test_calls_survive_a_cancelled_allocation_and_a_time_limit(
-    shared_with_trials, cluster, environ
-):
-    workdir = Workdir(shared_with_trials / "study", {"study.py": SCRIPT})
+def test_calls_survive_a_cancelled_allocation_and_a_time_limit(shared_directory, cluster, environ):
+    workdir = Workdir(shared_directory / "study", {"study.py": SCRIPT})
 
     def allocations() -> list[str]:
         return [n for path in workdir.path.glob("call-*") for n in path.read_text().split()]
@@ -82,8 +80,8 @@ def test_calls_survive_a_cancelled_allocation_and_a_time_limit(
         ),
     ],
 )
-def test_bad_input_gets_one_line(shared_with_trials, cluster, environ, place, options, line, count):
-    workdir = Workdir(shared_with_trials / place, {"study.py": SCRIPT})
+def test_bad_input_gets_one_line(shared_directory, cluster, environ, place, options, line, count):
+    workdir = Workdir(shared_directory / place, {"study.py": SCRIPT})
     run = workdir.run("--slurm", options, environ=environ, command=STUDY)
     assert run.code in (2, 3) and line in run.stderr and "Traceback" not in run.stderr, run
     workdir.wait_for_processes()
@@ -92,16 +90,16 @@ def test_bad_input_gets_one_line(shared_with_trials, cluster, environ, place, op
     assert not cluster.queue()
 
 
-def test_allocations_work_for_a_lab_with_one_download(shared_with_trials, cluster, environ):
-    lab = LabSite(shared_with_trials, makes_keys=True)
+def test_allocations_work_for_a_lab_with_one_download(shared_directory, cluster, environ):
+    lab = LabSite(shared_directory, makes_keys=True)
     try:
         environ |= lab.invite("ann")
-        workdir = Workdir(shared_with_trials / "study", calls=40)
+        workdir = Workdir(shared_directory / "study", calls=40)
         host = f"{sys.executable} -m pyboinc host"
         master = workdir.start("--lab", environ=environ)
         workdir.run("--array=1-2", "-t3", "--wrap", host, environ=environ, command=["sbatch"])
         assert finish(master, 240).code == 0
-        seats = shared_with_trials / "cache/pyboinc/hosts"
+        seats = shared_directory / "cache/pyboinc/hosts"
         programs = "slurm-*/project-*/projects/*/pyboinc_*"
         until(lambda: len(list(seats.glob("slurm-*/project-*/stdoutdae.txt"))) == 2)
         assert max(path.stat().st_nlink for path in seats.glob(programs)) == 2

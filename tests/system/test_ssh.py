@@ -37,7 +37,7 @@ def study(number):
     return simpy.Environment(number).now, socket.gethostname(), os.nice(0)
 
 if __name__ == "__main__":
-    with Pool(skip_trial=True) as pool:
+    with Pool() as pool:
         for number in range(3):
             print(*pool.apply(study, [number]), flush=True)
 """

@@ -83,7 +83,7 @@ class StoredArchive(NamedTuple):
         """Yield the classes that its jobs were allowed to return, skipping any that are gone.
 
         The program listed them when it packed the archive, so no host can add a name.  Earlier
-        releases listed only the classes in the trial's result, as ``result_classes``.
+        releases listed only the classes in one call's result, as ``result_classes``.
         """
         for name in self.manifest.get("allowed_classes", self.manifest.get("result_classes", ())):
             with suppress(Exception):  # importing a library may raise anything
@@ -249,9 +249,26 @@ class StoredJobs:
         }
         digests |= digests_of_files(attachments, job_directory)
         possible_outputs = [*JobOptions.of(attachments).possible_outputs, *used]
-        for name in self._proven_outputs(possible_outputs, job):
+        for name in self._proven_outputs(possible_outputs, job) | self._continued(job, attachments):
             digests.pop(_recorded_name(name, job_directory), None)
         return digests
+
+    def _continued(self, job: SpooledCall, attachments: Mapping[str, bytes]) -> set[str]:
+        """Return the attached files to which *job* has appended, and that still begin as they did.
+
+        Its own lines have changed such a file.  To compute it again would append them twice.
+        """
+        has_files = any(key.startswith(input_files.FILE_PREFIX) for key in attachments)
+        output = self.read_output(job.sequence) if has_files else None
+        continued = set()
+        for kind, name, _ in chain.from_iterable(output.returned_files.values()) if output else ():
+            sent = attachments.get(input_files.FILE_PREFIX + name)
+            if kind != WRITTEN and sent is not None:
+                path = absolute_path(name, str(self.directory.path))
+                with suppress(OSError), open(path, "rb") as file:
+                    if file.read(len(sent)) == sent:
+                        continued.add(name)
+        return continued
 
     def _used_prefetched(
         self, job: SpooledCall, attachments: Mapping[str, bytes]

@@ -142,8 +142,7 @@ class CallGrouper:
         jobs = self._batch.jobs
         for queue in self.queues.values():
             jobs.match_new_calls(queue)
-            jobs.follow_trials(queue)
-            queue.time_calls(self.sizes)
+            jobs.review_held_calls(queue)
             is_complete &= self._record_jobs_of(queue)
         return is_complete
 
@@ -151,9 +150,11 @@ class CallGrouper:
         """Record jobs for the waiting calls of *queue*; return False if the time ran out first."""
         deadline = math.inf
         while queue.waiting and self._has_room(queue):
-            if calls := self._take_calls(queue):
+            sizes = self._sizes_for(queue)
+            size = sizes.calls_in_job(queue.call_time, len(queue.waiting), len(self._batch.jobs))
+            if calls := queue.take_calls(size):
                 self._record_job(queue, calls)
-            # The time counts from the first job, which may have had to wait for a trial.
+            # The time counts from the first job, for which the archive may have been packed.
             deadline = min(deadline, time.monotonic() + _MAX_RECORDING_SECONDS)
             # Only nearby hosts gain from an early start, and a simulation must not depend on time.
             is_late = time.monotonic() >= deadline
@@ -167,33 +168,13 @@ class CallGrouper:
         for function in self.queues.keys() & functions:
             jobs.abandon(self.queues.pop(function))
 
-    @property
-    def has_calls_to_compare(self) -> bool:
-        return any(queue.has_calls_to_compare for queue in self.queues.values())
-
-    def cancel_trials(self) -> None:
-        for queue in self.queues.values():
-            queue.cancel_trials()
-
     def _has_room(self, queue: CallQueue) -> bool:
         jobs = self._batch.jobs
-        if queue.is_learning and self.sizes.has_enough_for_now(jobs.count_of(queue)):
+        if queue.awaits_timing and self.sizes.has_enough_for_now(jobs.count_of(queue)):
             return False
         if jobs.private_changes.must_wait(queue):
             return False
         return self._sizes_for(queue).has_room(queue.call_time, len(jobs))
-
-    def _take_calls(self, queue: CallQueue) -> list[PoolCall]:
-
-        def take(taken: Sequence[PoolCall] = ()) -> list[PoolCall]:
-            waiting = len(queue.waiting) + len(taken)
-            sizes = self._sizes_for(queue)
-            size = sizes.calls_in_job(queue.call_time, waiting, len(self._batch.jobs))
-            return queue.take_calls(size, taken)
-
-        calls = take()
-        # If the calls have just been timed, the job may have room for more.
-        return take(calls) if calls and queue.try_calls(calls) else calls
 
     def _new_queue(self, function: FunctionSnapshot) -> CallQueue:
         batch = self._batch

@@ -9,12 +9,11 @@ from itertools import count
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
-from pyboinc.errors import JobsFailed
 from pyboinc.executor import simulation_hooks
 from pyboinc.executor.cache.result_matcher import ResultMatcher, ReusePolicy
-from pyboinc.executor.dispatch.review_log import JobStatus, ReviewLog
+from pyboinc.executor.dispatch.review_log import ReviewLog
 from pyboinc.executor.job_output import JobOutput
-from pyboinc.executor.job_sizes import CallTime, JobSizes
+from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.pickles import dumps, save_pickle
 from pyboinc.executor.program_calls import SHARED_FUNCTION, CallVerdict, PoolCall, encode_job_input
@@ -27,7 +26,6 @@ from pyboinc.utils.messages.formatting import Alert
 
 if TYPE_CHECKING:
     from pyboinc.executor.remote.packing.requirements import Requirements
-    from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 
 MAX_INPUT_BYTES = 4 << 20
 
@@ -41,8 +39,8 @@ class CallQueue:
     A call starts in ``new_calls``.  If ``matcher`` finds no result for it that the *policy*
     allows, it moves to ``waiting``, from which jobs are filled.
 
-    This base class serves local jobs, which need no trial and no review, so many of its methods
-    are empty hooks.  ``RemoteCallQueue`` and ``InPlaceQueue`` override them for jobs on hosts.
+    This base class serves local jobs, which need no review, so many of its methods are empty
+    hooks.  ``RemoteCallQueue`` and ``InPlaceQueue`` override them for jobs on hosts.
     """
 
     jobs_need_copy = True
@@ -77,16 +75,15 @@ class CallQueue:
             self._is_sorted = False
         self.waiting.append(call)
 
-    def take_calls(self, max_calls: int, taken: Sequence[PoolCall] = ()) -> list[PoolCall]:
+    def take_calls(self, max_calls: int) -> list[PoolCall]:
         """Remove and return up to *max_calls* calls for the next job, skipping cancelled calls.
 
-        The result begins with *taken*, the calls that were already removed for this job.  If the
-        program has grouped calls itself, with ``chunksize``, *max_calls* is ignored.
+        If the program has grouped calls itself, with ``chunksize``, *max_calls* is ignored.
         """
         self._sort_waiting()
-        calls = list(taken)
+        calls: list[PoolCall] = []
         counted: set[str] = set()
-        input_bytes = sum(self.input_size(call, counted) for call in calls)
+        input_bytes = 0
         while self.waiting and not (calls and simulation_hooks.is_sampling):
             call = self.waiting[0]
             input_bytes += self.input_size(call, counted)
@@ -104,37 +101,18 @@ class CallQueue:
     def _sort_waiting(self) -> None:
         if not self._is_sorted:
             calls = sorted(self.waiting, key=attrgetter("number"))
-            self.waiting.clear()  # in place, because the archive selector has this deque too
+            self.waiting.clear()  # in place, because the archive builder has this deque too
             self.waiting.extend(calls)
             self._is_sorted = True
 
     @property
-    def is_learning(self) -> bool:
-        """Whether later jobs will be better prepared or sized than those made now."""
+    def awaits_timing(self) -> bool:
+        """Whether later jobs will be better sized, because no call's duration is known yet."""
         return False
 
-    @property
-    def has_running_trial(self) -> bool:
+    def ends_hold(self, has_running_jobs: Callable[[], bool]) -> bool:
+        """Return True, once, when the calls with the verdict ``HOLD`` need a new review."""
         return False
-
-    def time_calls(self, sizes: JobSizes) -> None:
-        """Time some waiting calls on this computer, if the policy *sizes* needs an estimate."""
-
-    def try_calls(self, calls: Sequence[_OwnCall]) -> bool:
-        """Run any trial that *calls* need; return whether it gave the first time estimate."""
-        return False
-
-    def advance_trials(self, has_running_jobs: Callable[[], bool]) -> bool:
-        """Continue the trials in the background; return whether held calls need a new review."""
-        return False
-
-    @property
-    def has_calls_to_compare(self) -> bool:
-        """Whether a call that may have gone wrong on a host has yet to be compared here."""
-        return False
-
-    def cancel_trials(self) -> None:
-        """Stop any trials that run in the background."""
 
     def begin_job(self, sequence: int) -> None:
         """Hook: called for each job that this run waits for, before it is submitted."""
@@ -147,15 +125,6 @@ class CallQueue:
 
     def prepare_delivery(self, output: JobOutput, position: int) -> None:
         """Hook: called before the program gets the result at *position* in a job's *output*."""
-
-    def status_of(self, sequence: int) -> JobStatus:
-        return JobStatus.CONFIRMED
-
-    def decide_on(self, provisional: Sequence[tuple[int, Sequence[_OwnCall]]]) -> None:
-        """Confirm or reject jobs that were sent during a trial, or start a trial that they need.
-
-        *provisional* has each job's sequence and calls.  A reused job may appear several times.
-        """
 
     def review(
         self,
@@ -173,20 +142,14 @@ class CallQueue:
         # A local run must not reuse what a run on hosts has rejected.
         return self._log.verdict_on(sequence, position) or CallVerdict.ACCEPT
 
-    def note_failed_import(
-        self, sequence: int, call: _OwnCall, error: JobsFailed, error_class: str
-    ) -> None:
-        """Record that *call* is about to fail with *error*, since its hosts cannot import."""
-
     def examine_job(
         self, sequence: int, details: Job, output: JobOutput, calls: Sequence[_OwnCall]
     ) -> FileReport | None:
         """Warn if a host's job has used files differently than it would here; return its report."""
         return None
 
-    def give_up_undeclared_outputs(self) -> bool:
-        """Stop collecting undeclared outputs after hosts disagree; return whether any existed."""
-        return False
+    def give_up_undeclared_outputs(self) -> None:
+        """Stop collecting undeclared outputs, after hosts have disagreed."""
 
     def input_size(self, call: _OwnCall, counted: set[str]) -> int:
         """Estimate how many bytes *call* adds to the input of its job.
@@ -197,10 +160,6 @@ class CallQueue:
 
     def is_named_by_calls(self, path: str) -> bool:
         """Whether the arguments of a call that goes to another computer name the file *path*."""
-        return False
-
-    def was_written_by_trial(self, path: str) -> bool:
-        """Whether a call that was tried on this computer has changed the file *path*."""
         return False
 
     def has_new_included_files(
@@ -217,14 +176,6 @@ class CallQueue:
             Alert(f"{warning}; this run reuses those results, unless you set PYBOINC_FRESH=1")
             for warning in ArchiveDoubts(self._state_directory, archive).warnings().values()
         ]
-
-    @property
-    def derived_outputs(self) -> DerivedOutputs:
-        """What trials have shown about the files that the function's calls write."""
-        # A local pool loads no code for hosts.
-        from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
-
-        return DerivedOutputs()
 
     def prepare_job(self, calls: Sequence[_OwnCall]) -> tuple[PackedArchive, bytes]:
         """Return the archive and the encoded input for a job that runs *calls*."""

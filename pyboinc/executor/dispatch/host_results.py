@@ -12,41 +12,34 @@ pool that has only such jobs does not load this module.
 from __future__ import annotations
 
 from collections.abc import Container, Sequence
-from functools import cache
 
 from pyboinc.errors import EncodeError, RejectedResult, SlaveError
 from pyboinc.executor.cache.earlier_results import EarlierResults
 from pyboinc.executor.dispatch.call_queue import CallQueue
 from pyboinc.executor.dispatch.job_state import PendingJob
-from pyboinc.executor.dispatch.review_log import JobStatus, ReviewLog
+from pyboinc.executor.dispatch.review_log import ReviewLog
 from pyboinc.executor.job_output import JobOutput, UnloadedPickle
 from pyboinc.executor.newer_files import NewerFiles
 from pyboinc.executor.program_calls import CallVerdict, PoolCall
-from pyboinc.executor.remote.function_programs import programs_for_archive
+from pyboinc.executor.remote.output_settings import declared_outputs, returns_any_file
 from pyboinc.executor.remote.package_requests import changed_modules
-from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
 from pyboinc.executor.remote.refusals import note_unnoticed
 from pyboinc.executor.remote.results.doubts import ArchiveDoubts
-from pyboinc.executor.remote.results.placement_summary import PlacementSummary
 from pyboinc.executor.remote.results.received_file import ReceivedFile
 from pyboinc.executor.remote.results.returned_files import ReturnedFiles
 from pyboinc.executor.remote.results.sent_jobs import SentJob
-from pyboinc.executor.remote.shared_paths import digest_of_stamps
-from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.backend_api import Job
 from pyboinc.master.batch import MasterBatch
 from pyboinc.reuse.runs.write_log import WriteKind
-from pyboinc.slave.files_left import describe_loss, may_be_result
+from pyboinc.shipping.archive.declared_programs import DeclaredPrograms
+from pyboinc.slave.files_left import describe_loss
 from pyboinc.slave.needed_programs import NeededPrograms
 
 
 class HostResults:
     """Reviews the results that hosts return for *batch*, and stores the verdicts in *log*."""
 
-    def __init__(
-        self, batch: MasterBatch, earlier: EarlierResults, summary: PlacementSummary, log: ReviewLog
-    ) -> None:
-        self._summary = summary
+    def __init__(self, batch: MasterBatch, earlier: EarlierResults, log: ReviewLog) -> None:
         self._batch = batch
         self._earlier = earlier
         self._directory = batch.directory
@@ -56,7 +49,6 @@ class HostResults:
         self._reasons: dict[int, str | None] = {}  # by sequence: why a job is not reused
         self._current_programs: dict[str, NeededPrograms] = {}  # by archive
         self._changed_modules: dict[str, list[str]] = {}  # by archive
-        self._digest_of_stamps = cache(digest_of_stamps)
 
     def check_output(self, pending: PendingJob, output: JobOutput) -> None:
         """Raise ``RejectedResult`` if *output* has a file that must not be put in place."""
@@ -68,7 +60,11 @@ class HostResults:
     def has_returned_any_file(self, pending: PendingJob) -> bool:
         """Whether the job was told to return every file that it wrote, with no list of patterns."""
         sent = self._log.sent_job(pending.sequence)
-        return sent is not None and sent.requirements.returns_any_file and sent.options.only is None
+        return (
+            sent is not None
+            and sent.requirements.returns_any_file
+            and not sent.options.are_files_disputed
+        )
 
     def review(self, pending: PendingJob, output: JobOutput, position: int) -> CallVerdict:
         """Return the verdict on one call: ``RESEND`` if its result is unusable, else the queue's.
@@ -97,8 +93,6 @@ class HostResults:
         )
         if report is not None:
             self._earlier.searches.record(pending.sequence, report)
-            if report.extended:
-                self._returned_files.keep_files_replaced_by(pending.sequence)
 
     def put_files_in_place(
         self, pending: PendingJob, output: JobOutput, position: int
@@ -119,14 +113,9 @@ class HostResults:
         self._batch.run.log_writes(WriteKind.BY_CALL, [str(file.path) for file in files])
         # `lost` maps the name of each file that could not be saved to the reason.
         lost = self._returned_files.put_in_place(files, position, is_new=not pending.is_cached)
-        for file in files:
-            is_placed = file.display_name not in lost and str(file.path) in RETURNED_PATHS
-            if is_placed and not file.match.patterns:
-                self._summary.add(file.display_name)
-
-        for name, problem in lost.items():
-            if output.result_or_error(position) is None and may_be_result(name):
-                error = SlaveError(describe_loss(pending.queue.name, name, problem))
+        for name in (file.display_name for file in files if file.may_be_result):
+            if name in lost and output.result_or_error(position) is None:
+                error = SlaveError(describe_loss(pending.queue.name, name, lost[name]))
                 return output._replace(exceptions={**output.exceptions, position: error})
         if output_name := _only_output_withheld(files, lost):
             text = (
@@ -148,7 +137,6 @@ class HostResults:
         """Clear the cached reasons.  Call this for new calls, which may come with new files."""
         self._reasons.clear()
         self._current_programs.clear()
-        self._digest_of_stamps.cache_clear()
 
     def _examine_earlier_job(
         self, queue: CallQueue, sequence: int, call: PoolCall, is_finished: bool
@@ -157,13 +145,10 @@ class HostResults:
         sent = self._log.sent_job(sequence)
         if sent is None:
             return None
-        status = self._log.status_of(sequence)
-        # A queue that sends no files makes no trial, so it could never confirm the job.
-        is_unconfirmable = status is JobStatus.PROVISIONAL and queue.jobs_need_copy
-        if status is JobStatus.REJECTED or is_unconfirmable:
-            return f"calls of {queue.name}() that no trial has confirmed are recomputed"
+        if self._log.lacks_confirmation(sequence):
+            return f"calls of {queue.name}() that an earlier release had held back are recomputed"
 
-        has_included_files = self._batch.settings.include or sent.requirements.input_patterns
+        has_included_files = self._batch.settings.include or sent.requirements.included_files
         requirements = (
             sent.requirements.with_files(sent.digests) if has_included_files else sent.requirements
         )
@@ -180,16 +165,13 @@ class HostResults:
         return None
 
     def _describe_change(self, queue: CallQueue, sent: SentJob, is_finished: bool) -> str | None:
-        """Return a note if the job's programs, packages, shared paths or outputs have changed."""
+        """Return a note if the job's programs, packages or outputs have changed."""
         if self._has_other_programs(sent, is_finished):
             return f"the programs of {queue.name}() have changed: its calls are recomputed"
         if sent.archive not in self._changed_modules:
             self._changed_modules[sent.archive] = changed_modules(sent.requirements)
         if packages := self._changed_modules[sent.archive]:
             return f"the package {packages[0]} has changed: calls of {queue.name}() are recomputed"
-        for path, old_digest in sent.options.shared_paths.items():
-            if old_digest != self._digest_of_stamps(path):
-                return f"{path} has changed: calls of {queue.name}() are recomputed"
         if self._may_have_left_wanted_files(sent):
             return (
                 f"the setting outputs has changed: calls of {queue.name}() that have left such "
@@ -205,9 +187,8 @@ class HostResults:
         """
         old = self._directory.archives.programs_of(sent.archive)
         if sent.archive not in self._current_programs:
-            self._current_programs[sent.archive] = programs_for_archive(
-                self._batch.settings.programs, sent.requirements.programs
-            )
+            declared = DeclaredPrograms(self._batch.settings.programs)
+            self._current_programs[sent.archive] = declared.for_archive(sent.requirements.programs)
         new = self._current_programs[sent.archive]
         if not is_finished and not set(old.required) <= set(new.required):
             return True
@@ -234,7 +215,7 @@ def _only_output_withheld(files: Sequence[ReceivedFile], lost: Container[str]) -
     hosts may create files.  A file that is refused for its name, such as ``run.sh``, does not
     count, because it is more likely a scratch file.
     """
-    outputs = [file for file in files if may_be_result(file.display_name)]
+    outputs = [file for file in files if file.may_be_result]
     are_withheld = all(
         file.display_name in lost
         and file.job.requirements.placement_rules.places_without_pattern

@@ -1,14 +1,12 @@
 """Imports all the code for jobs on other computers, which a local pool never loads.
 
-A pool imports this module as soon as it finds that a function's jobs are not local, before it forks
-the program.  The forks that run trials then inherit the code.  Loading it all at once also keeps an
-upgrade of PyBOINC during a long run from mixing two releases.
+A pool imports this module as soon as it finds that a function's jobs are not local.  Loading it all
+at once keeps an upgrade of PyBOINC during a long run from mixing two releases.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Hashable
 
 import pyboinc.executor.dispatch.host_results
 import pyboinc.executor.remote.results.host_pickles
@@ -19,24 +17,17 @@ from pyboinc.executor.dispatch.pool_batch import PoolBatch
 from pyboinc.executor.dispatch.remote_queue import RemoteCallQueue
 from pyboinc.executor.in_place.function import InPlaceFunction, uses_shared_object
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
-from pyboinc.executor.remote.host_only_failures import KnownSymptoms
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
-from pyboinc.executor.remote.trials.findings import TrialFindings
 
 __all__ = ["HostQueues", "InPlaceFunction", "RemoteFunction", "uses_shared_object"]
 
 
 class HostQueues:
-    """Creates the call queues of *batch* whose jobs go to hosts.
-
-    The queues share what trials have found out, and the *symptoms* seen so far: signs, such as an
-    exception, that a call may have gone wrong on its host.
-    """
+    """Creates the call queues of *batch* whose jobs go to hosts."""
 
     def __init__(self, batch: PoolBatch) -> None:
         self._batch = batch
-        self._findings: dict[Hashable, TrialFindings] = {}
-        self._symptoms: dict[str, KnownSymptoms] = defaultdict(KnownSymptoms)  # by function
+        self._shown_exceptions: dict[str, set[str]] = defaultdict(set)  # by function
 
     def new_queue(self, function: FunctionSnapshot) -> CallQueue:
         batch = self._batch
@@ -44,15 +35,5 @@ class HostQueues:
         if isinstance(function, InPlaceFunction):
             return InPlaceQueue(function, jobs.policy, jobs.review_log, batch)
         assert isinstance(function, RemoteFunction)
-        # A notebook's user may repair hosts between two pools, so old symptoms are not kept there.
-        is_script = batch.caller.program is not None
-        symptoms = self._symptoms[function.name] if is_script else KnownSymptoms()
-        return RemoteCallQueue(
-            function,
-            jobs.policy,
-            jobs.review_log,
-            batch,
-            batch.unpack,
-            self._findings,
-            symptoms,
-        )
+        shown = self._shown_exceptions[function.name]
+        return RemoteCallQueue(function, jobs.policy, jobs.review_log, batch, shown)

@@ -177,7 +177,6 @@ class JobControl:
             if positions:
                 idle_cores -= len(positions)
                 to_stop.append(job)
-                job.queue.call_time.has_outlasted_estimate |= candidate.is_slow
             if candidate.is_stuck:
                 positions += candidate.earlier
             for position in positions:

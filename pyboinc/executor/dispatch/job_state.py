@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from pyboinc.executor.dispatch.call_queue import CallQueue
-from pyboinc.executor.dispatch.review_log import JobStatus
 from pyboinc.executor.job_output import JobOutput, output_from_records
 from pyboinc.executor.local.finished_calls import CallLogReader, CallLogs
 from pyboinc.executor.program_calls import PoolCall
@@ -40,8 +39,6 @@ class PendingJob:
     """Whether the job had already ended in an earlier run."""
     details: Job | None = None
     """The backend's record of the job.  It is set when the job's output arrives."""
-    held_failure: Failure | None = None
-    """The job's failure, if it has failed while its function's trial was still running."""
     has_lost_calls: bool = False
     """Whether some of the job's calls were cancelled, or were given to other jobs."""
     is_kept: bool = False
@@ -53,10 +50,6 @@ class PendingJob:
     _logs: dict[Path, CallLogReader] = field(default_factory=dict)  # one for each instance
     _began_at: float | None = None  # when its first call log was noticed
     _has_returned_calls: bool = False  # whether `take_back_calls` has done its work
-
-    @property
-    def status(self) -> JobStatus:
-        return self.queue.status_of(self.sequence)
 
     def mark_begun(self, count: int) -> None:
         """Mark the job's first *count* calls as running, unless they are cancelled."""

@@ -25,13 +25,12 @@ from pyboinc.executor.dispatch.job_state import PendingJob
 from pyboinc.executor.dispatch.private_changes import PrivateChanges
 from pyboinc.executor.dispatch.questions import jobs_on_hosts_error
 from pyboinc.executor.dispatch.result_delivery import ResultDelivery
-from pyboinc.executor.dispatch.review_log import JobStatus, ReviewLog
+from pyboinc.executor.dispatch.review_log import ReviewLog
 from pyboinc.executor.exceptions import JobsFailed
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.local.finished_calls import CallLogs
 from pyboinc.executor.program_calls import CallVerdict, PoolCall
 from pyboinc.executor.remote.refusals import copy_error
-from pyboinc.executor.remote.results.placement_summary import PlacementSummary
 from pyboinc.jobs.backend_api import Failure, Job, failure_to_bytes
 from pyboinc.jobs.backend_api.attempts import INCONCLUSIVE, NO_REPLY
 from pyboinc.jobs.backend_api.statuses import CallStatus
@@ -55,10 +54,9 @@ class PendingJobs:
     """The jobs of *batch* whose results have not been delivered yet.
 
     *policy* says which earlier results may be used.
-    *summary* collects the files that hosts return, for a final message.
     """
 
-    def __init__(self, batch: MasterBatch, policy: ReusePolicy, summary: PlacementSummary) -> None:
+    def __init__(self, batch: MasterBatch, policy: ReusePolicy) -> None:
         self.policy = policy
         self.has_failed_call = False
         """Whether a call has failed with its job, as opposed to raising an exception."""
@@ -76,11 +74,9 @@ class PendingJobs:
         self._jobs: dict[int, PendingJob] = {}
         self.delivery = ResultDelivery(batch)
         self.review_log = ReviewLog(batch.directory)
-        self._summary = summary
         self._host_results: HostResults | None = None
         self.private_changes = PrivateChanges(batch, self._jobs, self._retry)
-        self._provisional: dict[int, PendingJob] = {}  # jobs sent before their trial has ended
-        self._held: list[PendingJob] = []  # finished jobs whose calls wait for a trial's verdict
+        self._held: list[PendingJob] = []  # finished jobs whose calls wait for a verdict
         self._failed_jobs: set[int] = set()
         self._queues_with_new_calls: set[CallQueue] = set()
         self._outputs: dict[int, JobOutput] = {}
@@ -100,9 +96,7 @@ class PendingJobs:
             with unshadowed_imports():  # a local pool needs it only to reuse the results of hosts
                 from pyboinc.executor.dispatch.host_results import HostResults
 
-            self._host_results = HostResults(
-                self._batch, self.earlier, self._summary, self.review_log
-            )
+            self._host_results = HostResults(self._batch, self.earlier, self.review_log)
         return self._host_results
 
     def _index_of(self, sequence: int) -> int | None:
@@ -113,7 +107,7 @@ class PendingJobs:
         return sum(job.queue is queue for job in self._jobs.values())
 
     @property
-    def are_waiting_for_trial(self) -> bool:
+    def has_held_calls(self) -> bool:
         return bool(self._held)
 
     def jobs_of_run(self) -> set[int]:
@@ -127,13 +121,10 @@ class PendingJobs:
     def add(self, sequence: int, queue: CallQueue, calls: list[PoolCall]) -> None:
         self._jobs[sequence] = PendingJob(sequence, queue, dict(enumerate(calls)))
         queue.begin_job(sequence)
-        if queue.is_learning:
-            self._provisional[sequence] = self._jobs[sequence]
         self._used_jobs.add(sequence)
 
     def abandon(self, queue: CallQueue) -> None:
         """Cancel the jobs of *queue*; their outcomes are not delivered."""
-        queue.cancel_trials()
         self._held = [job for job in self._held if job.queue is not queue]
         jobs = [job for job in self._jobs.values() if job.queue is queue]
         for job in jobs:
@@ -216,8 +207,6 @@ class PendingJobs:
         call.is_reused = True
         job = self._jobs.setdefault(sequence, PendingJob(sequence, queue, is_cached=is_finished))
         job.calls[position] = call
-        if job.status is JobStatus.PROVISIONAL:
-            self._provisional[sequence] = job
         if sequence in self._outputs:
             self._review_and_deliver(job, self._outputs[sequence])
         return True
@@ -296,7 +285,7 @@ class PendingJobs:
         job = self._jobs[sequence]
         job.queue.end_jobs([sequence])
         if arrival.kind != OUTPUT:
-            self._handle_failure(job, replace(outcome, index=index))
+            self._split_or_fail(sequence, replace(outcome, index=index))
             self._resolve_held_back_jobs(job)
             return
 
@@ -415,68 +404,18 @@ class PendingJobs:
             self._jobs[job.sequence] = job
             self._deliver_output(job.sequence, output)
 
-    # Jobs that wait for a trial.
-
-    def follow_trials(self, queue: CallQueue) -> None:
-        """Continue the trials of *queue*, and release the jobs that need not wait any longer."""
-        has_news = queue.advance_trials(lambda: self.count_of(queue) > 0)
-        if not queue.has_running_trial and (jobs := self._provisional_jobs_of(queue)):
-            queue.decide_on([(job.sequence, [*job.calls.values()]) for job in jobs])
-            self._replace_rejected(jobs)
-            has_news = True
-        if has_news:
-            released = [job for job in self._held if job.queue is queue]
-            self._held = [job for job in self._held if job.queue is not queue]
-            for job in released:
-                self._release(job)
-
-    def _provisional_jobs_of(self, queue: CallQueue) -> list[PendingJob]:
-        """Return the running and held jobs of *queue* that have calls, but no verdict yet."""
-        sequences = [sequence for sequence, job in self._provisional.items() if job.queue is queue]
-        if not sequences:
-            return []
-        running = (self._jobs[sequence] for sequence in sequences if sequence in self._jobs)
-        candidates = *running, *self._held
-        jobs = [
-            job
-            for job in candidates
-            if job.queue is queue and job.calls and job.status is JobStatus.PROVISIONAL
-        ]
-        for sequence in set(sequences).difference(job.sequence for job in jobs):
-            del self._provisional[sequence]
-        return jobs
-
-    def _replace_rejected(self, jobs: list[PendingJob]) -> None:
-        rejected = [job for job in jobs if job.status is JobStatus.REJECTED]
-        self._failed_jobs.update(job.sequence for job in rejected)
-        if running := [job.sequence for job in rejected if job.sequence in self._jobs]:
-            self._batch.backend.withdraw(running)
-        for job in rejected:
-            calls = list(job.calls.values())
-            job.calls.clear()
-            for call in calls:
-                self._retry(job.queue, call)
-
-    def _release(self, job: PendingJob) -> None:
-        """Review a held *job* again, now that a trial has made progress."""
-        if not job.calls:
+    def review_held_calls(self, queue: CallQueue) -> None:
+        """Review the held calls of *queue* again, if they need not wait any longer."""
+        if not queue.ends_hold(lambda: self.count_of(queue) > 0):
             return
-        self._jobs[job.sequence] = job
-        if job.held_failure:
-            self._handle_failure(job, job.held_failure)
-        else:  # held outputs are not kept in memory, since there may be thousands
+        released = [job for job in self._held if job.queue is queue]
+        self._held = [job for job in self._held if job.queue is not queue]
+        for job in released:
+            self._jobs[job.sequence] = job
             output = self.earlier.stored.load_output(job.sequence)
             self._review_and_deliver(job, output or JobOutput())
 
     # Failures.
-
-    def _handle_failure(self, job: PendingJob, failure: Failure) -> None:
-        if job.calls and job.status is JobStatus.PROVISIONAL:
-            job.held_failure = failure  # the trial may yet find a file that the job lacked
-            self._held.append(self._jobs.pop(job.sequence))
-            self._failed_jobs.add(job.sequence)
-        else:
-            self._split_or_fail(job.sequence, failure)
 
     def _split_or_fail(self, sequence: int, failure: Failure) -> None:
         """Handle a failed job: retry its calls in smaller jobs, or fail a call that was alone."""
@@ -490,9 +429,9 @@ class PendingJobs:
             self._directory.deliver(sequence, failure_to_bytes(_as_cancelled(failure)))
         has_disagreed = any(attempt.outcome == INCONCLUSIVE for attempt in failure.attempts)
         # Replicas may disagree only in a returned file, such as one that has the host's name in it.
-        may_be_due_to_files = has_disagreed and (
-            job.queue.give_up_undeclared_outputs() or self._hosts.has_returned_any_file(job)
-        )
+        may_be_due_to_files = has_disagreed and self._hosts.has_returned_any_file(job)
+        if may_be_due_to_files:
+            job.queue.give_up_undeclared_outputs()
 
         crashed = CallStatus.at_crash(failure.stderr)
         if crashed and crashed.position in job.calls and len(job.calls) > 1:
@@ -522,10 +461,7 @@ class PendingJobs:
         error_class = failed_import_in(failure.stderr)
         verb = f"cannot import what it needs on {failure.host}" if error_class else "failed"
         text = f"{job.queue.name}() {printable_line(verb)}: {cause} (try it here: {replay})"
-        error = JobsFailed(text, (failure,))
-        if error_class:
-            job.queue.note_failed_import(job.sequence, call, error, error_class)
-        call.future.set_exception(error)
+        call.future.set_exception(JobsFailed(text, (failure,)))
 
     def cancel_timed_out_jobs(self) -> None:
         """Cancel local jobs that keep reaching their time limit, as further retries would too."""

@@ -27,7 +27,6 @@ from pyboinc.executor.dispatch.pending_jobs import PendingJobs
 from pyboinc.executor.dispatch.questions import note_after_crash, note_on_unused_results
 from pyboinc.executor.job_output import JobOutput, unpack_output
 from pyboinc.executor.local.recording.file_journal import FileJournal
-from pyboinc.executor.remote.results.placement_summary import PlacementSummary
 from pyboinc.executor.signatures import create_secret_key
 from pyboinc.jobs.backend_api import Backend
 from pyboinc.jobs.jobdir import JobDirectory
@@ -74,9 +73,6 @@ class PoolBatch(MasterBatch):
         """The number of workers reported to the program, by a call's cores and GPUs.  The program
         may split its work by that number, so a resumed run must get the same one."""
         self._jobs: PendingJobs | None = previous._jobs if previous else None
-        self._placements: PlacementSummary = (
-            previous._placements if previous else PlacementSummary()
-        )
         self.is_open = False
         """Whether the backend has been opened with the current settings."""
         self._must_cancel_uncalled = True
@@ -218,7 +214,7 @@ class PoolBatch(MasterBatch):
             create_secret_key(directory.state)
             copy_socket.forget_addresses(str(directory.state))
             FileJournal(str(directory.path)).clear()
-            self._jobs = PendingJobs(self, policy, self._placements)
+            self._jobs = PendingJobs(self, policy)
             self._jobs.jobs_of_earlier_masters = (
                 set() if previous is None else previous.jobs_of_run()
             )
@@ -355,11 +351,6 @@ class PoolBatch(MasterBatch):
     def mention_kept_results(self) -> None:
         if self._jobs is not None and self._jobs.delivery.has_delivered_result:
             self.show_notes(note_after_crash(self))
-
-    def mention_returned_files(self) -> None:
-        """Report how many files from hosts were saved without matching a pattern, and where."""
-        if (line := self._placements.take_line()) and not self.settings.quiet:
-            say(f"pyboinc: {line}")
 
     def mention_reseeding(self, function: str) -> None:
         """Say, once per run, that *function* gets other random numbers than in Python's pools."""

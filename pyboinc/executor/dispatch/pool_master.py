@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import InvalidStateError
 from concurrent.futures.process import BrokenProcessPool
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -27,7 +27,7 @@ from pyboinc.executor.dispatch.program_wait import ProgramWait
 from pyboinc.jobs.jobdir import OutcomeFile
 from pyboinc.master.batch import WAIT_SECONDS
 from pyboinc.master.caller import Caller
-from pyboinc.utils.messages.formatting import RoutineRemark, span_text
+from pyboinc.utils.messages.formatting import span_text
 from pyboinc.utils.messages.log import log
 
 _LINGER_SECONDS = 1.0
@@ -38,11 +38,6 @@ _SUBMIT_PAUSE_SECONDS = 0.02
 
 _FOLLOW_SECONDS = 0.1
 """The minimum interval between two looks at the results that running jobs have logged."""
-
-_TRIAL_POLL_SECONDS = 0.05
-
-_LONG_CHECK_SECONDS = 3.0
-"""How long a trial may take before the user is told about the wait."""
 
 
 class PoolMaster:
@@ -61,7 +56,6 @@ class PoolMaster:
         self.progress = CallProgress()
         self._program_wait = ProgramWait()
         self._followed_jobs_at = 0.0
-        self._waited_for_trial = 0.0
         self._has_abandoned_calls = False  # in the current phase
         self._use_batch(PoolBatch(path, arguments, caller, self))
 
@@ -153,8 +147,7 @@ class PoolMaster:
             self.progress = CallProgress()
         self._has_abandoned_calls = False
         self._grouper.functions_of_phase.clear()
-        with self.busy_lock, batch.next_phase(self._may_pause), ExitStack() as stack:
-            stack.callback(self._grouper.cancel_trials)
+        with self.busy_lock, batch.next_phase(self._may_pause):
             batch.lock_directory()
             self._begin_phase()
             batch.make_jobs()  # submits the recorded jobs to the backend
@@ -218,21 +211,14 @@ class PoolMaster:
 
             if batch.count_outstanding():
                 return True
-            if self._awaits_trial():
-                self._wait_for_trial()
+            if batch.jobs.has_held_calls:  # no job is left for them to wait for
                 continue
             with self._allowing_forks():
                 has_new_calls = self._inbox.wait_for_calls(_LINGER_SECONDS)
-            # The program may have caught more exceptions meanwhile, which calls for a comparison.
-            if not has_new_calls and not self._awaits_trial():
+            if not has_new_calls:
                 if not self._inbox.expects_more:
                     batch.cancel_uncalled_once()
                 return False
-
-    def _awaits_trial(self) -> bool:
-        """Whether a run on this computer has yet to check what hosts have returned."""
-        may_compare = self._grouper.has_calls_to_compare and not self.batch.has_ctrl_c()
-        return self.batch.jobs.are_waiting_for_trial or may_compare
 
     def _record_jobs(self) -> bool:
         """Queue the calls from the inbox, and record jobs; see ``CallGrouper.record_jobs``."""
@@ -307,18 +293,6 @@ class PoolMaster:
             is_interrupted = progress.is_interrupted or self.batch.has_ctrl_c()
             self._control.drop_cancelled_calls(is_interrupted or self.batch.must_stop)
         self._control.poll()
-
-    def _wait_for_trial(self) -> None:
-        self._waited_for_trial += _TRIAL_POLL_SECONDS
-        if self._waited_for_trial > _LONG_CHECK_SECONDS:
-            self.batch.show_note_once(
-                RoutineRemark(
-                    "waiting for a trial on this computer, which checks the hosts' results"
-                )
-            )
-        with self._allowing_forks():
-            time.sleep(_TRIAL_POLL_SECONDS)
-        self.batch.wait(0)
 
     def _wait_for_jobs(self) -> None:
         backend = self.batch.backend

@@ -19,7 +19,7 @@ from pyboinc import system
 from pyboinc.executor.dispatch.call_replay import ReplayRunner
 from pyboinc.executor.dispatch.session import Session
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot, LiveFunction
-from pyboinc.executor.local.local_runner import LocalRunner, TrialRunner
+from pyboinc.executor.local.local_runner import LocalRunner
 from pyboinc.executor.local.workers import WorkerOptions
 from pyboinc.executor.program_calls import split_callable
 from pyboinc.reuse.keys.function_keys import function_name
@@ -104,13 +104,9 @@ class PoolSnapshots:
         elif self._lacks_private_files:
             _warn_of_real_files("a pool with a GPU" if self._has_gpu else "this system")
 
-        # A runner executes calls on this computer.  If the jobs go to other computers, it is needed
-        # only for the trial, a local test run.
-        runner_class = LocalRunner if is_local else TrialRunner
-        if session.replay:
-            runner_class = ReplayRunner
-        elif not is_local and (in_place := self._snapshot_in_place(function)):
+        if not (is_local or session.replay) and (in_place := self._snapshot_in_place(function)):
             return in_place
+        runner_class = ReplayRunner if session.replay else LocalRunner
         live = self._prepare(function, runner_class)
         # With private files each job gets a fresh fork, so the options for workers don't apply.
         options = WorkerOptions() if live.runner.private_files else self._options_of_workers()
@@ -125,7 +121,7 @@ class PoolSnapshots:
 
         if session.replay:
             session.replay.run_if_requested(snapshot, live.runner)
-        else:
+        elif is_local:
             latest_copy = next((other.copy for other in reversed(self.taken())), None)
             options = options._replace(
                 cores=batch.settings.cores,

@@ -1,14 +1,10 @@
 """Stores the verdicts on hosts' jobs and calls, so that a later run decides in the same way.
 
 A later run cannot repeat a review, because the user's files may have changed by then.
-
-No result of a provisional job is used until the trial confirms it.  If the program is killed before
-that, its next run keeps the job and repeats the trial.
 """
 
 from __future__ import annotations
 
-from enum import Enum
 from functools import cached_property
 from typing import TYPE_CHECKING
 
@@ -23,14 +19,6 @@ if TYPE_CHECKING:
 
 _WORDS = {CallVerdict.ACCEPT: "kept", CallVerdict.RESEND: "resent"}
 _VERDICTS = {word: verdict for verdict, word in _WORDS.items()}
-
-
-class JobStatus(Enum):
-    """Whether a trial has confirmed a job.  The values are stored in the log."""
-
-    PROVISIONAL = ""
-    CONFIRMED = "confirmed"
-    REJECTED = "rejected"
 
 
 class ReviewLog:
@@ -62,14 +50,11 @@ class ReviewLog:
 
         return SentJobs(self._directory)
 
-    def status_of(self, sequence: int) -> JobStatus:
-        job = self.sent_job(sequence)
-        if job is None or not job.is_provisional:
-            return JobStatus.CONFIRMED
-        return JobStatus(self._log.get(self._key(sequence)))
-
-    def set_status(self, sequence: int, status: JobStatus) -> None:
-        self._log.set(self._key(sequence), status.value)
+    def lacks_confirmation(self, sequence: int) -> bool:
+        """Whether an earlier release has sent the job during a trial that has not confirmed it."""
+        archive = self._directory.bundle_path(self._directory.spool.call(sequence).bundle)
+        was_provisional = read_archive(archive).manifest["needs"].get("awaits_trial", False)
+        return was_provisional and self._log.get(self._key(sequence)) != "confirmed"
 
     def verdict_on(self, sequence: int, position: int) -> CallVerdict | None:
         """Return the final verdict on the call at *position* in a job, if there is one."""

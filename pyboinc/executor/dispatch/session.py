@@ -97,7 +97,6 @@ class Session:
             if self._thread is None:
                 self._batch.close()
                 self._batch.end_run_in_place()
-        self._batch.mention_returned_files()
         if isinstance(self.error, Interrupted) and self.has_ctrl_c() and not has_shown_error():
             self._batch.show_notes(str(self.error))
 
@@ -250,7 +249,6 @@ class Session:
                     # A notebook has no end, so each busy period counts as a run.
                     if self.caller.program is None:
                         self._record_finished_run()
-                        self._batch.mention_returned_files()
                     with self._lock:
                         if not self._inbox.futures():
                             self._thread = None

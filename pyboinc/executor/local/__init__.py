@@ -11,6 +11,6 @@ The copy passes each job to a long-lived worker process.  If the job needs *priv
 other jobs do not see its writes until it ends, it gets a fresh fork instead.  In either process, a
 ``LocalRunner`` executes the calls.
 
-``recording`` observes trials, ``private_files`` keeps the writes of jobs apart, and ``spawning``
-restores the program in a new interpreter.
+``private_files`` keeps the writes of jobs apart, ``recording`` observes which files they use, and
+``spawning`` restores the program in a new interpreter.
 """

@@ -56,10 +56,7 @@ def serve_jobs(runner: LocalRunner, connection: socket, pipes: PipeEnds, lifelin
     scratch = f"{state}/{SCRATCH_DIRECTORY}"
     # `view` is None if the system has no overlay file systems.  Jobs then use the real files, and
     # can only report that they overwrite each other's.
-    directories = runner.directories_to_overlay()
-    view = create_private_view(directories, [STATE_DIRECTORY, state], scratch)
-    if view is None and directories != runner.writable_directories:  # as on some network disks
-        view = create_private_view(runner.writable_directories, [STATE_DIRECTORY, state], scratch)
+    view = create_private_view(runner.writable_directories, [STATE_DIRECTORY, state], scratch)
 
     job_lifeline, job_lifeline_writer = os.pipe()
     connection.sendall(pack((os.getpid(), memory_used())))

@@ -1,4 +1,4 @@
-"""Implements checkpoints for a call that runs on this computer, in a local pool or a trial."""
+"""Implements checkpoints for a call that runs on this computer."""
 
 from __future__ import annotations
 

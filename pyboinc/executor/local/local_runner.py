@@ -9,12 +9,9 @@ Besides each call's result, its ``CallRecord`` has what it printed and logged.
 from __future__ import annotations
 
 import os
-import signal
 import sys
-import time
 import traceback
-from _thread import start_new_thread
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
@@ -29,17 +26,12 @@ from pyboinc.executor.exceptions import append_advice, error_from_traceback, reb
 from pyboinc.executor.function_pickling import Deferred
 from pyboinc.executor.inherited_files import LogCapture
 from pyboinc.executor.local.call_writes import CallWrites
-from pyboinc.executor.local.dependency_hashes import write_dependency_hashes
 from pyboinc.executor.local.finished_calls import CallLogReader, CallLogs, CallLogWriter
 from pyboinc.executor.local.local_instance import LocalCallInstance
 from pyboinc.executor.local.private_files.collisions import Turns
 from pyboinc.executor.local.private_files.lock_files import unhandled_lock
 from pyboinc.executor.local.private_files.private_view import PrivateView
 from pyboinc.executor.local.recording.call_recorder import CallRecorder
-from pyboinc.executor.local.trial_options import TrialOptions
-from pyboinc.executor.local.trial_symptoms import TrialSymptoms
-from pyboinc.executor.local.trial_writes import MAX_COPIED_BYTES, TrialWrites
-from pyboinc.executor.own_files import Change
 from pyboinc.executor.pickles import copier, dumps, load_saved_pickle, loads, seal
 from pyboinc.executor.program_calls import (
     PLAIN_VALUE_BYTES,
@@ -54,13 +46,7 @@ from pyboinc.reuse.listener import LISTENER
 from pyboinc.slave.call_format import calls_and_attachments, split_keys
 from pyboinc.slave.random_generators import GeneratorAdapter, adapt
 from pyboinc.slave.random_streams import Streams, move_into_closure, reseed_arguments, state_digest
-from pyboinc.system.process_table import descendants
 from pyboinc.worker.run_request import RunRequest
-
-MAX_TRIAL_SECONDS = 30
-"""The time limit of a trial.  Only the calls that finish within it are compared."""
-
-_KILL_DELAY_SECONDS = 0.1  # so that a trial's alarm comes before its subprocesses are killed
 
 _MAX_SHOWN_BYTES = 1 << 14
 """When an output is too large and is saved to a file, a preview of the results takes its place,
@@ -146,12 +132,6 @@ class LocalRunner:
     records_files = False
     """Whether the files that each call reads and writes are recorded, even if they are real."""
 
-    is_trial = False
-    """Whether the reads decide what is sent to hosts."""
-
-    was_interrupted = False
-    """Whether a trial has reached its time limit."""
-
     def run_job(self, job: slave.Instance, view: PrivateView | None, instance: str) -> int:
         """Execute the calls of *job*, and return the exit status.
 
@@ -169,22 +149,12 @@ class LocalRunner:
             job.alter_output = None
             records = [_alter_result(record, alter) for record in records]
 
-        self._return_output(job, records, self._take_changes(view))
+        self._return_output(job, records, view.take_changes() if view else [])
         return 0
 
     def _earlier_records(self, instance: str) -> list[CallRecord]:
         """Return what earlier instances have finished, if those calls must not run again."""
         return self._call_logs.records_of_stopped_job(instance) if self.logs_calls else []
-
-    def directories_to_overlay(self) -> Sequence[str]:
-        """Return the ``writable_directories``, followed by any others that should be private."""
-        return self.writable_directories
-
-    def _has_written(self, view: PrivateView | None) -> bool:
-        return view is not None and view.has_written()
-
-    def _take_changes(self, view: PrivateView | None) -> list[Change]:
-        return view.take_changes() if view else []
 
     def _return_output(self, job: slave.Instance, records: list[CallRecord], changes: Any) -> None:
         """Write the job's output: a list of plain values if possible, or else a signed pickle.
@@ -275,7 +245,7 @@ class LocalRunner:
             process_hooks.subscribe(self._before_lock, "fcntl.flock", "fcntl.lockf")
         if view or self.records_files:
             job_directory = os.path.dirname(self.state_directory)
-            process.recorder = CallRecorder(job_directory, view, self.is_trial)
+            process.recorder = CallRecorder(job_directory, view)
         if self.logs_calls:
             process.writes = CallWrites(self.state_directory)
         if self.initializer is not None:
@@ -368,8 +338,8 @@ class LocalRunner:
             output_bytes += _size_of(record)
             # Changes to private files are collected per job.  If the job ends at the first call
             # that writes, they are known to belong to that call, its last one.
-            has_written = self._has_written(view)
-            is_last = position == len(calls) - 1 or self.was_interrupted
+            has_written = view is not None and view.has_written()
+            is_last = position == len(calls) - 1
             is_full = output_bytes > job.max_output // 2
             if is_last or has_written or is_full or record.unhandled_lock:
                 return call_log.finish(record)
@@ -429,8 +399,7 @@ class LocalRunner:
             return CallOutcome.of_error(error)
 
     def _prepare_arguments(self, recorder: CallRecorder, values: list[Any]) -> None:
-        if not self.is_trial:  # a named file counts as read even if no read was observed
-            recorder.watch_arguments(values)
+        recorder.watch_arguments(values)  # a named file counts as read even if no read is observed
 
     def _unpickle_call(self, content: bytes, key: bytes, load: _Loader) -> tuple[Any, Any, Any]:
         """Return a call's function, arguments and keywords, with shared generators reseeded."""
@@ -456,68 +425,6 @@ class LocalRunner:
 
     def _take_printed(self) -> tuple[str, str]:
         return _take_text(1, sys.stdout), _take_text(2, sys.stderr)
-
-
-class TrialRunner(LocalRunner):
-    """Runs a *trial*: a local test, under a time limit, of calls that are meant for volunteers."""
-
-    is_trial = True
-    records_files = True
-    logs_calls = False
-
-    _writes: TrialWrites
-    _symptoms: TrialSymptoms
-
-    def directories_to_overlay(self) -> Sequence[str]:
-        return TrialOptions.load(self.state_directory).directories
-
-    def run_job(self, job: slave.Instance, view: PrivateView | None, instance: str) -> int:
-        """Run the job under the trial's time limit, and undo its writes to the user's files."""
-        _, seconds, awaited_symptom = TrialOptions.load(self.state_directory)
-        self._symptoms = TrialSymptoms(job.slot, awaited_symptom)
-        signal.signal(signal.SIGALRM, self._interrupt)
-        signal.alarm(seconds)
-        if seconds:
-            start_new_thread(_kill_subprocesses_after, (seconds + _KILL_DELAY_SECONDS,))
-
-        if view:
-            view.hook.copy_limit = MAX_COPIED_BYTES
-        plain_function, _, _ = split_callable(self.function)
-        write_dependency_hashes(plain_function, self.initializer, job.slot)
-        self._writes = TrialWrites(os.path.join(job.slot, "originals"), self._unrecorded)
-        self._writes.install()
-        self._symptoms.watch.install()
-        return super().run_job(job, view, instance)
-
-    def _on_error(self, error: BaseException) -> None:
-        self._symptoms.watch.on_exception(error)
-
-    def _has_written(self, view: PrivateView | None) -> bool:
-        with self._unrecorded():
-            return super()._has_written(view) or self._writes.has_written()
-
-    def _take_changes(self, view: PrivateView | None) -> list[Change]:
-        signal.alarm(0)
-        with self._unrecorded():
-            undone = self._writes.undo()
-        return super()._take_changes(view) + undone
-
-    def _interrupt(self, *_: object) -> None:
-        self.was_interrupted = self._symptoms.is_stopped = True
-        raise _TrialTimeout
-
-
-def _kill_subprocesses_after(seconds: float) -> None:
-    """Kill all descendants after *seconds*: ``os.system`` ignores the alarm until they end."""
-    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-    time.sleep(seconds)
-    for pid in descendants(os.getpid()):
-        with suppress(OSError):  # it has ended by itself
-            os.kill(pid, signal.SIGKILL)
-
-
-class _TrialTimeout(BaseException):
-    """Interrupts a call that exceeds the time limit of a trial."""
 
 
 def _take_text(descriptor: int, stream: Any) -> str:

@@ -94,8 +94,6 @@ class ProgramCopy:
         self.workers_import_script = options.has_gpu or not (system.CAN_FORK or asks_for_fork)
         if self.workers_import_script:
             options = options._replace(context=multiprocessing.get_context("spawn"))
-            if runner.private_files:  # a trial, which must begin in the program's state
-                options = options._replace(max_jobs_per_worker=1)
         self._sender = None  # pickles the program's variables, if the copy is not a fork
         if self.workers_import_script or (options.forks and _is_fork_unsafe(options.cores)):
             self._sender = StateSender(runner, dependencies, keys)

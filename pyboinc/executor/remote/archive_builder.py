@@ -1,7 +1,6 @@
 """Packs a function's archives and jobs, and reloads the archive of an earlier run.
 
-An archive's ``Requirements``, which the package ``trials`` determines, list the files and
-environment variables that it contains.
+An archive's ``Requirements`` list the files and environment variables that it contains.
 """
 
 from __future__ import annotations
@@ -11,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from pyboinc.config import Settings
+from pyboinc.errors import ConfigurationError
 from pyboinc.executor.cache.stored_jobs import StoredArchive
 from pyboinc.executor.call_reads import Dependency, first_change, state_of
 from pyboinc.executor.remote import notes
@@ -21,6 +21,7 @@ from pyboinc.executor.remote.function_programs import FunctionPrograms
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.observation import Observation
+from pyboinc.executor.remote.output_settings import declared_outputs, returns_any_file
 from pyboinc.executor.remote.package_requests import changed_modules
 from pyboinc.executor.remote.packing.archive_contents import (
     find_credentials,
@@ -33,14 +34,14 @@ from pyboinc.executor.remote.packing.function_archive import (
     FunctionArchive,
     PreparedJob,
 )
+from pyboinc.executor.remote.packing.gpu_variables import find_imported_variables
 from pyboinc.executor.remote.packing.include_matches import IncludeMatches
 from pyboinc.executor.remote.packing.job_inputs import JobInputs
 from pyboinc.executor.remote.packing.requirements import Requirements, variables_matching
 from pyboinc.executor.remote.packing.value_packer import ValuePacker
-from pyboinc.executor.remote.patterns.output_settings import declared_outputs, returns_any_file
 from pyboinc.executor.remote.program.remote_function import RemoteCall, RemoteFunction
 from pyboinc.executor.remote.program.separate_values import values_in
-from pyboinc.executor.remote.public_hosts import require_named
+from pyboinc.executor.remote.program.unsendable_objects import explain_shared_object
 from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.executor.remote.variable_requests import with_variables
 from pyboinc.executor.remote.work_directories import WorkDirectories
@@ -50,6 +51,7 @@ from pyboinc.jobs.jobdir.archive_store import programs_in
 from pyboinc.jobs.jobdir.paths import JobPaths
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.reuse.record import ReadKind
+from pyboinc.shipping.analysis.job_files import ArchiveTooLarge
 from pyboinc.shipping.analysis.send_policy import RequestedBy, SendRules
 from pyboinc.utils.messages.formatting import Alert
 
@@ -96,6 +98,8 @@ class ArchiveBuilder:
             writers=directory.writers,
         )
 
+        if hosts.are_managed:  # other hosts may be of any platform
+            function.program.add_compiled_modules()
         self.function = function
         self.program = function.program
         self.needs = needs
@@ -107,7 +111,34 @@ class ArchiveBuilder:
 
     # New archives.
 
-    def pack(self, requirements: Requirements) -> FunctionArchive:
+    def build(self, first_call: RemoteCall) -> FunctionArchive:
+        """Return a new archive; raise ``ConfigurationError`` if the function cannot be sent."""
+        function = self.function
+        context = self.context
+        # A manager's proxy can be pickled, but a job would crash when it loads one.
+        if explanation := explain_shared_object(function.sent_values()):
+            raise ConfigurationError(notes.refusal(context.hosts, explanation))
+        requirements = Requirements(
+            outputs=context.outputs,
+            returns_any_file=returns_any_file(context.settings),
+            imported_variables=[] if context.settings.gpus else None,
+            are_hosts_private=context.hosts.are_private,
+        )
+        try:
+            archive = self._pack(requirements)
+        except ArchiveTooLarge:
+            if not function.late_files.leave_out():
+                raise
+            archive = self._pack(requirements)
+        if context.settings.gpus and not context.hosts.are_simulated:
+            job = context.jobs.for_hosts(archive, [first_call], seconds_per_call=None)
+            context.archives.store(job.packed)
+            if imported := find_imported_variables(job, function.state_directory, context.settings):
+                archive = self._pack(replace(requirements, imported_variables=imported))
+        archive.add_notes(notes.about_function(function, context.settings.send_env))
+        return archive
+
+    def _pack(self, requirements: Requirements) -> FunctionArchive:
         """Pack an archive with the current contents of the needed files.
 
         This also allows hosts to return instances of the classes that the function uses.
@@ -118,7 +149,7 @@ class ArchiveBuilder:
         revision = function.definitions.revision
         pickles = function.pickles()
         moment = next_moment()
-        requirements = self._with_current_states(_with_needs(requirements, self.needs.known))
+        requirements = self._with_current_states(self._with_needs(requirements))
         self._classes.add_installed(function.definitions.classes())
         self._guard.check(find_credentials(self.needs, requirements))
         available = self.context.requests.list_available(requirements)
@@ -130,14 +161,23 @@ class ArchiveBuilder:
 
     def repack(self, archive: FunctionArchive, requirements: Requirements) -> FunctionArchive:
         """Pack a replacement for *archive*, which inherits its warnings."""
-        new = self.pack(requirements)
+        new = self._pack(requirements)
         self.context.reports.carry_over(archive.packed.digest, new.packed.digest)
         new.add_notes(note for note in archive.packed.notes if isinstance(note, Alert))
         return new
 
+    def _with_needs(self, requirements: Requirements) -> Requirements:
+        known = self.needs.known
+        files = map(self.program.recorded_name, sorted(known.files_for_import))
+        return replace(
+            with_variables(requirements, known.variables).with_files(dict.fromkeys(files, "")),
+            programs=sorted(known.programs),
+            modules=dict(sorted(known.modules.items())),
+        )
+
     def _with_current_states(self, requirements: Requirements) -> Requirements:
         """Add the files and variables that the settings name, and recompute all states."""
-        included = self._included_files(requirements)
+        included = self._included_files()
         variables = variables_matching(self.context.settings.send_env)
         reads = [
             *requirements.reads,
@@ -149,16 +189,17 @@ class ArchiveBuilder:
             requirements,
             reads=states,
             included_files=included,
+            home=self.context.name_of_home(map(self.program.path_for, included)),
             named_variables=variables,
             trusts_results=self.context.settings.trust_results,
             lists_packages=self._lists_packages,
             declared_programs=self.context.programs.declared.entries,
         )
 
-    def _included_files(self, requirements: Requirements) -> list[str]:
+    def _included_files(self) -> list[str]:
         """Return the files that ``include`` names, and those of imports inside functions."""
         are_managed = self.context.hosts.are_managed
-        late = self.function.find_late_files(requirements.paths) if are_managed else {}
+        late = self.function.find_late_files() if are_managed else {}
         self.needs.add(Observation(file_reasons=late))
         return [*self._included.search_without_cache(), *map(self.program.recorded_name, late)]
 
@@ -169,10 +210,12 @@ class ArchiveBuilder:
     # Archives of earlier runs.
 
     def reload(self, stored: StoredArchive) -> FunctionArchive | None:
-        """Return the archive of an earlier run, unless it is untested or out of date."""
+        """Return the archive of an earlier run, unless it is out of date."""
         function = self.function
-        requirements = Requirements.from_stored(stored.manifest["needs"], self.needs.outputs)
-        if not (requirements.trial.is_tested and self._matches_settings(requirements)):
+        requirements = Requirements.from_stored(stored.manifest["needs"])
+        if requirements.as_stored() != stored.manifest["needs"]:  # it is from another release
+            return None
+        if not self._matches_settings(requirements):
             return None
         if programs_in(stored.path) != requirements.needed_programs():
             return None
@@ -183,16 +226,10 @@ class ArchiveBuilder:
         if stored.manifest.get("inherited_variables") != inherited_variables(self.context.hosts):
             return None
 
-        self.needs.add(Observation(input_patterns=set(requirements.input_patterns)))
         if not self._has_current_files(stored, requirements):
             return None
-        # The stored pickles include the package settings that the trial found.  Add them here too,
-        # or the comparison with the current pickles would fail.
-        function.definitions.add_package_settings(stored.manifest["package_settings"])
-        if function.program.compiled_modules.keys() & stored.manifest["modules"].keys():
-            if not self.context.hosts.are_managed:
-                return None
-            function.program.add_compiled_modules()
+        if stored.manifest["modules"].keys() != self.program.modules.keys():
+            return None
 
         # A file that changes during this run is sent again, if the earlier run has sent it.
         sent = map(self.program.path_for, names_in_archive(function, requirements, stored.path))
@@ -209,7 +246,9 @@ class ArchiveBuilder:
             return None
 
         self._classes.add_installed(function.definitions.classes())
-        self.needs.add(Observation(programs=requirements.programs, modules=requirements.modules))
+        self.needs.add(
+            Observation(programs=set(requirements.programs), modules=requirements.modules)
+        )
         self._packer.adopt(stored.path, self._large_files)
         return FunctionArchive(self.needs, revision, requirements, packed, values)
 
@@ -236,7 +275,7 @@ class ArchiveBuilder:
             return False
         return (
             not first_change(requirements.reads, job_directory, {})
-            and self._included_files(requirements) == requirements.included_files
+            and self._included_files() == requirements.included_files
             and self.context.archives.has_large_files(stored.path.stem)
         )
 
@@ -249,8 +288,6 @@ class ArchiveBuilder:
     def prepare_job(
         self, archive: FunctionArchive, calls: Sequence[RemoteCall], seconds_per_call: float | None
     ) -> PreparedJob:
-        if not self.context.hosts.are_private:
-            require_named(self.context, archive, calls)
         job = self.context.jobs.for_hosts(archive, calls, seconds_per_call)
         if job.packed.digest not in self.context.archives.stored:
             self.context.archives.store(job.packed)
@@ -279,12 +316,3 @@ class ArchiveBuilder:
         if requested:
             self._announced_suffixes.update(Path(name).suffix for name in requested)
             yield notes.granted_request(function, requested)
-
-
-def _with_needs(requirements: Requirements, known: Observation) -> Requirements:
-    return replace(
-        with_variables(requirements, known.variables),
-        programs=dict(sorted(known.programs.items())),
-        modules=dict(sorted(known.modules.items())),
-        derived=known.outputs,
-    )

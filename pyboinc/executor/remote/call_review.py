@@ -1,7 +1,6 @@
 """Reviews each call that a host has returned, and decides whether to accept, hold or resend it.
 
-The first row that applies gives the :class:`CallVerdict`.  To *hold* a call is to decide later.  To
-*follow up* is to run the call on this computer too, which ``trials/follow_up.py`` does.
+The first row that applies gives the :class:`CallVerdict`.  To *hold* a call is to decide later.
 
 =====================================================================  =========
 The call                                                               Verdict
@@ -10,12 +9,10 @@ has read a placeholder, or has missed a module                         resend
 has appended to a file, and another call may show that it is shared    hold
 needs what its public host does not get, or may not return             stop
 has missed a file or a variable that its host may get                  resend
-has succeeded without a program that takes no input                    follow up
 has missed a program that this computer has                            resend
-has run before its function's trial has ended                          hold
-has started a program, but has left none of its usual files            an error
-needs a file or a pattern that only a run on this computer can show    follow up
+has failed, and may have lacked a file that the program has open       resend
 has succeeded without a file of the user's that it has looked for      an error
+has written to a directory of the user's that its host does not share  an error
 any other                                                              accept
 =====================================================================  =========
 """
@@ -24,42 +21,41 @@ from __future__ import annotations
 
 import glob
 import os
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import filterfalse
+from pathlib import PurePosixPath
 
 from pyboinc.errors import SlaveError
 from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.program_calls import CallVerdict
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.function_context import FunctionContext
-from pyboinc.executor.remote.function_programs import programs_of, require
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.observation import Observation, merge
+from pyboinc.executor.remote.output_settings import returns_any_file
 from pyboinc.executor.remote.package_requests import grant_modules
 from pyboinc.executor.remote.packing.requirements import Requirements
-from pyboinc.executor.remote.patterns.output_settings import returns_any_file
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.public_hosts import refusal_of_call
 from pyboinc.executor.remote.results.doubts import Doubt
-from pyboinc.executor.remote.results.placement_policy import reason_to_need_pattern
 from pyboinc.executor.remote.variable_requests import grant_variables
-from pyboinc.executor.remote.work_directories import name_below
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.reuse.os_hooks import all_variable_names, variable_names
 from pyboinc.shipping.analysis.missed_files import with_directories
 from pyboinc.slave.call_format import BEGUN
 from pyboinc.slave.calls.files.outline import Outline
-from pyboinc.slave.calls.files.output_patterns import matches_outputs
 from pyboinc.slave.calls.observers.absent_paths import MAX_ABSENT_PATHS
 from pyboinc.slave.calls.results.call_report import CallReport
-from pyboinc.slave.files_left import may_be_result
 from pyboinc.utils.introspection.user_code import is_shared_folder
 from pyboinc.utils.messages.shell_errors import not_found_by_shell
 from pyboinc.worker.host_view import is_users_own_path
 
 _MAX_NAMES = 200  # read from each list in a report, since each name costs a search
+_CLOCK_TOLERANCE_SECONDS = 5.0  # a file server stamps its files by its own clock
 
 
 @dataclass
@@ -83,13 +79,6 @@ class ReturnedCall:
     def error(self) -> BaseException | None:
         return self.output.exceptions.get(self.position)
 
-    @property
-    def own_output(self) -> JobOutput:
-        """The call's result, files and report, as if it had been alone in its job."""
-        result = self.output.results[self.position]
-        files = self.output.returned_files.get(self.position, ())
-        return JobOutput([result], returned_files={0: files}, reports={0: self.report})
-
     @cached_property
     def files(self) -> dict[str, bytes]:
         returned = self.output.returned_files.get(self.position, ())
@@ -99,7 +88,7 @@ class ReturnedCall:
     def programs_not_found(self) -> set[str]:
         """The programs that the call's report, or a shell's "not found" in its output, names."""
         names = set(self.report.missing_programs[:_MAX_NAMES])
-        if self.requirements.starts_program or self.report.started_programs:
+        if self.report.started_programs:
             stderr = self.report.stderr.encode(errors="replace")
             from_shell = not_found_by_shell([stderr, *self.files.values()])
             names |= from_shell.difference(self.report.absent_programs)
@@ -155,16 +144,11 @@ class CallReview:
         self._shared_appends = SharedAppends()
         self.stop_waiting = self._shared_appends.stop_waiting
         self._announced_programs: set[str] = set()
+        self._began_at = time.time() - _CLOCK_TOLERANCE_SECONDS
 
-    def decide(self, returned: ReturnedCall, awaits_trial: bool) -> CallVerdict:
-        """Return the verdict; raise ``SlaveError`` if the call's host lacks a program.
-
-        Raise ``NotNamed`` to stop the function.  *awaits_trial* means that its trial is still
-        running.
-        """
+    def decide(self, returned: ReturnedCall) -> CallVerdict:
+        """Return the verdict; raise ``SlaveError`` to fail the call, ``NotNamed`` to stop all."""
         is_public = not self.context.hosts.are_private
-        if is_public and awaits_trial:
-            return CallVerdict.HOLD
         if returned.read_placeholders and not is_public:
             self._add(self._observe_placeholders(returned))
             return CallVerdict.RESEND
@@ -174,31 +158,29 @@ class CallReview:
             return CallVerdict.RESEND
 
         ambiguous = list(self._ambiguous_appends(returned))
-        if ambiguous and (awaits_trial or self._shared_appends.start_waiting(returned.call)):
+        if ambiguous and self._shared_appends.start_waiting(returned.call):
             return CallVerdict.HOLD
         if is_public:
             self._require_named(returned, ambiguous)
 
-        missed = self._observe_inputs(returned)
-        if missed == Observation():
-            if self.programs_in_doubt(returned):
-                return CallVerdict.FOLLOW_UP
-            missed = self.observe_programs(returned)
-        if missed != Observation():
-            self._announce(missed)
-            self._add(missed)
-            return CallVerdict.RESEND
+        for observe in (self._observe_inputs, self._observe_programs, self._observe_open_files):
+            if (missed := observe(returned)) != Observation():
+                self._announce(missed)
+                self._add(missed)
+                return CallVerdict.RESEND
 
-        if awaits_trial:
-            return CallVerdict.HOLD
-        if returned.error is None:
-            self._require_output(returned)
-        needs_follow_up = (
-            self.may_lack_file(returned)
-            or self.needs_pattern(returned)
-            or self.lacks_expected_files(returned)
-        )
-        return CallVerdict.FOLLOW_UP if needs_follow_up and not is_public else CallVerdict.ACCEPT
+        if lacked := self._lacked_paths(returned):
+            raise SlaveError(notes.lacked_paths(self.function, lacked))
+        if lost := list(filter(self._is_lost, returned.report.written_outside[:_MAX_NAMES])):
+            raise SlaveError(notes.written_outside(self.function.name, lost))
+        return CallVerdict.ACCEPT
+
+    def _is_lost(self, path: str) -> bool:
+        """Whether a call on this computer would have left the user a file at *path*."""
+        directory = os.path.dirname(path)
+        if not (_is_users_data(directory) or directory == home_directory()):
+            return False
+        return not (os.path.exists(path) and os.stat(path).st_ctime >= self._began_at)
 
     def _require_named(self, returned: ReturnedCall, appended: Sequence[str]) -> None:
         """*appended* are the user's files that the call may have meant to continue."""
@@ -206,6 +188,8 @@ class CallReview:
         outputs = list(returned.files) if returns_unnamed else []
         missed, listed = self._missed_files(returned)
         inputs = {*returned.read_placeholders, *missed, *listed, *appended}
+        # A search tests for its directory first, which is no reason to include all of that.
+        inputs -= {str(parent) for name in inputs for parent in PurePosixPath(name).parents}
         variables = set(all_variable_names()).intersection(returned.report.missing_variables[:1])
         if inputs or variables or outputs:
             # Until `outputs` names them, the files of an earlier run look like inputs.
@@ -218,15 +202,12 @@ class CallReview:
         if returned.read_placeholders:
             self._add(self._observe_placeholders(returned))
             return
-        self._add(merge(self._observe_inputs(returned), self.observe_programs(returned)))
+        self._add(merge(self._observe_inputs(returned), self._observe_programs(returned)))
+        self._add(self._observe_open_files(returned))
         self._add(self._observe_modules(returned))
 
     def _observe_placeholders(self, returned: ReturnedCall) -> Observation:
-        # Unless a trial has shown which files are outputs, a program may have read an old one.
-        are_inputs = not returned.requirements.trial.is_incomplete
-        missed = self.requests.grant_read_files(
-            returned.call, returned.read_placeholders, are_inputs
-        )
+        missed = self.requests.grant_read_files(returned.call, returned.read_placeholders)
         if refused := sorted(missed.refused_files - self.needs.known.refused_files):
             self.warn(notes.refused_files(self.function, refused))
         # The call may have missed other files too, such as the remaining matches of a glob.
@@ -235,6 +216,11 @@ class CallReview:
     def _observe_modules(self, returned: ReturnedCall) -> Observation:
         names = returned.report.missing_modules[:_MAX_NAMES]
         return grant_modules(names, returned.requirements, self.needs.known)
+
+    def _observe_open_files(self, returned: ReturnedCall) -> Observation:
+        if returned.error is None:
+            return Observation()
+        return Observation(files_for_import=self.requests.unsent_open_files(returned.requirements))
 
     def _add(self, missed: Observation) -> None:
         self.needs.add(missed)
@@ -246,9 +232,11 @@ class CallReview:
             self.warn(notes.granted_variable(self.function.name, name))
         if modules := sorted(missed.modules.keys() - self.needs.known.modules.keys()):
             self.warn(notes.granted_modules(self.function.name, modules))
-        if programs := sorted(missed.programs.keys() - self._announced_programs):
+        if programs := sorted(missed.programs - self._announced_programs):
             self._announced_programs.update(programs)
             self.warn(notes.missed_programs(self.function.name, programs))
+        if paths := missed.files_for_import - self.needs.known.files_for_import:
+            self.warn(notes.granted_open_files(self.function, paths))
 
     def warn_of_doubts(self, returned: ReturnedCall, archive: str) -> None:
         """Record and show the *doubts* about an accepted call: reasons why it may be wrong.
@@ -265,7 +253,7 @@ class CallReview:
         if report.watched_programs:
             # The host has watched all listed files, so this doubt needs no warning.
             self.context.reports.doubts_about(archive).add({Doubt.UNLISTED_INPUTS: ""})
-        elif started and (returned.outline or not returned.requirements.starts_program):
+        elif started:
             doubts[Doubt.UNOBSERVED_INPUTS] = notes.unobserved_program(started[0])
         if started and returned.has_no_output:
             doubts[Doubt.MISSING_OUTPUTS] = notes.no_result(started[0])
@@ -296,24 +284,18 @@ class CallReview:
 
     # Programs.
 
-    def programs_in_doubt(self, returned: ReturnedCall) -> set[str]:
-        """Return the missed programs that may be optional, as when a call only logs a version."""
-        if returned.error or returned.requirements.trial.is_incomplete:
-            return set()
-        names = returned.programs_not_found & programs_of(returned.report.failed_queries)
-        return {name for name in names if self.programs.is_undecided(name, self.needs.known)}
-
-    def observe_programs(self, returned: ReturnedCall) -> Observation:
+    def _observe_programs(self, returned: ReturnedCall) -> Observation:
         """Return the programs that the call has needed, and that its job did not check for."""
         known = self.needs.known
         absent = returned.report.absent_programs[:_MAX_NAMES]
         not_found = returned.programs_not_found
         if returned.error is None:
-            not_found = not_found - self.programs.dispensable(returned.report.failed_queries, known)
-        if absent and (self.lacks_expected_files(returned) or returned.has_no_output):
+            not_found = not_found - self.programs.optional
+        if absent and returned.has_no_output:
             not_found = not_found.union(absent)  # the call has not coped without them
         if missed := self.programs.needed_among(not_found, absent, known):
-            return require(missed.difference(returned.requirements.needed_programs().required))
+            required = returned.requirements.needed_programs().required
+            return Observation(programs=missed.difference(required))
         return Observation()
 
     def _absent_programs(self, returned: ReturnedCall) -> list[str]:
@@ -330,10 +312,8 @@ class CallReview:
         """Return the files and variables that the call has missed, and that its host may get."""
         names, listed = self._missed_files(returned)
         names += self._ambiguous_appends(returned)
-        # A search matches files that the call may never open.  If a trial can show whether they
-        # matter, they are not sent for the search alone.
-        if not returned.requirements.trial.is_incomplete or self.requests.are_too_many(listed):
-            listed = list(filter(self.needs.may_be_input, listed))
+        if self.requests.are_too_many(listed):  # the call may never open them
+            listed = []
         files = self.requests.grant(returned.call, [*names, *listed], returned.has_file_error)
         variables = returned.report.missing_variables[:1]
         return merge(files, grant_variables(variables, returned.requirements, self.needs.rules))
@@ -353,12 +333,8 @@ class CallReview:
 
         Such a call has found the file missing on its host, although the user has one.
         """
-        requirements = returned.requirements
-        if not requirements.trial.is_incomplete:
-            return
-        derived = self.needs.outputs
         for kind, name, _ in returned.output.returned_files.get(returned.position, ()):
-            if kind != BEGUN or derived.is_appended(name) or derived.is_rewritten(name):
+            if kind != BEGUN:
                 continue
             path = self.program.path_for(name)
             self._shared_appends.record(returned.call, path)
@@ -374,7 +350,7 @@ class CallReview:
         """Return the user's files that the call has stopped for, or has named in a command."""
         return self._unsent_inputs(returned, returned.missing_inputs)
 
-    def lacked_paths(self, returned: ReturnedCall) -> list[str]:
+    def _lacked_paths(self, returned: ReturnedCall) -> list[str]:
         """Return the user's paths without which the call has carried on; absolute or as names."""
         if returned.error:
             return []
@@ -406,68 +382,6 @@ class CallReview:
             has_failed=returned.error is not None,
         )
 
-    def may_lack_file(self, returned: ReturnedCall) -> bool:
-        """Whether the call may have lacked a file that a run on this computer would reveal."""
-        if returned.has_file_error or self._requested_files(returned):
-            return True
-        return bool(self._unsent_matches(returned, list(returned.report.looked_for[:_MAX_NAMES])))
-
-    # Outputs.
-
-    def needs_pattern(self, returned: ReturnedCall) -> bool:
-        """Whether the call returned a file that no known output pattern covers, and needs one.
-
-        A host must not widen the patterns, so only a run on this computer can approve that file.
-        """
-        requirements = returned.requirements
-        if not requirements.returns_any_file:
-            return False
-        derived = self.needs.outputs
-        uncovered = [
-            name
-            for name in returned.files
-            if not (requirements.derived.covers(name) or derived.covers(name))
-            and not (name in derived.skipped or self._is_declared(name))
-        ]
-        if requirements.trial.is_incomplete:
-            return False  # the run would be interrupted before it shows anything
-        # A program with unusual outputs may have unusual inputs too, which it misses unobserved.
-        return any(
-            requirements.starts_program or not self._is_placeable(name) for name in uncovered
-        )
-
-    def _is_declared(self, name: str) -> bool:
-        program = self.program
-        return matches_outputs(program.path_for(name), program.output_roots, self.context.outputs)
-
-    def _is_placeable(self, name: str) -> bool:
-        """Whether the returned file *name* may be written here although no pattern covers it."""
-        # A file inside a Python installation passes this test on purpose.  It is refused later,
-        # whereas a follow-up here might derive a pattern that would allow it.
-        path = self.program.path_for(name)
-        return not reason_to_need_pattern(name_below(self.requests.directories.for_outputs(), path))
-
-    def lacks_expected_files(self, returned: ReturnedCall) -> bool:
-        """Whether the call has written nothing, unlike the calls that ran to their end here."""
-        is_complete = not returned.requirements.trial.is_incomplete
-        return is_complete and bool(self._expected_files(returned))
-
-    def _expected_files(self, returned: ReturnedCall) -> list[str]:
-        """Return the patterns of the usual outputs, if the call has written no file at all."""
-        # A subprocess that lacks its program or its input often just writes nothing.
-        requirements = returned.requirements
-        derived = self.needs.outputs
-        expects_files = (
-            requirements.returns_any_file and requirements.starts_program and not derived.varying
-        )
-        return [*derived.patterns] if expects_files and returned.has_written_nothing else []
-
-    def _require_output(self, returned: ReturnedCall) -> None:
-        """Raise ``SlaveError`` if a call's subprocess has silently produced nothing."""
-        expected = list(filter(may_be_result, self._expected_files(returned)))
-        if expected and returned.report.started_programs and returned.has_no_output:
-            raise SlaveError(notes.nothing_written(self.function, expected[0]))
-
 
 def _is_users_data(path: str) -> bool:
     """A call may look for a directory such as ``/scratch`` only to choose where it works."""
@@ -477,7 +391,7 @@ def _is_users_data(path: str) -> bool:
 
 
 class SharedAppends:
-    """Finds out whether calls share a file that they append to, if no trial has shown that.
+    """Finds out whether calls share a file that they append to.
 
     A host does not have the user's ``results.csv``.  So these two calls look the same there::
 

@@ -3,7 +3,6 @@
 Only a *private* host gets files in this way, and its request is untrusted.  So a file must pass
 ``shipping/analysis/send_policy.py`` like any other, and must also be one of these:
 
-* a match of a pattern that was derived from the inputs of the function's other calls;
 * a visible file in a *work directory*, which is one that the program works in or names;
 * a file that came from hosts in the first place.
 
@@ -13,7 +12,6 @@ only the requesting call is affected.
 
 from __future__ import annotations
 
-import glob
 import os
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
@@ -23,7 +21,7 @@ from pathlib import Path
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.remote.needs import MAX_BYTES_FOR_EACH_HOST, Needs
-from pyboinc.executor.remote.observation import Observation, merge
+from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.remote.work_directories import WorkDirectories, file_behind
@@ -33,7 +31,7 @@ from pyboinc.master.slave_archives import credentials_in_large_files
 from pyboinc.shipping.analysis.file_digests import file_digest
 from pyboinc.shipping.analysis.imports import top_level_imports
 from pyboinc.shipping.analysis.job_files import MAX_MEMBERS, read_beginning
-from pyboinc.shipping.analysis.send_policy import has_suspicious_name
+from pyboinc.shipping.analysis.send_policy import TO_PRIVATE_HOSTS, has_suspicious_name
 from pyboinc.shipping.archive.credential_guard import CredentialGuard
 from pyboinc.slave.calls.files.output_patterns import matches_outputs
 from pyboinc.slave.calls.observers.unsent_files import MAX_LOCAL_FILES
@@ -93,28 +91,18 @@ class FileRequests:
                 return returned not in (stamp_as_numbers(status), file_digest(path))
         return False
 
-    def is_allowed(self, name: str, new_patterns: Collection[str] = ()) -> bool:
-        return self.needs.rules.grants_requests and self.is_requestable(name, new_patterns)
-
-    def is_requestable(self, name: str, new_patterns: Collection[str] = ()) -> bool:
-        """Whether a private host may request the file *name*, as the module's docstring describes.
-
-        *new_patterns* count as if they had been derived from the function's inputs.
-        """
-        needs = self.needs
-        if needs.may_be_input(name):
-            return True
+    def is_requestable(self, name: str) -> bool:
+        """Whether a private host may request the file *name*; see the module's docstring."""
         path = self.program.path_for(name)
         if not (RETURNED_PATHS.is_from_hosts(path) or self.directories.has_visible_input(path)):
             return False
         # A link's own name says nothing about the file that would be sent.
         paths = {path, file_behind(path)}
-        sent = needs.select(paths, is_for_trial=True, new_patterns=new_patterns).sent
-        return len(sent) == len(paths)
+        return len(self.needs.select(paths, TO_PRIVATE_HOSTS).sent) == len(paths)
 
-    def _can_be_sent(self, name: str, new_patterns: Collection[str] = ()) -> bool:
-        """Whether the file *name* is allowed, can be read, and has no credential."""
-        if not self.is_allowed(name, new_patterns):
+    def _can_be_sent(self, name: str) -> bool:
+        """Whether the file *name* may be requested, can be read, and has no credential."""
+        if not (self.needs.rules.grants_requests and self.is_requestable(name)):
             return False
         path = Path(self.program.path_for(name))
         try:
@@ -125,59 +113,45 @@ class FileRequests:
         return True
 
     def grant(self, call: RemoteCall, names: Iterable[str], are_inputs: bool) -> Observation:
-        """Grant *call* the allowed files among *names*.
+        """Grant *call* the allowed files among *names*, which may be known not to be outputs.
 
-        A file that a second call requests goes with all later jobs.  If the files are known to be
-        inputs (*are_inputs*), those with similar names may be requested too.
+        A file that a second call requests goes with all later jobs.
         """
-        return self._grant(call, names, are_inputs or bool(self._requested_by(call)))
+        allowed = self._with_imported_modules(filter(self._can_be_sent, names))
+        if not allowed:
+            return Observation()
+        known = self.needs.known
+        common = allowed.intersection(known.requested_files).difference(known.common_files)
+        return Observation(
+            paths_by_call={call: set(map(self.program.path_for, allowed))},
+            requested_files=allowed,
+            proven_inputs=allowed if are_inputs else set(),
+            common_files=set() if self.are_too_many(common | known.common_files) else common,
+        )
 
-    def _requested_by(self, call: RemoteCall) -> set[str]:
-        """Return the files that *call* has already got on request."""
-        names = map(self.program.name_of, call.extra_paths)
-        return {name for name in names if name in self.needs.known.requested_files}
-
-    def grant_read_files(
-        self, call: RemoteCall, names: Collection[str], are_inputs: bool
-    ) -> Observation:
+    def grant_read_files(self, call: RemoteCall, names: Collection[str]) -> Observation:
         """Grant *call* the files *names* whose placeholders it read.
 
         A *placeholder* is a dummy in place of an unsent file.  A file that cannot be sent loses
         its placeholder, since the call may do without it.
         """
-        granted = self._grant(call, names, are_inputs)
+        granted = self.grant(call, names, are_inputs=False)  # a program may read its old output
         refused = set(names) - granted.requested_files
         return replace(granted, refused_files=set(map(self.program.path_for, refused)))
 
-    def _grant(self, call: RemoteCall, names: Iterable[str], are_inputs: bool) -> Observation:
-        allowed = self._with_imported_modules(filter(self._can_be_sent, names))
-        if not allowed:
-            return Observation()
-        known = self.needs.known
-        granted = Observation()
-        patterns = [glob.escape(name) for name in allowed if name in known.requested_files]
-        if are_inputs:
-            granted = Observation.of_inputs(allowed)
-            patterns += merge(known, granted).patterns_for(allowed)
-        return replace(
-            granted,
-            paths_by_call={call: set(map(self.program.path_for, allowed))},
-            requested_files=allowed,
-            input_patterns=self._if_all_can_be_sent(set(patterns) - known.input_patterns),
-        )
+    def unsent_open_files(self, sent_with: Requirements) -> set[str]:
+        """Return the paths of the program's open files that a job lacks, and may get if it fails.
+
+        A variable that cannot be pickled, such as a database connection, is made by a job's import.
+        """
+        program = self.program
+        names = map(program.name_of, self.function.open_files)
+        paths = map(program.path_for, filter(self._can_be_sent, names))
+        return {path for path in paths if program.recorded_name(path) not in sent_with.paths}
 
     def are_too_many(self, names: Collection[str]) -> bool:
         """Whether these files are too many or too large to send together."""
         return len(names) > MAX_MEMBERS or self.needs.size_of(names) > MAX_BYTES_FOR_EACH_HOST
-
-    def _if_all_can_be_sent(self, patterns: set[str]) -> set[str]:
-        """Return the *patterns* if every host may get all their matches, and otherwise none."""
-        if not patterns:
-            return patterns
-        matches = self.needs.select_matches(patterns).sent
-        if self.are_too_many({*matches, *self.needs.inputs_for_every_host()}):
-            return set()
-        return patterns if all(self._can_be_sent(name, patterns) for name in matches) else set()
 
     def _with_imported_modules(self, names: Iterable[str]) -> set[str]:
         """Add the modules beside a requested script, which a subprocess would miss unobserved."""

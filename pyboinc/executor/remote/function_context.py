@@ -1,4 +1,4 @@
-"""The state that the archive builder, the trials and the review of one function share."""
+"""The state that the archive builder and the review of one function share."""
 
 from __future__ import annotations
 
@@ -12,8 +12,6 @@ from pyboinc.executor.remote.file_requests import FileRequests
 from pyboinc.executor.remote.function_programs import FunctionPrograms
 from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.packing.job_inputs import JobInputs
-from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
-from pyboinc.executor.remote.patterns.output_settings import returns_any_file
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.executor.remote.results.host_reports import HostReports
 from pyboinc.jobs.backend_api import Hosts
@@ -31,7 +29,7 @@ class FunctionContext:
     outputs: list[str]
     """The output patterns that the user has declared."""
     needs: Needs
-    """What trials and hosts have shown that the calls need."""
+    """What hosts have shown that the calls need."""
     programs: FunctionPrograms
     requests: FileRequests
     """Decides which missed files a host gets."""
@@ -41,27 +39,6 @@ class FunctionContext:
     archives: SlaveArchives
     writers: TextLog
     """The name of the function that has written each file."""
-
-    @property
-    def skips_trial(self) -> bool:
-        """Whether the user has turned trials off, or this computer lacks a declared program."""
-        return self.settings.skip_trial or bool(self.programs.missing_here)
-
-    def minimal_requirements(self) -> Requirements:
-        """Return the requirements with which a trial starts, before a call has run.
-
-        Their state is ``PASSED``.  A trial that is skipped, cut short or still running changes it.
-        """
-        return Requirements(
-            outputs=self.outputs,
-            returns_any_file=returns_any_file(self.settings),
-            input_patterns=sorted(self.needs.known.input_patterns),
-            imported_variables=[] if self.settings.gpus else None,
-            are_hosts_private=self.hosts.are_private,
-            trial=TrialState.PASSED,
-            home=self.name_of_home(),
-            derived=self.needs.outputs,
-        )
 
     def name_of_home(self, paths_used: Iterable[str] = ()) -> str:
         """Return the name of the user's home directory for hosts, or "" if they are not told.

@@ -1,12 +1,7 @@
 """Tracks which installed programs the calls of a function need on hosts.
 
-A program that a command names in a trial is at first only *possible*.  It becomes *required* when a
-call fails without it, on a host or in a sandbox.  Jobs then check for it before they start.
-
-A call may succeed without a program that the user has declared *optional*.  It may also do without
-a *query*: a command that gives its program no input, such as ``nvidia-smi -L``.  A query is
-*harmless* once a local run has confirmed the result of a call that lacked it.  That holds only for
-the same command line; any other makes the program required.
+A program becomes *required* when a call misses it on a host.  Jobs then check for it before they
+start.  A call may succeed without a program that the user has declared *optional*.
 """
 
 from __future__ import annotations
@@ -15,15 +10,13 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
-from enum import IntEnum
 from functools import cache
 
 from pyboinc.executor.remote.observation import Observation
 from pyboinc.shipping.archive.declared_programs import DeclaredPrograms, name_on_path
 from pyboinc.slave.job_environment import COMMANDS
-from pyboinc.slave.needed_programs import NeededPrograms
 from pyboinc.slave.system_libraries import is_library
 from pyboinc.utils.introspection.user_code import is_users_file
 
@@ -33,23 +26,15 @@ _BASIC_COMMANDS = {
     *("bash", "sh"),
     *("cat", "cut", "grep", "head", "sed", "sort", "tail", "tee", "tr", "uniq", "wc"),
 }
-"""Commands that any Unix has.  They are neither listed nor tried until a host misses one."""
+"""Commands that any Unix has.  They are not listed until a host misses one."""
 
 _INTERPRETERS = sys.executable, os.path.realpath(sys.executable)
-
-
-class ProgramNeed(IntEnum):
-    """How certain it is that calls need a program.  Higher values win; archives store them."""
-
-    POSSIBLE = 0
-    REQUIRED = 1
 
 
 class FunctionPrograms:
     """Classifies a function's programs.
 
-    *entries* and *optional* are the settings ``programs`` and ``optional_programs``.  The argument
-    *known* of the methods is all that has been observed about the function so far.
+    *entries* and *optional* are the settings ``programs`` and ``optional_programs``.
     """
 
     def __init__(self, entries: Iterable[str], optional: Iterable[str] = ()) -> None:
@@ -57,12 +42,11 @@ class FunctionPrograms:
         self.missing_here = self.declared.missing_here()
         self.optional = set(optional)
 
-    def observe_commands(self, names: Iterable[str]) -> Observation:
-        """Return the possible programs among the *names* in a local run's commands."""
+    def worth_declaring(self, names: Iterable[str]) -> set[str]:
+        """Return the installed programs among the *names* in commands, except the basic ones."""
         installed = filter(self.is_installed_here, map(name_on_path, names))
         unsent = (name for name in installed if not (os.path.isabs(name) and is_users_file(name)))
-        listed = (name for name in unsent if os.path.basename(name) not in _BASIC_COMMANDS)
-        return Observation(programs=dict.fromkeys(listed, ProgramNeed.POSSIBLE.value))
+        return {name for name in unsent if os.path.basename(name) not in _BASIC_COMMANDS}
 
     def is_installed_here(self, name: str) -> bool:
         """Whether *name* is a program or a library of this computer; jobs bring Python itself."""
@@ -73,22 +57,6 @@ class FunctionPrograms:
         is_python = os.path.basename(name) in COMMANDS or name in _INTERPRETERS
         return name.isprintable() and not (is_relative or is_python) and bool(shutil.which(name))
 
-    def is_undecided(self, name: str, known: Observation) -> bool:
-        """Whether *name* is installed here, but is neither required nor known to be harmless."""
-        is_compared = name in programs_of(known.harmless_queries)
-        is_required = known.programs.get(name) == ProgramNeed.REQUIRED
-        return not (is_compared or is_required) and self.is_installed_here(name)
-
-    def dispensable(self, queries: Collection[str], known: Observation) -> set[str]:
-        """Return the programs that a successful call with these failed *queries* did not need."""
-        others = set(queries) - known.harmless_queries
-        return self.optional | (programs_of(queries) - programs_of(others))
-
-    def untried(self, known: Observation) -> set[str]:
-        """Return the programs for which it is still unknown whether calls need them."""
-        possible = {name for name, need in known.programs.items() if need == ProgramNeed.POSSIBLE}
-        return possible - {*self.declared.programs, *self.declared.packages}
-
     def needed_among(
         self, not_found: Iterable[str], absent: Iterable[str], known: Observation
     ) -> set[str]:
@@ -96,7 +64,7 @@ class FunctionPrograms:
 
         The call has tried to start those that were *not_found*, and has only named *absent* ones.
         """
-        needed = {name for name in absent if known.programs.get(name) == ProgramNeed.REQUIRED}
+        needed = {name for name in absent if name in known.programs}
         for name in not_found:
             if self.is_installed_here(name) or name in self.declared.packages:
                 needed.add(name)
@@ -112,15 +80,6 @@ def _system_libraries() -> set[str]:
     return set()
 
 
-def require(names: Iterable[str]) -> Observation:
-    return Observation(programs=dict.fromkeys(names, ProgramNeed.REQUIRED.value))
-
-
-def programs_of(queries: Iterable[str]) -> set[str]:
-    """Return the programs of *queries*, each of which has the form ``PROGRAM: COMMAND LINE``."""
-    return {query.partition(":")[0] for query in queries}
-
-
 def other_pythons() -> list[str]:
     """Return which of ``python`` and ``python3`` start another interpreter than the program's."""
 
@@ -131,9 +90,3 @@ def other_pythons() -> list[str]:
     paths = {name: shutil.which(name) for name in COMMANDS}
     own = identity(sys.executable)
     return [name for name, path in paths.items() if path and identity(path) != own]
-
-
-def programs_for_archive(entries: Iterable[str], needs: Mapping[str, int]) -> NeededPrograms:
-    """Return the list for an archive, from the setting's *entries* and a function's *needs*."""
-    required = (name for name, need in needs.items() if need == ProgramNeed.REQUIRED)
-    return DeclaredPrograms(entries).for_archive(required, needs)

@@ -15,7 +15,6 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Set
 from pathlib import Path
 
-from pyboinc.executor.remote.patterns.file_patterns import NUMBER_PATTERN
 from pyboinc.shipping.analysis.send_policy import (
     RequestedBy,
     has_suspicious_name,
@@ -24,6 +23,7 @@ from pyboinc.shipping.analysis.send_policy import (
 )
 from pyboinc.slave.files_left import is_hidden
 
+_NUMBER_PATTERN = re.compile(r"[0-9]+(?:\.[0-9]+)*")
 _SUFFIX_PATTERN = re.compile(r"(\.[A-Za-z][A-Za-z0-9]*|)\Z")
 
 
@@ -97,13 +97,24 @@ def _patterns_for(name: str) -> Iterator[str]:
 
 
 def with_any_numbers(name: str) -> str:
-    return widen_numbers(_escape(name))
+    """``run1/a.h5`` gives ``run*/a.h5``."""
+    stem, suffix = _SUFFIX_PATTERN.split(_escape(name))[:2]
+    return _NUMBER_PATTERN.sub("*", stem) + suffix
 
 
-def widen_numbers(pattern: str) -> str:
-    """``run1/*.h5`` gives ``run*/*.h5``."""
-    stem, suffix = _SUFFIX_PATTERN.split(pattern)[:2]
-    return NUMBER_PATTERN.sub("*", stem) + suffix
+def with_any_stem(name: str) -> str:
+    """``in/a.csv`` gives ``in/*.csv``."""
+    directory, file = posixpath.split(name)
+    stem = ".*" if file.startswith(".") else "*"
+    suffix = _SUFFIX_PATTERN.split(file.lstrip("."))[1]
+    return posixpath.join(glob.escape(directory), stem + suffix)
+
+
+def in_same_series(name: str, root: str) -> list[str]:
+    """Return the files in *root* whose names differ from *name* only in their numbers."""
+    pattern = with_any_numbers(name)
+    matches = glob.glob(pattern, root_dir=root)
+    return [other for other in matches if with_any_numbers(other) == pattern]
 
 
 def _escape(name: str) -> str:

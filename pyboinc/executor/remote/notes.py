@@ -9,19 +9,16 @@ from __future__ import annotations
 
 import glob
 import os
-from collections.abc import Iterable, Sequence
-from pathlib import Path
+from collections.abc import Iterable, Iterator, Sequence
 
-from pyboinc.errors import JobsFailed
-from pyboinc.executor.remote.patterns.file_patterns import with_any_stem
+from pyboinc.executor.remote.needed_settings import with_any_stem
+from pyboinc.executor.remote.packing.requirements import variables_matching
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
+from pyboinc.executor.remote.program.unsendable_objects import explain_shared_object
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.backend_api import Hosts
-from pyboinc.master.reporting.next_command import directory_suffix
-from pyboinc.slave.calls.observers.shared_directories import PATH_ADVICE
 from pyboinc.slave.calls.observers.symptoms import (
     LOGGED_ERROR,
-    PROGRAM_FAILED,
     RAISED,
     Symptom,
 )
@@ -31,54 +28,36 @@ from pyboinc.slave.system_libraries import is_library
 from pyboinc.utils.credentials import redact
 from pyboinc.utils.messages.formatting import (
     Alert,
-    Detail,
     Remark,
     RoutineRemark,
     excerpt_line,
     printable_line,
     shorten_list,
-    span_text,
 )
 
 _MAX_PATTERNS_SHOWN = 5
 _MAX_MESSAGE_LENGTH = 10_000
 
-OTHERS_MAY_HAVE_GIVEN_UP = (
-    "may have ended early on hosts in other calls too; once hosts have what it needs, "
-    "run once with PYBOINC_FRESH=1"
-)
+_PATH_ADVICE = "put each into a global variable or an argument of its own, or use relative paths"
 
 
-def trial_started(function: str) -> Detail:
-    return Detail(f"trying {function}() here, to see what it needs (to skip that: skip_trial=True)")
-
-
-def trial_continues(function: str) -> Detail:
-    return Detail(f"hosts start {function}() now, and its results wait for the end of the trial")
-
-
-def trial_skipped(function: str, missing_programs: Sequence[str]) -> Remark:
-    text = f"{function}() is sent without a trial, so nothing checks that hosts compute the same"
-    if missing_programs:
-        text += f"; a trial needs {shorten_list(missing_programs)} on this computer"
-    return Remark(text)
-
-
-def jobs_replaced(function: str, missing: Iterable[str]) -> Remark:
-    return RoutineRemark(
-        f"the trial has shown that {function}() also needs {shorten_list(sorted(missing))}, so its "
-        "first jobs are sent again"
-    )
-
-
-def refusal(hosts: Hosts, problem: str, has_sent_jobs: bool) -> str:
-    if has_sent_jobs:
-        return f"the first jobs sent to {hosts.destination} are cancelled: {problem}"
+def refusal(hosts: Hosts, problem: str) -> str:
     return f"nothing was sent to {hosts.destination}: {problem}"
 
 
-def follow_up(function: str) -> str:
-    return f"running a call of {function}() here too, to see which files it uses"
+def about_function(function: RemoteFunction, send_env: Iterable[str]) -> Iterator[str]:
+    """Yield the notes about what the archive of *function* lacks."""
+    yield from function.late_files.notes
+    for pattern in send_env:
+        if not variables_matching([pattern]):
+            yield f"send_env names {pattern}, but no such environment variable is set"
+    if unsent := sorted(variable for _, variable in function.unsent_variables):
+        yield (
+            f"{shorten_list(unsent)} cannot be sent: each job creates its own, and what "
+            f"{function.name}() changes in it is lost"
+        )
+    if explanation := explain_shared_object(function.unsent_values()):
+        yield explanation
 
 
 def many_archives(function: str, count: int) -> Remark:
@@ -149,7 +128,7 @@ def lacked_paths(function: RemoteFunction, names: Sequence[str]) -> str:
     """*names* are absolute if the call has spelled them out, so that no setting can send them."""
     names = names[:_MAX_PATTERNS_SHOWN]
     if shown := list(filter(os.path.isabs, names)):
-        advice = f"to send such paths, {PATH_ADVICE}"
+        advice = f"to send such paths, {_PATH_ADVICE}"
     else:
         shown = list(map(function.program.name_for_include, names))
         advice = f"give the pool include={shown!r}"
@@ -157,6 +136,19 @@ def lacked_paths(function: RemoteFunction, names: Sequence[str]) -> str:
         f"a call of {function.name}() has used {shorten_list(shown)}, which exists on your "
         f"computer but not on its host; {advice}"
     )
+
+
+def written_outside(function: str, paths: Sequence[str]) -> str:
+    return printable_line(
+        f"a call of {function}() has written {shorten_list(paths)} on its host, which does not "
+        f"share that directory with you; to get such files back, {_PATH_ADVICE}"
+    )
+
+
+def granted_open_files(function: RemoteFunction, paths: Iterable[str]) -> Remark:
+    shown = shorten_list(sorted(map(function.program.display_name, paths)))
+    text = f"{function.name}() has failed on a host, and is sent again with the open file {shown}"
+    return RoutineRemark(printable_line(text))
 
 
 def unsent_directories(function: RemoteFunction, paths: Sequence[str]) -> str:
@@ -204,20 +196,6 @@ def missed_programs(function: str, names: Sequence[str]) -> Remark:
     )
 
 
-def comparing_without(function: str, programs: Sequence[str]) -> Remark:
-    return RoutineRemark(
-        f"running a call of {function}() here too, to see whether it needs the program "
-        f"{shorten_list(programs)}, which its host lacks"
-    )
-
-
-def other_result_without(function: str, program: str) -> str:
-    return (
-        f"{function}() gives another result on hosts without the program {program}; to use only "
-        f"hosts that have it, give the pool programs={[program]!r}"
-    )
-
-
 def absent_programs(names: Sequence[str]) -> str:
     return (
         f"has run on a host without the program {shorten_list(names)}, so its results may be "
@@ -240,30 +218,16 @@ def unset_variables(names: Sequence[str]) -> str:
     )
 
 
-def nothing_written(function: RemoteFunction, name: str) -> str:
-    return (
-        f"{function.name}() writes {function.program.display_name(name)} here, but has written "
-        "nothing on a host, which may lack a program that it starts; install that on the hosts, or "
-        "put it into your project and start it by a relative path; `pyboinc output JOB` shows what "
-        "it has printed"
-    )
-
-
 def symptom(found: Symptom, host: str, error: BaseException | None) -> str:
     """Describe a symptom on *host*.  A log record's text is left to its handlers."""
     place = f", at {found.place}" if found.place else ""
-    if isinstance(error, JobsFailed):
-        cause = excerpt_line(redact(error.failures[0].cause))
-        text = f"cannot import what it needs on {host}: {cause}"
-    elif found.kind == RAISED:
+    if found.kind == RAISED:
         message = f": {error_text}" if (error_text := _message_of(error)) else ""
         text = f"has raised {found.name} on {host}{place}{message}"
     elif found.kind == LOGGED_ERROR:
         text = f"has logged an error on {host}{place}"
-    elif found.kind == PROGRAM_FAILED:
-        text = f"has started a program that failed on {host}{place}: {found.details}"
     else:
-        text = f"has ended after {span_text(found.seconds or 0)} on {host}, far sooner than here"
+        text = f"has started a program that failed on {host}{place}: {found.details}"
     return printable_line(text)
 
 
@@ -274,20 +238,5 @@ def _message_of(error: BaseException | None) -> str:
         return ""
 
 
-def trying_symptom(function: str, description: str) -> Detail:
-    return Detail(f"running a call of {function}() here too, since it {description}")
-
-
-def host_only_failure(function: RemoteFunction, description: str, job: int | None) -> str:
-    text = f"a call of {function.name}() works on this computer, but it {description}"
-    if job is None:
-        return text
-    suffix = directory_suffix(Path(function.program.job_directory))
-    return f"{text}; for what it has printed: pyboinc output {job}{suffix}"
-
-
-def uncompared(description: str, reason: str) -> str:
-    return (
-        f"{description}, and is not known to do the same here, since {reason}; to check that, run "
-        "the script without other computers"
-    )
+def unexpected(description: str) -> str:
+    return f"{description}; if it does not do that on your computer, its results may be wrong"

@@ -15,9 +15,9 @@ There are three kinds of error:
   Otherwise the refusal counts as *overlooked*, and the pool raises it again at shutdown.
 * A job that has failed on its hosts.  It is overlooked if the script has checked none of the
   failed futures.  The script may still do so after the shutdown, so nothing is raised there.
-* An *unnoticed* error, which no future raises: a call's only output file was withheld, or
-  ``host_only_failures.py`` has found a failure.  If the call's future has a result, the error is
-  always overlooked; otherwise :class:`CallExceptions` decides.
+* An *unnoticed* error, which no future raises: a call's only output file was withheld.  It is
+  always overlooked.  A call's exception on a host counts as such an error too, if the script has
+  checked none of its function's exceptions (:class:`CallExceptions`).
 
 An error that is still overlooked when the script ends determines its exit code, unless the script
 chooses one itself.
@@ -116,7 +116,6 @@ class CallExceptions:
     """Tracks whether the script looks at the exceptions of one function's calls."""
 
     def __init__(self) -> None:
-        self.has_any_result = False
         self._unchecked: list[tuple[Future[Any], BaseException | None]] = []
         self._checked_count = 0
         self._pruned_at_length = 0
@@ -137,10 +136,6 @@ class CallExceptions:
         """Whether the script has checked none of the exceptions."""
         self._prune()
         return not self._checked_count
-
-    def are_suspicious(self) -> bool:
-        """Whether the exceptions are overlooked, or the script goes on with no call succeeding."""
-        return self.are_overlooked() or (self._checked_count > 1 and not self.has_any_result)
 
 
 class Refusals:

@@ -108,8 +108,7 @@ class JobDirectory(OutcomeDirectories):
         self.checkpoint = self.paths.checkpoint
         self.archives = ArchiveStore(self.paths.archives)
         self.large_files = LargeFileStore(self.paths.large_files)
-        #: by absolute path, the pool's function that has last written a file: on a host, in a local
-        #: call or in a trial.  It is kept only with the setting ``outputs``.
+        #: by absolute path, the pool's function that has last written a file on a host
         self.writers = TextLog(self.paths.writers)
         #: by absolute path, the digest or the stamp of each file as a host's call has returned it
         self.returned_versions = TextLog(self.paths.returned_files)

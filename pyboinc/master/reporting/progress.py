@@ -261,7 +261,7 @@ class _WorkMeter:
 
 
 class _CallMeter(_WorkMeter):
-    """Follows a pool, whose first results come late and together, after a trial and downloads."""
+    """Follows a pool, whose first results come late and together, after the downloads."""
 
     noun = "calls"
     _first_handled = 0

@@ -16,7 +16,7 @@ any other file                      yes   yes   yes      yes     private  privat
 ==================================  ====  ====  =======  ======  =======  =======
 
 A hidden file is also sent if both a pattern and the source request it.  A related or guessed file
-has a hidden part in its path only if the program has used that very directory, or such a name.
+has a hidden part in its path only if the program names that very directory.
 
 :class:`SendRules` has all else in which private and public hosts differ about what leaves.
 """
@@ -96,15 +96,15 @@ class RequestedBy(Flag):
     NAME = auto()
     """The setting ``include`` gives its exact name, or it is code that the program may import."""
     CALL = auto()
-    """A pool's call has read it on this computer, has it as an argument, or has returned it."""
+    """A pool's call has it as an argument, or has returned it."""
     PATTERN = auto()
     """The setting ``include`` gives a pattern or a directory that matches it."""
     SOURCE = auto()
     """The source code of the slave refers to it."""
     RELATED = auto()
-    """It lies in a package that a pool's function uses, or is one of a series of its inputs."""
+    """It lies in a package that a pool's function uses."""
     GUESS = auto()
-    """Any other reason: it resembles a file that a call has read, or a host has asked for it."""
+    """A host has asked for it."""
 
 
 def reason_not_to_send(

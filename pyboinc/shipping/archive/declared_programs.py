@@ -36,13 +36,11 @@ class DeclaredPrograms:
         packages = (name for name in self.packages if not find_package(name))
         return [name for name in (*self.programs, *packages) if not shutil.which(name)]
 
-    def for_archive(
-        self, required: Iterable[str] = (), possible: Iterable[str] = ()
-    ) -> NeededPrograms:
-        """Return the declared programs, with the *required* and *possible* ones that were seen."""
+    def for_archive(self, required: Iterable[str] = ()) -> NeededPrograms:
+        """Return the declared programs, with the *required* ones that calls have missed."""
         all_required = {*required, *self.programs, *filter(shutil.which, self.packages)}
         installed = filter(None, map(find_package, self.packages))
-        all_possible = {*possible, *(name for package in installed for name in package.programs)}
+        all_possible = {name for package in installed for name in package.programs}
         return NeededPrograms(
             required=tuple(sorted(all_required)),
             possible=tuple(sorted(all_possible - all_required)),

@@ -52,11 +52,9 @@ LIBRARY_DIRECTORY = f"{EXECUTOR_DIRECTORY}/library"
 FUNCTION_VERSION_FILE = f"{EXECUTOR_DIRECTORY}/edition"
 """Hashes of everything that the function depends on, which identify its version."""
 
-JOB_BEGUN_EVENT = "pyboinc.job_begun"
-"""The event that announces a job's scratch directory (its *slot*), before any user code has run.
-
-Only the sandbox in which the pool tests calls on the user's computer listens to it.
-"""
+VARIABLES_EVENT = "pyboinc.variables"
+IMPORTED_EVENT = "pyboinc.imported"
+"""The audit events for ``import_observer.py``: a GPU job's variables, and the end of the import."""
 
 CALL_RAISED_EVENT = "pyboinc.call_raised"
 """The audit event that passes a call's exception to ``pyboinc replay --pdb``."""

@@ -26,7 +26,7 @@ from typing import IO, Any, NamedTuple
 
 from pyboinc import codec
 from pyboinc.codec.class_checks import imported_attribute
-from pyboinc.slave.calls import SIGNED_BUDGET
+from pyboinc.slave.calls import SIGNED_BUDGET, VARIABLES_EVENT
 from pyboinc.slave.calls.missing_packages import import_or_stand_in
 from pyboinc.slave.portable_paths import decode_path, is_encoded_path, is_encoded_program
 from pyboinc.slave.program import compile_file
@@ -243,8 +243,7 @@ class VariableReader:
             variables = {name: variables[name] for name in variables if _has_owner(name)}
         if kept is not None:
             imported = _current_values(variables)
-            # A local test run listens to this event, to find out which variables to keep.
-            sys.audit("pyboinc.variables", imported, variables)
+            sys.audit(VARIABLES_EVENT, imported, variables)
             variables.update({name: imported[name] for name in imported if ".".join(name) in kept})
         self.assign(variables)
         return value

@@ -14,14 +14,14 @@ import sys
 from contextlib import closing
 from typing import Any, Callable, Mapping, Sequence
 
-from pyboinc import process_hooks, slave
+from pyboinc import slave
 from pyboinc.errors import SlaveError
 from pyboinc.slave import job_environment
 from pyboinc.slave.call_format import Call, calls_and_attachments, split_keys
 from pyboinc.slave.calls import (
     CALL_RAISED_EVENT,
     DEFINITIONS_FILE,
-    JOB_BEGUN_EVENT,
+    IMPORTED_EVENT,
     STATE_FILE,
     VARIABLES_FILE,
     UnsuitableHost,
@@ -35,7 +35,6 @@ from pyboinc.slave.calls.files.input_files import (
     make_directories,
     require_signed_code,
     write_files,
-    write_headers,
 )
 from pyboinc.slave.calls.files.written_files import AllWrittenFiles
 from pyboinc.slave.calls.job_options import JobOptions
@@ -77,7 +76,6 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     *archive* is the directory of the unpacked archive.
     """
     slot = os.path.abspath(job.slot)
-    process_hooks.publish(JOB_BEGUN_EVENT, (slot,))
     if not job_environment.is_set_up():  # the app version is from an earlier release
         job_environment.set_up(slot)
     program = ImportedProgram(archive, os.path.abspath(f"{job.slot}/{slave.FILES_DIRECTORY}"))
@@ -162,7 +160,6 @@ class _CallRunner:
 
         write_files(attachments, options.executable, program)
         make_directories(attached_directories(attachments), program)
-        write_headers(options.headers, program, observer.writes)
 
         self._decoder = CallDecoder(program, installed_classes, definitions, values)
         self._checkpoint_classes = CheckpointDecoder(
@@ -175,10 +172,9 @@ class _CallRunner:
         self._results = CallResults(program, installed_classes, max_output)
         self._output = CallsOutput(self._results, self._files)
 
-        self._symptoms = CallSymptoms(program.module_names, program.root, program.is_resumed)
-        self._reports_symptoms = options.reports and not options.is_trial
-        if self._reports_symptoms:
-            self._symptoms.watch.install()
+        self._symptoms = CallSymptoms(program.module_names, program.root)
+        if options.reports:
+            self._symptoms.install()
 
     def _load(self, member: str, needs_owners: bool = True) -> Any:
         """Unpickle an archive *member*, and assign the global variables that it contains."""
@@ -193,16 +189,11 @@ class _CallRunner:
             return file.read()
 
     def run_initializer(self) -> None:
-        """Run the pool's initializer, if there is one.
-
-        The audit events have no listener on a host.  In a trial, ``trial_sandbox.py`` uses them to
-        record the program's state, for comparison with the submitting program.
-        """
-        sys.audit("pyboinc.imported")
+        """Run the pool's initializer, if there is one."""
+        sys.audit(IMPORTED_EVENT)
         with self._observer.watching_initializer(), self._state.watching():
             if self._initializer is not None:
                 self._random_streams.run_initializer(self._initializer, self._program.module_names)
-        sys.audit("pyboinc.function", self._function, self._initializer)
 
     def run(
         self, calls: Sequence[Call], keys: bytes, resumed: SavedCall | None, current: CurrentCall
@@ -264,20 +255,18 @@ class _CallRunner:
     def _add_exception(self, index: int, error: BaseException) -> None:
         """Record *error* as the outcome of the call *index*, unless a full disk has caused it."""
         _fail_if_disk_is_full(error, self._job.slot)
-        if self._reports_symptoms:
+        if self._options.reports:
             error = as_import_error(error)
         sys.audit(CALL_RAISED_EVENT, error)
-        self._symptoms.watch.on_exception(error)
+        self._symptoms.on_exception(error)
         self._output.add_exception(index, error)
         if isinstance(error, SlaveError) and self._options.stops_at_miss:
             self._to_be_resent.add(index)
 
     def _add_report(self, index: int, report: CallReport) -> None:
-        unreturned = self._files.problems_by_file if self._options.is_trial else {}
-        report = self._observer.add_to(report._replace(unreturned_files=unreturned))
-        if self._reports_symptoms:
-            symptoms = self._symptoms.end_call(is_timed=index in self._options.timed)
-            report = report._replace(symptoms=symptoms)
+        report = self._observer.add_to(report)
+        if self._options.reports:
+            report = report._replace(symptoms=self._symptoms.end_call())
         self._output.add_report(index, report)
         if report.missing_programs:
             self._to_be_resent.add(index)

@@ -4,8 +4,9 @@ A *fingerprint* is a hash of a value's parts, which does not depend on the versi
 program decides which parts may differ between computers, such as a path or a start time.  The
 fingerprint lists their positions, so that the host leaves out the same ones.
 
-An object of a library is *opaque*, unless it is an array, a table or a simple value such as a
-``Decimal``.  Opaque objects are left out too.  A value whose inspection raises matches nothing.
+An object of a library is *opaque*, unless it is an array, a table, an SQLite database in memory
+or a simple value such as a ``Decimal``.  Opaque objects are left out too.  A value whose inspection
+raises matches nothing.
 """
 
 from __future__ import annotations
@@ -127,6 +128,8 @@ def _parts(item: Any, modules: Container[str]) -> _Parts | None:
         return _parts_of_container(item)
     if package in ("numpy", "pandas"):
         return _parts_of_table(item)
+    if package == "sqlite3":
+        return _parts_of_database(getattr(item, "connection", item))
     if cls.__module__ in modules or cls.__name__ in _RECORD_CLASSES:
         slots = {name: getattr(item, name, None) for name in slots_of(cls)}
         return cls.__name__, [{**getattr(item, "__dict__", {}), **slots}]
@@ -157,6 +160,19 @@ def _parts_of_table(table: Any) -> _Parts | None:
     if table.dtype.hasobject:
         return "objects", [table.tolist()]
     return table.tobytes(), [table.dtype.str, table.shape]
+
+
+def _parts_of_database(connection: Any) -> _Parts | None:
+    """Return the content of a database in memory; None for one in a file, which a host requests."""
+    import sqlite3  # only a program that has imported it gets here
+
+    if not isinstance(connection, sqlite3.Connection):
+        return None
+    # A new cursor does not have the connection's `row_factory`.
+    databases = sqlite3.Cursor(connection).execute("PRAGMA database_list").fetchall()
+    if any(file for _, _, file in databases):
+        return None
+    return "\n".join(connection.iterdump()), ()
 
 
 def _parts_of_function(function: FunctionType, modules: Container[str]) -> _Parts:

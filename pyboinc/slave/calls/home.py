@@ -21,7 +21,10 @@ class Home:
     def __init__(self, manifest: Mapping[str, Any], directory: str) -> None:
         name = manifest.get("needs", {}).get("home")
         self._path = name and absolute_path(name, directory)
-        self._own_entries = manifest.get("own_entries_of_home", ())
+        self._own_entries = {
+            *manifest.get("own_entries_of_home", ()),
+            *manifest.get("hidden_names", ()),
+        }
 
     def set_up(self, root: str) -> None:
         """Create the directory and set ``HOME``.  The job's files are below *root*."""

@@ -14,50 +14,30 @@ _ATTACHMENT = "options"
 
 
 class JobOptions(NamedTuple):
-    """The options of one job.  Names and patterns are relative to the job directory."""
+    """The options of one job.  Names are relative to the job directory."""
 
     #: whether calls return whatever they write, because the setting ``outputs`` is not given
     returns_any_file: bool = False
-    #: if given, only files with these patterns are returned; a quorum needs files that never vary
-    only: Sequence[str] | None = None
-    #: the names of scratch files, which are never returned
-    skipped: Sequence[str] = ()
-    #: whether calls start programs, so that the files must be scanned after each call
-    starts_program: bool = False
-    #: for each file that all calls append to, the text with which the host's copy begins
-    headers: Mapping[str, str] = {}
+    #: whether they return none instead, because the hosts of a quorum have disagreed
+    are_files_disputed: bool = False
     #: the files in the job's input that are executable
     executable: Sequence[str] = ()
     #: whether calls report what they print, log and search for; a quorum could not agree on that
     reports: bool = False
     #: the program's logging configuration, as ``log_records.describe_loggers`` returns it
     loggers: Mapping[str, Sequence[int]] = {}
-    #: absolute paths that commands get untranslated, and that a host must therefore have
-    shared_directories: Sequence[str] = ()
-    #: absolute paths without which a call cannot begin, because it opens them where they are
-    required_paths: Sequence[str] = ()
-    #: the state of each required path that Python code reads; a change outdates the job's results
-    shared_paths: Mapping[str, str] = {}
     #: the directories in which a private host's files are accepted without a pattern
     work_directories: Sequence[str] = ()
     #: the files in the job's input that may be an earlier run's outputs, rather than inputs
     possible_outputs: Sequence[str] = ()
     #: whether a call stops as soon as it misses a file that it can get
     stops_at_miss: bool = False
-    #: patterns for the files that a trial has written; a call is not stopped for missing one
-    known_outputs: Sequence[str] = ()
-    #: whether no trial has seen such calls to their end, so that the host must observe more
-    is_trial_incomplete: bool = False
+    #: whether the job lacks a file that one of the program's variables has open
+    lacks_open_files: bool = False
     #: the programs that a successful call may lack without being sent again
     optional_programs: Sequence[str] = ()
-    #: the positions of the calls that report their duration, because they were slow in a trial
-    timed: Sequence[int] = ()
     #: whether several hosts run the job, and must return the same output
     has_quorum: bool = False
-    #: whether the job is a trial, in a sandbox on the user's computer
-    is_trial: bool = False
-    #: patterns for unsent files that calls are likely to miss unnoticed without placeholders
-    must_watch: Sequence[str] = ()
 
     def as_attachments(self) -> dict[str, bytes]:
         """Encode the options that differ from their defaults, for a job's input."""
@@ -67,4 +47,6 @@ class JobOptions(NamedTuple):
 
     @classmethod
     def of(cls, attachments: Mapping[str, bytes]) -> JobOptions:
-        return cls(**json.loads(attachments.get(_ATTACHMENT, b"{}")))
+        """Decode the options.  Those that only earlier releases have are ignored."""
+        stored = json.loads(attachments.get(_ATTACHMENT, b"{}"))
+        return cls(**{name: stored[name] for name in stored if name in cls._fields})

@@ -94,8 +94,8 @@ class _Importer:
         # A package may have added a wrapper of its own meanwhile.
         if builtins.__import__ == self._import:
             builtins.__import__ = self._real_import
-        # Also restore the copies made by `from importlib import import_module`.  A trial compares
-        # the script's variables with the program's, and would report the wrapper as a difference.
+        # Also restore the copies made by `from importlib import import_module`.  A job compares
+        # the script's variables with the program's, and would take the wrapper for a difference.
         for module in sys.modules.keys() & {"importlib", *self._modules}:
             variables = getattr(sys.modules[module], "__dict__", {})
             for name, value in list(variables.items()):

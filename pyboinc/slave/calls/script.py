@@ -102,8 +102,7 @@ class ImportedProgram:
         manifest = self.manifest
         script = self.path_of(manifest["script"]) if manifest["script"] else ""  # "" in a notebook
         self._copy_files()
-        for name in (manifest["working_directory"], *manifest["output_folders"]):
-            os.makedirs(self.path_of(name), exist_ok=True)
+        os.makedirs(self.path_of(manifest["working_directory"]), exist_ok=True)
         self.home.set_up(self.root)
         self._set_up_process(script)
 

@@ -21,7 +21,6 @@ class JobProgress:
     finished_seconds: float = 0.0
     running_seconds: float = 0.0
     fraction_done: float = 0.0
-    unit: str = "job"
 
     @property
     def job_seconds(self) -> float:
@@ -46,7 +45,7 @@ class JobProgress:
         return is_slower and not self.fraction_done
 
     def describe(self) -> str:
-        text = f"{self.finished:,} of {self.finished + self.left:,} {self.unit}s are done"
+        text = f"{self.finished:,} of {self.finished + self.left:,} jobs are done"
         if self.seconds_left < 1:
             return text
         bound = "at least" if self._is_lower_bound else "about"

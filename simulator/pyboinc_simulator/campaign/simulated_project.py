@@ -51,8 +51,6 @@ from pyboinc_simulator.campaign.instance_ends import InstanceSimulator
 from pyboinc_simulator.campaign.masters.master_report import MasterReport
 from pyboinc_simulator.campaign.masters.simulated_master import (
     LAST_MESSAGE,
-    SLOW_TRIAL_MESSAGE,
-    TRIAL_RUN_MESSAGE,
 )
 from pyboinc_simulator.campaign.program_job import (
     ProgramJob,
@@ -190,11 +188,6 @@ class SimulatedProject:
             kind, *arguments = message
             if kind == LAST_MESSAGE:
                 report = MasterReport(*arguments)
-                continue
-            if kind == TRIAL_RUN_MESSAGE:
-                continue
-            if kind == SLOW_TRIAL_MESSAGE:
-                self._slaves.watch_trial(*arguments)
                 continue
             try:
                 answer = handlers[kind](*arguments)

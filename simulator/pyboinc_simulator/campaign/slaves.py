@@ -475,12 +475,6 @@ class Slaves:
         self._busy_since = time.monotonic()
         self._import_seconds = self._busy_since - began
 
-    def watch_trial(self, calls: int, seconds: float) -> None:
-        """Give an estimate for a pool's *calls*, the first of which has run for *seconds*."""
-        self.watchdog.jobs_are_left(
-            JobProgress(0, calls, self._max_workers, running_seconds=seconds, unit="call")
-        )
-
     def _watch_running_jobs(self, ready: Sequence[Worker]) -> None:
         # A worker runs its jobs in order, so the first is the running one.
         running = {each.worker: each.request for each in reversed(self._running.values())}

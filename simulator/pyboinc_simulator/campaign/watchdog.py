@@ -137,7 +137,7 @@ class Watchdog:
         if (is_slow or is_long) and not self._has_estimated:
             self._has_estimated = True
             seconds = span_text(progress.running_seconds)
-            slow_job = f"a {progress.unit} has run for {seconds}. " if is_slow else ""
+            slow_job = f"a job has run for {seconds}. " if is_slow else ""
             self.notify(f"pyboinc: {slow_job}{self.activity}. {self._job_advice}")
 
     def jobs_were_submitted(self, total: int, is_late: bool) -> None:

@@ -293,7 +293,7 @@ if __name__ == "__main__":
 
 def test_hosts_get_the_functions_that_the_main_block_has_replaced(tmp_path: Path) -> None:
     files = {"app.py": REPLACED, "units.py": "def convert(x):\n    return x\n"}
-    ran = served_pools.run(Workdir(tmp_path, files), "app.py", PYBOINC_SKIP_TRIAL="1")
+    ran = served_pools.run(Workdir(tmp_path, files), "app.py")
     assert ran.stdout == "3 24\n7\n"
 
 

@@ -100,7 +100,7 @@ def workdir(tmp_path):
 def start(workdir, body):
     """Start a script with this *body*, and wait until the server has its job."""
     (workdir / "study.py").write_text(SCRIPT.format(body=indent(body, "    ")))
-    script = workdir.start(command=[sys.executable, "study.py", "--skip-trial"])
+    script = workdir.start(command=[sys.executable, "study.py"])
     assert script.stdout.readline() == "waiting\n"
     while not workdir.select("select name from workunit"):
         assert wait_briefly(script), script.communicate()
@@ -186,6 +186,6 @@ WAITS = {
 @pytest.mark.parametrize("body", WAITS.values(), ids=WAITS)
 def test_script_that_has_handled_ctrl_c_may_wait_for_its_results(tmp_path, body):
     workdir = Workdir(tmp_path, {"study.py": SCRIPT.format(body=indent(body, "    "))})
-    flags = "--serve=127.0.0.1:0", "--workers=1", "--skip-trial"
+    flags = "--serve=127.0.0.1:0", "--workers=1"
     ran = workdir.run(*flags, command=[sys.executable, "study.py"])
     assert (ran.code, ran.stdout) == (0, "4\n"), ran

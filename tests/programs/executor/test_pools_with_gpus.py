@@ -97,16 +97,10 @@ if __name__ == "__main__":
 
 
 @pytest.mark.parametrize(
-    ("body", "initializer", "remark"),
-    [
-        ("pass", None, "hosts get this computer's EPOCHS, so"),
-        ("require_gpu()", None, "perhaps for lack of a GPU (AssertionError"),
-        ("pass", "require_gpu", "perhaps for lack of a GPU (AssertionError"),
-    ],
+    ("body", "initializer"), [("pass", None), ("require_gpu()", None), ("pass", "require_gpu")]
 )
-def test_host_chooses_its_device_although_the_trial_has_none(tmp_path, body, initializer, remark):
+def test_host_chooses_its_device_although_the_master_has_none(tmp_path, body, initializer):
     script = ON_HOSTS.format(body=body, initializer=initializer)
     workdir = Workdir(tmp_path / "app", {"train.py": script})
     ran = run(workdir, *SERVED, environ=fake_gpus(tmp_path / "driver"))
     assert ran.stdout == "[('cuda', 5), ('cuda', 5)]\n"
-    assert remark in ran.stderr

@@ -325,32 +325,11 @@ if __name__ == "__main__":
 FILES = {"fit.py": NEEDS, "bias.txt": "5", "one.txt": "1", "two.txt": "2"}
 
 
-def test_trial_finds_what_a_served_pool_needs(tmp_path: Path) -> None:
+def test_served_pool_sends_what_its_calls_ask_for(tmp_path: Path) -> None:
     workdir = MacWorkdir(tmp_path, FILES)
     install_keys(workdir / ".pyboinc/local")
     run = workdir.run_script(RATE="100", **SERVED)
     assert run.stdout == "115 125\n"
-    assert re.search(r"files .*bias\.txt", run.stderr)
-    assert re.search(r"environment .*RATE", run.stderr)
-
-
-def test_trial_refuses_a_function_that_fails_on_hosts(tmp_path: Path) -> None:
-    script = """
-import subprocess
-from pyboinc import ProcessPoolExecutor
-
-def read(_):
-    return subprocess.check_output("cat b*.txt", shell=True)
-
-if __name__ == "__main__":
-    with ProcessPoolExecutor() as pool:
-        print(*pool.map(read, [1]))
-"""
-    workdir = MacWorkdir(tmp_path, {"fit.py": script, "bias.txt": "5"})
-    install_keys(workdir / ".pyboinc/local")
-    stderr = workdir.run_script(code=2, **SERVED).stderr
-    assert "nothing was sent" in stderr
-    assert "name any that it needs with include=" in stderr
 
 
 def test_pool_runs_in_a_simulation(tmp_path: Path) -> None:

@@ -37,13 +37,7 @@ ALL_SETTINGS = {
 
 
 @pytest.fixture
-def skips_trial():
-    return "yes"
-
-
-@pytest.fixture
-def project(tmp_path, monkeypatch, skips_trial):
-    monkeypatch.setenv("PYBOINC_SKIP_TRIAL", skips_trial)
+def project(tmp_path, monkeypatch):
     monkeypatch.setenv("MODEL", "linear")
     root = tmp_path / "project"
     (root / "in").mkdir(parents=True)
@@ -64,7 +58,6 @@ def needed(project, body, **parts):
 
 
 class TestSettingsForPublicHosts:
-    @pytest.mark.parametrize("skips_trial", ["yes", "no"])
     def test_the_printed_lines_are_all_that_is_lacking(self, project):
         printed = simulate(project, USES_EVERYTHING)
         lines = printed.partition("pyboinc.toml:\n")[2].partition("\n\n")[0]
@@ -91,7 +84,6 @@ class TestSettingsForPublicHosts:
 
         assert 'outputs = ["a*.txt", "b*.txt"]  # change the pool\'s argument instead' in printed
 
-    @pytest.mark.parametrize("skips_trial", ["yes", "no"])
     def test_files_that_arguments_name_need_no_setting(self, project):
         items = "sorted(Path('in').iterdir())"
 
@@ -127,7 +119,6 @@ class TestSettingsForPublicHosts:
         assert needed(project, body, options="optional_programs=['awk']") is None
 
     @pytest.mark.linux
-    @pytest.mark.parametrize("skips_trial", ["yes", "no"])
     def test_a_file_that_only_a_subprocess_reads_is_noticed(self, project):
         body = """command = f"open('in/%d.csv' % {item}).read()"
     return subprocess.run([sys.executable, "-c", command], capture_output=True).returncode"""

@@ -124,8 +124,7 @@ from pyboinc import Pool
 
 def work():
     os.environ["PATH"], os.environ["TMPDIR"]  # so the user's values are sent
-    if sys.modules["__main__"].__loader__ is None:  # not in the local trial
-        check()
+    check()
     return "checked"
 
 if __name__ == "__main__":

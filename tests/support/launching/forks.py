@@ -39,13 +39,6 @@ from fakes import quick_keys
 from source import SUPPORT, TESTS
 
 from launching import forking
-from pyboinc.executor.local.trial_options import (
-    BESIDE_LOCAL,
-    HIDDEN_PROGRAM,
-    IMPORT_ONLY,
-    READABLE_PATHS,
-    VISIBLE_PATHS,
-)
 from pyboinc.slave_detection import USERS_PATH
 
 HOOKS = SUPPORT / "crash_hook"
@@ -64,9 +57,6 @@ WARM = (
 
 SERVERS = ("pyboinc.server.emulated.server", "pyboinc.server.serve.server")
 """The servers that a forked master forks, rather than starts."""
-
-SANDBOX_VARIABLES = (BESIDE_LOCAL, HIDDEN_PROGRAM, IMPORT_ONLY, READABLE_PATHS, VISIBLE_PATHS)
-"""Only a trial's fork server reads these, so a keeper with them can still be forked."""
 
 _search_path: list[str] = []
 _old_streams: list[object] = []
@@ -361,7 +351,7 @@ def _forked_keeper(arguments: Sequence[str], options: Mapping[str, Any]) -> fork
     environ = options["env"]
     # A fork keeps its parent's hash seed despite PYTHONHASHSEED. Tests that depend on the seed
     # start a fresh interpreter.
-    ignored = "PYTHONHASHSEED", USERS_PATH, *SANDBOX_VARIABLES
+    ignored = "PYTHONHASHSEED", USERS_PATH
     if keepers is None:
         return None
     if any(name not in ignored for name, _ in environ.items() ^ keepers.environ.items()):

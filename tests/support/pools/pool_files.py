@@ -14,16 +14,18 @@ from pyboinc.executor.newer_files import NewerFiles
 from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.observation import Observation
 from pyboinc.executor.remote.packing.requirements import Requirements
-from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.results.received_file import ReceivedFile
 from pyboinc.executor.remote.results.returned_files import ReturnedFiles
 from pyboinc.executor.remote.results.sent_jobs import SentJob
+from pyboinc.executor.remote.results.trial_records import TrialRecord
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.reuse.runs.history import RunHistory
 from pyboinc.shipping.analysis.send_policy import SendRules
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.results.call_report import CallReport
+
+NO_TRIAL = TrialRecord()
 
 SCRIPT = """
 import os
@@ -34,10 +36,6 @@ def call(argument):
     {body}
 
 if __name__ == "__main__":
-    # On a busy computer, hosts would start before the trial ends, and take another route.
-    from pyboinc.executor.remote.trials import function_trial, program_trials
-    program_trials._BUDGET_SECONDS = 60
-    function_trial.PROBE_SECONDS = function_trial.MAX_WAIT_SECONDS = 60
     with Executor({settings}) as pool:
         print(list(pool.map(call, {arguments})))
 """
@@ -94,13 +92,13 @@ class Landing:
             name="call",
             working_directory=str(path),
             is_named_by_calls=lambda path: False,
-            was_written_by_trial=lambda path: False,
-            derived_outputs=DerivedOutputs(),
         )
 
-    def sent_with(self, requirements, **options):
+    def sent_with(self, requirements, trial=NO_TRIAL, hidden_names=(), **options):
         attachments = JobOptions(**options).as_attachments()
-        self.job = SentJob(0, str(self.path), "archive", requirements, "", lambda: attachments)
+        self.job = SentJob(
+            0, str(self.path), "archive", requirements, "", lambda: attachments, hidden_names, trial
+        )
 
     def receive(self, name, content=b"from a host", kind=0, sequence=0, is_new=False, **report):
         """Return why any undeclared files are left out."""

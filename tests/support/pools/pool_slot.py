@@ -37,7 +37,6 @@ MANIFEST = {
     "inherited_variables": {},
     "hidden_names": [],
     "imports": {},
-    "output_folders": ["notes"],
 }
 
 ASSIGNED_VARIABLES = {("__main__", "title"): "home", ("settings", "scale"): 7}

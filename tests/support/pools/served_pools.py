@@ -21,7 +21,7 @@ def run(workdir: Workdir, *command: str, code: int | None = 0, **environ: str) -
 
 def stderr_messages(ran: Run) -> list[str]:
     """Return the run's stderr lines, without the routine start-up and progress messages."""
-    project = "BOINC clients|to attach|a client that|the last state of|waiting for a trial on"
+    project = "BOINC clients|to attach|a client that|the last state of"
     project += "|whoever has this key|a job can read"
     usual = re.compile(rf"pyboinc( 0|: ({project}|\d+ of \d+ handled))")
     return [line for line in ran.stderr.splitlines() if not usual.match(line)]

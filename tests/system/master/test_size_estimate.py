@@ -161,12 +161,9 @@ def test_jobs_leave_room_for_hosts_that_may_yet_attach(tmp_path):
     assert max(calls_per_job(tmp_path, VOLUNTEERS, 1000, 1.0, cores=2)) == 63
 
 
-def test_call_that_outlasts_its_trial_gets_a_job_of_its_own(tmp_path):
+def test_call_of_unknown_duration_gets_a_job_of_its_own(tmp_path):
     sizes = JobSizes(config.load(tmp_path, environ={}), lambda: VOLUNTEERS, lambda: 2)
-    call_time = CallTime()
-    call_time.record_trial(1, 30.0, was_cut_short=True)
-    assert not call_time.is_unknown, "another trial would be interrupted too"
-    assert sizes.calls_in_job(call_time, waiting=1000, pending_jobs=0) == 1
+    assert sizes.calls_in_job(CallTime(), waiting=1000, pending_jobs=0) == 1
 
 
 @pytest.mark.parametrize("cores", [10, 500])

@@ -80,7 +80,6 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
     "minimal_packages": st.booleans(),
     "public_hosts": st.booleans(),
     "trust_results": st.booleans(),
-    "skip_trial": st.booleans(),
     "keep_generators": st.booleans(),
     "allow_credentials": st.lists(st.sampled_from(["fit.py", "TOKEN"]), min_size=1).map(tuple),
     "reuse": st.sampled_from(["trust", "resume"]),

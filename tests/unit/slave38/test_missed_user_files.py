@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
 from job_hosts.slot_python import python
 from pools.pool_slot import MANIFEST, write_archive
 
 from pyboinc import codec
-from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.observers.hashed_names import hash_of_name
 from pyboinc.slave.calls.results.call_report import CallReport
 
@@ -46,12 +44,10 @@ CALLS = {
 }
 
 
-@pytest.mark.parametrize("is_untried", [False, True])
-def test_call_fails_if_it_needs_a_file_that_was_not_sent(tmp_path: Path, is_untried: bool) -> None:
+def test_call_fails_if_it_needs_a_file_that_was_not_sent(tmp_path: Path) -> None:
     hashes = b"".join(map(hash_of_name, USERS_FILES))
     write_archive(tmp_path, SCRIPT, {**MANIFEST, "local_files": hashes})
-    options = JobOptions(is_trial_incomplete=is_untried).as_attachments()
-    job_input = bytes(16 * len(CALLS)), ([(call,) for call in CALLS], options)
+    job_input = bytes(16 * len(CALLS)), ([(call,) for call in CALLS], {})
     (tmp_path / "in").write_bytes(codec.encode(job_input, "the calls", codec.Registry({})))
 
     ran = python(tmp_path, "-m", "pyboinc.slave.runner", "archive.zip", "job.py")

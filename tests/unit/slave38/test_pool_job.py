@@ -41,7 +41,7 @@ def area(side, name="data/factor.txt"):
         raise ValueError("too large", Square(side))
     with open(name) as file:
         factor = int(file.read())
-    with open("notes/all.txt", "w") as file:
+    with open("all.txt", "w") as file:
         file.write("done")
     return Square(factor * side ** power), title, settings.scale, size
 
@@ -64,7 +64,7 @@ def slot(tmp_path: Path) -> Path:
 def test_pool_job_imports_script_and_runs_calls(slot: Path) -> None:
     ran = python(slot, "-m", "pyboinc.slave.runner", "archive.zip", "job.py")
     assert ran.returncode == 0, ran.stderr
-    assert "wrote notes/all.txt, which stays on the computer that runs it" in ran.stderr
+    assert "wrote all.txt, which stays on the computer that runs it" in ran.stderr
     results, exceptions = codec.decode((slot / "out").read_bytes(), codec.Registry({}))
 
     class Square:

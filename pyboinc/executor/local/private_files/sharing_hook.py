@@ -85,8 +85,6 @@ class SharingHook:
         """The original size of each file that was opened for appending."""
         self.lock_warning = ""
         """A warning that a lock may not work as usual.  It completes "calls of f() ..."."""
-        self.copy_limit = 0
-        """Files below this size are never shared, even if they are changed in place or locked."""
         self.pause = process_hooks.ThreadPause()
         """A context manager inside which the current thread's events are ignored."""
         self._logs = logs
@@ -148,21 +146,6 @@ class SharingHook:
         if paths.visible in self._really_removed and not os.path.lexists(paths.visible):
             return False  # the upper layer has only the overlay's marker for the removed link
         return os.path.lexists(paths.upper)
-
-    def _may_share(self, paths: overlays.LayerPaths) -> bool:
-        return not (self.is_private(paths) or self._is_never_shared(paths))
-
-    def _is_never_shared(self, paths: overlays.LayerPaths) -> bool:
-        """Whether ``copy_limit`` applies to a file.  Trials set it, to protect the user's files."""
-        if not self.copy_limit:
-            return False
-        if not os.path.lexists(paths.lower):
-            return True
-        wal = f"{paths.lower}-wal"
-        if os.path.exists(wal) and os.path.getsize(wal):
-            return False  # even a reader would merge this log into its copy of the SQLite database
-        can_copy = os.path.isfile(paths.lower) and overlays.can_copy_up(paths.lower)
-        return can_copy and os.path.getsize(paths.lower) < self.copy_limit
 
     def share_removed_files(self) -> None:
         """Mark the real files that are gone as shared, so that their removal is not applied again.
@@ -239,7 +222,7 @@ class SharingHook:
         flags = event.flags
         is_private = self.is_private(paths)
         is_real = os.path.lexists(paths.lower)
-        may_share = self._may_share(paths)
+        may_share = not self.is_private(paths)
         modifies_in_place = may_share and not flags & (os.O_TRUNC | os.O_APPEND)
         # A job that has used a lock must see what others wrote under theirs, even while it holds
         # none.  The exception is a file that it overwrites then, which may be a scratch file.
@@ -253,7 +236,7 @@ class SharingHook:
             and (modifies_in_place or not overlays.can_copy_up(paths.lower))
         ):
             shared_files.share(paths)
-        elif self.has_locked and not self._is_never_shared(paths):
+        elif self.has_locked:
             self._written_between_locks.add(paths)
         elif flags & os.O_APPEND and paths.visible not in self.append_offsets:
             if not is_real:
@@ -282,7 +265,7 @@ class SharingHook:
     def _on_connect(self, path: str) -> None:
         """Share the database or the Unix socket at *path*."""
         paths = overlays.locate(path) if path else None
-        if paths and self._may_share(paths):
+        if paths and not self.is_private(paths):
             shared_files.share(paths)
 
     def _on_lock(self, descriptor: int, *_: Any) -> None:
@@ -335,7 +318,7 @@ class SharingHook:
 
     def _must_stay_private(self, paths: overlays.LayerPaths) -> bool:
         """Whether the job has removed a file that it locks, or has already written data to it."""
-        if not os.path.lexists(paths.visible) or self._is_never_shared(paths):
+        if not os.path.lexists(paths.visible):
             return True
         if not os.path.isfile(paths.upper) or shared_files.is_shared(paths):
             return False
@@ -350,7 +333,7 @@ class SharingHook:
 
     def _is_real_file(self, paths: overlays.LayerPaths) -> bool:
         """Whether the view shows the real regular file, directly or because it is shared."""
-        is_hidden = not (self._may_share(paths) or shared_files.is_shared(paths))
+        is_hidden = self.is_private(paths) and not shared_files.is_shared(paths)
         return not is_hidden and os.path.isfile(paths.lower) and not os.path.islink(paths.lower)
 
     def _on_rename(self, event: FileEvent) -> None:
@@ -370,7 +353,7 @@ class SharingHook:
         self, source: overlays.LayerPaths, target: overlays.LayerPaths
     ) -> bool:
         """Whether the file is shared, or is renamed under a lock, so that others must see it."""
-        if os.path.isdir(target.visible) or self._is_never_shared(target):
+        if os.path.isdir(target.visible):
             return False
         if not self._holds_lock():
             return shared_files.is_shared(source) and self._is_real_file(source)

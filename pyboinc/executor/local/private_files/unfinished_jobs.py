@@ -105,8 +105,7 @@ def find_unfinished(scratch: Path, includes_running: bool) -> list[UnfinishedJob
     files += scratch.glob(f"*/{_JOB_FILE}") if includes_running else ()
     jobs = []
     for file in files:
-        # The suppressed errors skip a trial, which is not named like an instance, and a job that
-        # was killed before it had written the first line of this file.
+        # A job may have been killed before it had written the first line of this file.
         with suppress(OSError, ValueError):
             lines = file.read_text("ascii").split("\n")[:-1]
             (instance, began_at, roots), *offsets = map(json.loads, lines)

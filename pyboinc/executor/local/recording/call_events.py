@@ -38,13 +38,11 @@ class CallEvents(Recorder):
         job_directory: str,
         overlay: PrivateView | None,
         native: NativeFileUse,
-        is_trial: bool,
     ) -> None:
         super().__init__()
         self._root = os.path.join(job_directory, "")
         self._overlay = overlay
         self._native = native
-        self._is_trial = is_trial
         # Save these now, because a call may change them.
         self._initial_directory = call_reads.state_of(call_reads.WORKING_DIRECTORY, self._root)
         self._initial_search_path = os.get_exec_path()
@@ -78,9 +76,6 @@ class CallEvents(Recorder):
         elif kind is ReadKind.LINK_TARGET:
             if overlay is None or not overlay.is_shared(name):
                 self.reads.add(name, kind)
-        elif self._is_trial and (path := _file_examined(kind, name)):
-            # Hashing would open the file, as if C code had read it.  Packing adds its state.
-            self.reads.states.setdefault(self.reads.dependency_on(path), call_reads.EXAMINED)
         elif kind is ReadKind.MATCHES:
             self.reads.add_pattern(name)
         elif kind is ReadKind.LISTING and overlay is not None and overlay.is_handling_event:
@@ -191,9 +186,3 @@ class CallEvents(Recorder):
                 self.reads.add(word, ReadKind.PROGRAM)
             elif path not in self._native.named_files:
                 self.reads.add(call_reads.name_of_program(path, self._root), ReadKind.PROGRAM)
-
-
-def _file_examined(kind: ReadKind, name: str) -> str | None:
-    """Return the path if this read only asks for an existing file's existence or status."""
-    path = unescape(name) if kind is ReadKind.MATCHES else name
-    return path if kind in (ReadKind.MATCHES, ReadKind.METADATA) and os.path.isfile(path) else None

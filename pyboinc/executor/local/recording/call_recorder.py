@@ -34,16 +34,13 @@ _NAMELESS_TYPES = {*PLAIN_TYPES, FunctionType} - {str}  # values that cannot nam
 class CallRecorder:
     """Records one call after another, from now until this process ends.
 
-    *overlay* is the job's private view of the files, or None if it uses the real files.  *is_trial*
-    means that the reads will decide which files are sent to other computers.
+    *overlay* is the job's private view of the files, or None if it uses the real files.
     """
 
-    def __init__(
-        self, job_directory: str, overlay: PrivateView | None, is_trial: bool = False
-    ) -> None:
+    def __init__(self, job_directory: str, overlay: PrivateView | None) -> None:
         watcher = overlay or _watch_real_files(job_directory)
-        self._native = NativeFileUse(watcher, is_trial)
-        self.events = CallEvents(job_directory, overlay, self._native, is_trial)
+        self._native = NativeFileUse(watcher)
+        self.events = CallEvents(job_directory, overlay, self._native)
         self._modules = set(sys.modules)
         sys.argv = _ReportingArgv(sys.argv, lambda: self.events.reads.add("", ReadKind.ARGUMENTS))
         self._listener = Listener(self.events)

@@ -39,15 +39,11 @@ FileWatcher = PrivateView | InotifyWatcher | PollingWatcher
 
 
 class NativeFileUse:
-    """Finds the files that native code uses, for one call of this process after another.
+    """Finds the files that native code uses, for one call of this process after another."""
 
-    *is_trial* means that the reads will decide which files are sent to hosts.
-    """
-
-    def __init__(self, watcher: FileWatcher, is_trial: bool) -> None:
+    def __init__(self, watcher: FileWatcher) -> None:
         self.watcher = watcher
         self._has_overlay = isinstance(watcher, PrivateView)
-        self._is_trial = is_trial
         # A call may use these without opening them, as this process may have them cached or open.
         self._ever_opened: set[str] = set()
 
@@ -117,10 +113,6 @@ class NativeFileUse:
             if path in database_files:
                 continue
             if Stamp.of(path, follow_symlinks=True) == stamp or self._writes.is_untouched(path):
-                # A trial may be interrupted before its command replaces an old output.
-                is_only_named = path not in opened and path not in self._reads
-                if self._is_trial and is_only_named and self.watcher.covers(path):
-                    self._reads.add(path, ReadKind.UNOPENED)
                 self._add_named_file(path, exists=stamp is not None)
             elif path not in self._reads:
                 self._writes.changed[path] = None
@@ -177,10 +169,6 @@ class NativeFileUse:
                 self._writes.temporary.add(path)
         elif self._has_overlay:
             self._add_read(path, ReadKind.PATH)
-            is_unobserved = path not in self._reads.files or path in self.named_files
-            # A host would not notice if it lacked such a file.
-            if self._is_trial and is_unobserved and self._writes.is_untouched(path):
-                self._reads.add(path, ReadKind.OPENED)
         elif was_written or self._writes.is_recent(path):
             if may_be_data(path):
                 self._writes.changed[path] = None  # although another call may have written it

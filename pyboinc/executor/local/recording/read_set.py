@@ -6,7 +6,7 @@ import os
 import re
 from glob import escape
 
-from pyboinc.executor.call_reads import EXAMINED, Dependency, Reads, state_of
+from pyboinc.executor.call_reads import Dependency, Reads, state_of
 from pyboinc.reuse import os_hooks
 from pyboinc.reuse.record import ReadKind
 
@@ -37,8 +37,7 @@ class ReadSet:
     def add(self, name: str, kind: ReadKind = ReadKind.PATH) -> None:
         """Record a dependency with its current state, unless it has been recorded before."""
         dependency = self.dependency_on(name, kind)
-        # A file that was only examined so far now gets the state of its content.
-        if self.states.get(dependency, EXAMINED) == EXAMINED:
+        if dependency not in self.states:
             self.states[dependency] = state_of(dependency, self.root)
 
     def discard(self, path: str) -> None:

@@ -68,10 +68,9 @@ class ProgramImporter:
         self._warnings: list[str] = []
         self._configured_loggers = state.configured_loggers
         self._uses_logging = False
-        self._is_trial = runner.is_trial
         # Only a script that imports to its end can have been written for spawned workers, which
         # keep the values that their own import gives.
-        self._may_expect_own_values = is_worker and imported.is_whole and not runner.is_trial
+        self._may_expect_own_values = is_worker and imported.is_whole
         # The updates that seemed to differ from the program, each with its function and the names
         # that differed.  They are checked again after the initializer has run.
         self._suspects: list[tuple[Any, StateUpdate, set[str]]] = []
@@ -181,8 +180,6 @@ class ProgramImporter:
 
     def _runner_for(self, function: Any, update: StateUpdate) -> LocalRunner:
         """Return a runner for *function*, and note how this process differs from the program."""
-        if self._is_worker and self._is_trial:
-            _assign_package_variables(update)
         if self._is_worker and (differences := self._find_differences(function, update)):
             self._suspects.append((function, update._replace(pickled=b""), differences))
         if update.unshared:
@@ -220,7 +217,7 @@ class ProgramImporter:
         """Return the warnings that still apply after a call, when the initializer has run."""
         while self._suspects:
             self._confirm(*self._suspects.pop())
-        loggers = self._configured_loggers if self._uses_logging and not self._is_trial else ()
+        loggers = self._configured_loggers if self._uses_logging else ()
         if not all(map(_is_logger_set_up, loggers)):
             return [*self._warnings, _LOGGING_WARNING]
         return self._warnings
@@ -270,18 +267,6 @@ def _relinked_variables(
 def _value_of(name: VariableName) -> Any:
     module, variable = name
     return vars(sys.modules[module]).get(variable, UNSET)
-
-
-def _assign_package_variables(update: StateUpdate) -> None:
-    """Give installed packages the program's settings.
-
-    Only a trial may do this, because its result is merely compared.  Such a variable may really
-    describe the package's internal state, which a copy would corrupt.
-    """
-    for (module, name), value in update.package_variables.items():
-        variables = getattr(sys.modules.get(module), "__dict__", {})
-        if name in variables:
-            variables[name] = value
 
 
 def _differing_package_variables(update: StateUpdate) -> set[str]:

@@ -1,7 +1,7 @@
 """Packs the zip archive that lets hosts call a function of the user's program.
 
 The archive contains the script, the user's imported modules, the variables that the function uses,
-the files that its first call read, and the part of PyBOINC that executes calls.  Its *manifest*
+the files that all calls need, and the part of PyBOINC that executes calls.  Its *manifest*
 tells a host how to set up the program, and its *summary* shows the user what is sent.
 
 Large values are not packed here.  ``value_packer.py`` adds those that each job needs.
@@ -26,8 +26,8 @@ from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.package_requests import package_members
 from pyboinc.executor.remote.packing.data_files import (
     describe_large_files,
+    describe_withheld,
     read_data_files,
-    withheld_notes,
 )
 from pyboinc.executor.remote.packing.environment import inherited_variables
 from pyboinc.executor.remote.packing.requirements import Requirements, environment_of
@@ -84,7 +84,7 @@ def pack_archive(
     manifest["data_files"] = sorted(selection.sent)
     manifest["values"] = {name: value.digest for name, value in values_in(pickles.values()).items()}
 
-    notes = withheld_notes(needs, requirements, selection)
+    notes = [describe_withheld(function, selection.withheld)] if selection.withheld else []
     if len(local_files) == MAX_LOCAL_FILES:
         notes.append(_TOO_MANY_FILES.format(limit=MAX_LOCAL_FILES))
     summary = summarize(needs, requirements, manifest, files.sizes(), hosts.destination)
@@ -210,14 +210,10 @@ def _manifest(
         "kept_states": function.live.runner.kept_states,
         # Mainly for later runs, which may reuse the archive.
         "needs": requirements.as_stored(),
-        # The variables of installed packages that the program has changed.
-        "package_settings": list(function.definitions.package_settings),
         "imported_variables": requirements.imported_variables,
-        "result_classes": function.definitions.installed_result_classes(),
         "allowed_classes": sorted(
             f"{cls.__module__}:{cls.__qualname__}" for cls in function.definitions.classes()
         ),
-        "output_folders": requirements.output_folders,
         "other_pythons": other_pythons(),
         "own_entries_of_home": own_entries_of_home(function),
         "hidden_names": _hidden_names(function),

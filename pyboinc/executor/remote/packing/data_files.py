@@ -11,8 +11,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.executor.remote.needs import Needs, Selection
-from pyboinc.executor.remote.packing.requirements import Requirements
+from pyboinc.executor.remote.needs import Selection
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
 from pyboinc.master.slave_archives import credentials_in_large_files
 from pyboinc.shipping.analysis.job_files import (
@@ -28,11 +27,6 @@ from pyboinc.slave import calls as layout
 from pyboinc.utils.messages.formatting import shorten_list
 
 _MAX_FILES_SHOWN = 5
-
-
-def withheld_notes(needs: Needs, requirements: Requirements, selection: Selection) -> list[str]:
-    withheld = selection.withheld | needs.select_matches(requirements.input_patterns).withheld
-    return [describe_withheld(needs.function, withheld)] if withheld else []
 
 
 def describe_withheld(function: RemoteFunction, withheld: Mapping[str, Withheld]) -> str:

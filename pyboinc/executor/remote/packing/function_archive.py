@@ -9,7 +9,7 @@ with additions.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from hashlib import sha256
 from io import BytesIO
@@ -98,26 +98,10 @@ class FunctionArchive:
         """How many files calls had returned when the archive was last checked against them."""
         self.added_files: set[str] = set()
         """The included files that are newer than the archive, and therefore go with each job."""
-        self.inherited: Requirements | None = None
-        """The requirements of the first archive among those that this one has replaced.
-
-        Inheriting from the latest instead would accumulate files that no call needs any more.
-        """
-        self._requirements = requirements
+        self.requirements = requirements
         self._size = len(packed.data)
         self._large_count = len(ListedFiles.of(BytesIO(packed.data)).large)
         self._last_variant: tuple[ArchiveValues, PackedArchive] | None = None
-
-    @property
-    def requirements(self) -> Requirements:
-        """The requirements that the archive was packed for, with the latest derived outputs."""
-        if self._requirements.derived is not self.needs.outputs:
-            self._requirements = replace(self._requirements, derived=self.needs.outputs)
-        return self._requirements
-
-    @requirements.setter
-    def requirements(self, requirements: Requirements) -> None:
-        self._requirements = requirements
 
     def add_notes(self, notes: Iterable[str]) -> None:
         """Add messages to show to the user when a job is created from this archive."""
@@ -127,11 +111,13 @@ class FunctionArchive:
         return self.revision == self.function.definitions.revision
 
     def meets_needs(self) -> bool:
-        """Whether the archive covers the known needs, except outputs, which go with each job."""
+        """Whether the archive covers the known needs, except the files that go with jobs."""
         requirements = self.requirements
         known = self.needs.known
+        for_import = filter(os.path.isfile, known.files_for_import)
         return (
-            requirements.programs == known.programs
+            set(requirements.programs) == known.programs
+            and self.files.issuperset(map(self.program.recorded_name, for_import))
             and requirements.modules == known.modules
             and has_variables(requirements, known.variables)
         )
@@ -150,7 +136,7 @@ class FunctionArchive:
         those do not fit, a variant of the archive lists the large ones.  *packer* adds the values.
         """
         wanted = [*self._names_for(calls), *options.possible_outputs]
-        paths = self.needs.select(wanted, options.is_trial).sent
+        paths = self.needs.select(wanted).sent
         other_bytes = sum(map(len, other_attachments.values()))
         files = split_files(paths, other_bytes, limit=codec.DEFAULT.bytes)
         guard.check(files.credentials())
@@ -198,7 +184,6 @@ class FunctionArchive:
         if not returned:
             return {}
         names = {relative_name(path, self.program.job_directory) for path in returned}
-        names.difference_update(self.needs.outputs.overwritten)
         return {UNSENT_FILES_ATTACHMENT: b"".join(map(hash_of_name, sorted(names)))}
 
     def _with_values(self, values: ArchiveValues) -> PackedArchive:
@@ -222,12 +207,10 @@ class FunctionArchive:
         with_data = replace(packed, data=archive_bytes(self.function, packed))
         return replace(with_data.with_call_files(sources), large={**packed.large, **sources})
 
-    def named_files(self, calls: Iterable[RemoteCall]) -> set[str]:
-        """Return the names of the files that go with *calls*, because their arguments name them."""
-        roots = self.program.output_roots
-        paths = (path for call in calls for path in call.files)
-        sent = (path for path in paths if self.requirements.sends_named_file(path, roots))
-        return set(map(self.program.recorded_name, sent)) - self.requirements.paths.keys()
+    def _returned_arguments(self, calls: Iterable[RemoteCall]) -> set[str]:
+        """Return the files that the arguments of *calls* name, and that calls have returned."""
+        paths = (path for call in calls for path in call.files if path in RETURNED_PATHS)
+        return set(map(self.program.recorded_name, paths)) - self.requirements.paths.keys()
 
     def possible_outputs(self, calls: Sequence[RemoteCall]) -> list[str]:
         """Return the files sent with *calls* that may be outputs rather than inputs.
@@ -235,28 +218,14 @@ class FunctionArchive:
         In ``convert("a.tif", "a.png")``, for example, the second may be left from an earlier run.
         """
         program = self.program
-        names = set(self._unread_arguments(calls))
+        names = {program.name_of(path) for call in calls for path in call.files}
         if self.requirements.send_rules.grants_requests:
             paths = [path for call in calls for path in call.extra_paths]
-            if self.requirements.trial.is_incomplete:
-                paths += map(program.path_for, [*self.named_files(calls), *self.added_files])
-            resembles_input = self.needs.known.resembles_input
-            names.update(filterfalse(resembles_input, map(program.name_of, paths)))
+            paths += map(program.path_for, self.added_files)
+            names |= set(map(program.name_of, paths)) - self.needs.known.proven_inputs
+        else:
+            names = set(filterfalse(_is_sensitive, names))
         return sorted(filter(self._is_old_file_outside_archive, names))
-
-    def _unread_arguments(self, calls: Sequence[RemoteCall]) -> Iterator[str]:
-        """Yield the files that arguments name, if no trial saw a call read such a file."""
-        program = self.program
-        paths = {path for call in calls for path in call.files}
-        if self.requirements.sends_named_files or not paths:
-            return
-        as_if_read = replace(self.requirements, sends_named_files=True)
-        for path in paths:
-            file_name = os.path.basename(path)
-            is_sensitive = is_hidden(program.name_of(path)) or may_name_a_secret(file_name)
-            is_withheld = is_sensitive and not self.requirements.send_rules.grants_requests
-            if as_if_read.sends_named_file(path, program.output_roots) and not is_withheld:
-                yield program.name_of(path)
 
     def _is_old_file_outside_archive(self, name: str) -> bool:
         """Whether the file *name* is not in the archive, and was not returned in this run."""
@@ -264,14 +233,6 @@ class FunctionArchive:
         path = program.path_for(name)
         is_in_archive = name in program.sources or program.recorded_name(path) in self.files
         return os.path.isfile(path) and not is_in_archive and path not in RETURNED_PATHS
-
-    def names_sent(self, calls: Sequence[RemoteCall]) -> set[str]:
-        """Return the names that the files and directories of a job of *calls* have on a host."""
-        program = self.program
-        extra = (path for call in calls for path in call.extra_paths)
-        names = *self.files, *self.added_files, *self.named_files(calls), *extra
-        sent = {program.name_of(program.path_for(name)) for name in names}
-        return sent | {*program.sources, *self.requirements.output_folders}
 
     def changed_files(self) -> set[str]:
         """Return the needed files that have changed or appeared since the archive was packed."""
@@ -288,8 +249,12 @@ class FunctionArchive:
     def _names_for(self, calls: Sequence[RemoteCall]) -> list[str]:
         """Return the files that *calls* name or need, and those that are newer than the archive."""
         extra = {self.program.recorded_name(path) for call in calls for path in call.extra_paths}
-        names = self.changed_files() | self.added_files | self.named_files(calls)
+        names = self.changed_files() | self.added_files | self._returned_arguments(calls)
         return sorted(names | (extra - self.files))
+
+
+def _is_sensitive(name: str) -> bool:
+    return is_hidden(name) or may_name_a_secret(os.path.basename(name))
 
 
 def archive_bytes(function: RemoteFunction, packed: PackedArchive) -> bytes:

@@ -17,7 +17,7 @@ from pyboinc.config import Settings
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.observation import Observation
-from pyboinc.executor.remote.patterns.output_settings import declared_outputs
+from pyboinc.executor.remote.output_settings import declared_outputs
 from pyboinc.shipping.analysis.include_patterns import IncludeSearch
 from pyboinc.shipping.analysis.send_policy import RequestedBy
 from pyboinc.slave.calls.files.output_patterns import patterns_by_directory
@@ -25,7 +25,7 @@ from pyboinc.slave.portable_paths import absolute_path, relative_name
 
 
 class IncludeMatches:
-    """A cached list of the files that match ``include``, or a pattern derived from calls' inputs.
+    """A cached list of the files that match ``include``, or that several calls have requested.
 
     The methods raise ``ConfigurationError`` if ``include`` matches nothing, or too much.
     """
@@ -42,7 +42,7 @@ class IncludeMatches:
             for directory, patterns in _by_directory(root, settings.include).items()
         ]
         self._paths: list[list[Path]] = []  # the last result of each search
-        # These two are ordered sets: the matches of `include`, and those with the derived ones.
+        # These two are ordered sets: the matches of `include`, and those with the requested.
         self._included_names: dict[str, None] = {}
         self._all_names: dict[str, None] = {}
         self._searched_at = 0
@@ -62,8 +62,8 @@ class IncludeMatches:
             # The searches already exclude files that a wildcard is not allowed to send.
             named = map(program.path_for, self._included_names)
             self._needs.add(Observation.of_reason(named, RequestedBy.NAME))
-        derived = map(program.path_for, self._needs.inputs_for_every_host())
-        self._all_names = self._included_names | dict.fromkeys(map(program.recorded_name, derived))
+        common = map(str, self._needs.select(sorted(self._needs.known.common_files)).sent.values())
+        self._all_names = self._included_names | dict.fromkeys(map(program.recorded_name, common))
         self._searched_at = moment
         return list(self._all_names)
 

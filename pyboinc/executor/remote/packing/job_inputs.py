@@ -1,4 +1,4 @@
-"""Builds the input of a job or a sandboxed trial: its calls, options and directories."""
+"""Builds the input of a job: its calls, options and directories."""
 
 from __future__ import annotations
 
@@ -15,30 +15,25 @@ from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.file_requests import FileRequests
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.needs import Needs
+from pyboinc.executor.remote.output_settings import declared_outputs
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive, PreparedJob
-from pyboinc.executor.remote.packing.outlines import Outlines, max_files
-from pyboinc.executor.remote.packing.requirements import Requirements
+from pyboinc.executor.remote.packing.outlines import Outlines
+from pyboinc.executor.remote.packing.output_directories import OutputDirectories
 from pyboinc.executor.remote.packing.value_packer import ValuePacker
-from pyboinc.executor.remote.patterns.output_directories import MAX_DIRECTORIES, OutputDirectories
-from pyboinc.executor.remote.patterns.output_settings import declared_outputs
 from pyboinc.executor.remote.program.imported_files import is_directory
 from pyboinc.executor.remote.program.remote_function import RemoteCall
-from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.backend_api import Hosts
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.master.caller import program_arguments
 from pyboinc.reuse.os_hooks import all_variable_names
 from pyboinc.shipping.archive.credential_guard import CredentialGuard
 from pyboinc.slave.calls.files.call_files import directory_attachments, limit_attachments
-from pyboinc.slave.calls.files.input_files import FILE_PREFIX
-from pyboinc.slave.calls.files.output_patterns import covers
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.observers.hashed_names import hash_of_name
 from pyboinc.slave.calls.observers.unsent_files import MAX_LOCAL_FILES
 from pyboinc.slave.calls.observers.unsent_variables import COMMAND_LINE, UNSENT_VARIABLES_ATTACHMENT
 from pyboinc.slave.calls.overrun_watch import overrun_attachments
 
-_MAX_HEADERS = 100  # the most returned files for which a job gets a header
 _MAX_EXISTING = 2_000  # the most directories of the user's that a job creates
 _OVERRUN_FACTOR = 4  # a host that is merely slower than this computer should finish its job
 
@@ -49,7 +44,7 @@ _MIN_SECONDS_NEARBY = 10.0
 
 @dataclass
 class JobInputs:
-    """Prepares the jobs of one function, for hosts or for a trial's sandbox."""
+    """Prepares the jobs of one function."""
 
     needs: Needs
     settings: Settings
@@ -65,6 +60,8 @@ class JobInputs:
         self._outlines = Outlines(self.requests, self._is_made_by_calls)
         self._existing: list[str] = []
         self._searched_at = 0
+        self.are_files_disputed = False
+        """Whether hosts of a quorum have disagreed, perhaps on files that ``outputs`` omits."""
 
     @property
     def has_quorum(self) -> bool:
@@ -75,25 +72,6 @@ class JobInputs:
         """Whether calls return what they print and log.  Timestamps would break a quorum."""
         return not self.has_quorum and not self.hosts.are_simulated
 
-    def have_outline(self, requirements: Requirements) -> bool:
-        """Whether jobs get an *outline*: a list of unsent files, whose use the host then watches.
-
-        They need one if calls may read files that no trial has seen.  But not every host can use
-        one, so the hosts of a quorum would disagree.
-        """
-        has_unseen_reads = (
-            requirements.trial.is_incomplete
-            or requirements.starts_program
-            or requirements.reads_in_c_code
-        )
-        return has_unseen_reads and self.needs.rules.reveals_names and not self.has_quorum
-
-    def names_with_placeholders(self, requirements: Requirements) -> set[str]:
-        """Return the files that an outline is sure to list, unless they are sent."""
-        if not self.have_outline(requirements):
-            return set()
-        return set(islice(self.requests.list_available(requirements), max_files(requirements)))
-
     def for_hosts(
         self,
         archive: FunctionArchive,
@@ -101,28 +79,14 @@ class JobInputs:
         seconds_per_call: float | None,
     ) -> PreparedJob:
         """Return a job that stops early if its calls take far more than *seconds_per_call*."""
-        options = self._options_for_hosts(archive, calls)
+        options = self._options(archive)
         seconds = overrun_seconds(self.settings, self.hosts, calls, seconds_per_call)
         attachments = {**overrun_attachments(seconds), **_unsent_variables(archive)}
-        if self.have_outline(archive.requirements):
-            outline = self._outlines.for_job(archive, calls)
-            attachments |= outline.as_attachments()
-            options = options._replace(must_watch=self._likely_inputs(archive, outline.names))
+        # Not every host can watch placeholders, so the hosts of a quorum would disagree.
+        if self.needs.rules.reveals_names and not self.has_quorum:
+            attachments |= self._outlines.for_job(archive, calls).as_attachments()
         job = self._with_possible_outputs(archive, calls, options, attachments)
         return job.with_notes(self._outlines.take_notes())
-
-    def _likely_inputs(self, archive: FunctionArchive, unsent: Sequence[str]) -> Sequence[str]:
-        """Return ``include`` patterns for the *unsent* files that C code is expected to read."""
-        requirements = archive.requirements
-        if not requirements.reads_in_c_code:
-            return ()
-        patterns = {
-            notes.include_pattern(self.function, name)
-            for pattern in requirements.input_patterns
-            for name in unsent
-            if covers(pattern, name)
-        }
-        return sorted(patterns) or ()
 
     def _with_possible_outputs(
         self,
@@ -143,22 +107,14 @@ class JobInputs:
             job = self._prepare(archive, calls, options, attachments)
             return job.with_notes([notes.unsendable_argument_files(self.function.name, error)])
 
-    def _options_for_hosts(
-        self, archive: FunctionArchive, calls: Sequence[RemoteCall]
-    ) -> JobOptions:
-        """Return the options that tell a host what to observe and to return for *calls*."""
-        requirements = archive.requirements
-        is_incomplete = requirements.trial.is_incomplete
-        options = self._options(archive)._replace(
-            headers=self._headers_for(calls),
-            shared_directories=tuple(self.needs.outputs.shared_directories),
-            required_paths=tuple(self.needs.outputs.required_paths),
-            shared_paths=self.needs.shared_paths,
-            starts_program=requirements.starts_program or (is_incomplete and self.has_quorum),
-            is_trial_incomplete=is_incomplete,
+    def _options(self, archive: FunctionArchive) -> JobOptions:
+        """Return the options that tell a host what to observe and to return."""
+        options = JobOptions(
+            returns_any_file=archive.requirements.returns_any_file,
+            are_files_disputed=self.are_files_disputed,
             optional_programs=sorted(set(self.settings.optional_programs)) or (),
+            lacks_open_files=bool(self.requests.unsent_open_files(archive.requirements)),
             has_quorum=self.has_quorum,
-            only=self._stable_patterns(archive),
         )
         if self.needs.rules.reveals_names:
             directories = self.requests.directories.for_outputs()
@@ -166,58 +122,9 @@ class JobInputs:
                 work_directories=[*map(self.program.name_of, directories)],
                 stops_at_miss=not self.hosts.are_simulated,  # stopping depends on real time
             )
-            if not is_incomplete:
-                options = options._replace(known_outputs=tuple(self.needs.outputs.patterns))
         if self.returns_messages:
-            timed = tuple(index for index, call in enumerate(calls) if call.seconds_here)
-            options = options._replace(reports=True, loggers=self.function.loggers, timed=timed)
+            options = options._replace(reports=True, loggers=self.function.loggers)
         return options
-
-    def _stable_patterns(self, archive: FunctionArchive) -> list[str] | None:
-        """Return the only patterns that a job with a quorum may return; None for no limit."""
-        requirements = archive.requirements
-        derived = self.needs.outputs
-        if not (self.has_quorum and requirements.returns_any_file):
-            return None
-        takes_any_file = requirements.placement_rules.places_without_pattern
-        if requirements.trial.is_incomplete and takes_any_file and not derived.is_disputed:
-            return None  # the server finds out on which files the hosts agree
-        return [pattern for pattern in derived.patterns if pattern not in derived.varying]
-
-    def for_trial(
-        self,
-        archive: FunctionArchive,
-        calls: Sequence[RemoteCall],
-        files: Mapping[str, bytes] = {},
-    ) -> PreparedJob:
-        """Return a job that reports all that its calls do, and also begins with these *files*."""
-        options = self._options(archive)._replace(
-            skipped=(), reports=True, loggers=self.function.loggers, is_trial=True
-        )
-        attachments = {FILE_PREFIX + name: content for name, content in files.items()}
-        return self._prepare(archive, calls, options, attachments)
-
-    def _options(self, archive: FunctionArchive) -> JobOptions:
-        derived = self.needs.outputs
-        return JobOptions(
-            returns_any_file=archive.requirements.returns_any_file,
-            skipped=tuple(derived.skipped),
-            starts_program=archive.requirements.starts_program,
-        )
-
-    def _headers_for(self, calls: Sequence[RemoteCall]) -> dict[str, str]:
-        """Return the header with which a host creates each file that calls append to.
-
-        These are the files that all calls share, and recently returned ones that resemble them.
-        """
-        derived = self.needs.outputs
-        common = {name: derived.headers[name] for name in derived.common}
-        if not any(derived.headers.values()):
-            return common
-        paths = RETURNED_PATHS.latest_of_first(max(call.returned_before for call in calls))
-        names = map(self.program.name_of, filter(os.path.isfile, paths[-_MAX_HEADERS:]))
-        similar = {name: header for name in names if (header := derived.header_for(name))}
-        return similar | common
 
     def _prepare(
         self,
@@ -226,16 +133,11 @@ class JobInputs:
         options: JobOptions,
         attachments: Mapping[str, bytes],
     ) -> PreparedJob:
-        known = self.needs.known
         submitted_at = max(call.submitted_at for call in calls)
-        for_outputs = self._output_directories.for_call(submitted_at, known.outputs.directories)
-        directories = {path for call in calls for path in call.extra_paths}.union(for_outputs)
+        directories = set(self._output_directories.for_call(submitted_at))
         if self.needs.rules.reveals_names:
-            # A host searches them all after each call, which would slow quick calls down.
-            count = _MAX_EXISTING if archive.requirements.trial.is_incomplete else MAX_DIRECTORIES
-            directories.update(self._existing_directories(submitted_at)[:count])
-        directories = set(filter(os.path.isdir, directories - known.written_by_trials))
-        names = sorted(map(self.program.name_of, directories))
+            directories.update(self._existing_directories(submitted_at))
+        names = sorted(map(self.program.name_of, filter(os.path.isdir, directories)))
 
         all_attachments = {
             **directory_attachments(names),
@@ -269,10 +171,8 @@ class JobInputs:
 
 def _unsent_variables(archive: FunctionArchive) -> dict[str, bytes]:
     """Return the attachment that lets a host notice a variable that it lacks."""
-    requirements = archive.requirements
     names = [name for name in all_variable_names() if not name.startswith("PYBOINC_")]
-    may_need_arguments = requirements.trial.is_incomplete and not requirements.sends_arguments
-    if may_need_arguments and program_arguments():
+    if program_arguments() and not archive.requirements.sends_arguments:
         names.append(COMMAND_LINE)
     return {UNSENT_VARIABLES_ATTACHMENT: b"".join(sorted(map(hash_of_name, names)))}
 

@@ -1,7 +1,8 @@
 """Builds a job's *outline*: the list of the unsent files in the work directories.
 
 For each listed file, a host creates a placeholder, and reports if a call reads it.  The names are
-readable there, so an outline lists only files that a private host could request.
+readable there, so an outline lists only files that a private host could request.  Such a host also
+learns the names of settings such as ``~/.solverrc``, so that it can report a read of one.
 """
 
 from __future__ import annotations
@@ -11,30 +12,23 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cache
 from itertools import islice
-from pathlib import PurePath
+from pathlib import Path, PurePath
 
+from pyboinc.executor.paths_in_text import home_directory
 from pyboinc.executor.remote import notes
 from pyboinc.executor.remote.file_requests import FileRequests
 from pyboinc.executor.remote.logical_clock import next_moment
 from pyboinc.executor.remote.packing.function_archive import FunctionArchive
-from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.shipping.analysis.send_policy import has_suspicious_name
 from pyboinc.slave.calls.files.outline import Outline
 from pyboinc.slave.files_left import is_log_file
 
 MAX_FILES = 2_000
 """The size limit of an outline.  Each placeholder needs one of the user's inotify watches."""
 
-_MAX_FILES_FOR_QUICK_CALLS = 200
-"""The limit for quick calls, which is lower since a host scans its files after each call."""
-
 _MAX_ENTRIES = 20_000  # including directories, sent files and old outputs
-
-
-def max_files(requirements: Requirements) -> int:
-    """Return how many files the outline of a job with these *requirements* may list."""
-    return MAX_FILES if requirements.trial.is_incomplete else _MAX_FILES_FOR_QUICK_CALLS
 
 
 @dataclass
@@ -67,15 +61,12 @@ class Outlines:
 
     def for_job(self, archive: FunctionArchive, calls: Sequence[RemoteCall]) -> Outline:
         """Return the outline for *calls*, after a new search if they are newer than the last."""
-        # Do not search again during a trial, which may have begun to write these calls' outputs.
-        is_frozen = self._searched_at and archive.requirements.trial is TrialState.RUNNING
         submitted_at = max(call.submitted_at for call in calls)
-        if submitted_at > self._searched_at and not is_frozen:
+        if submitted_at > self._searched_at:
             self._search(archive)
 
-        known = self.needs.known
-        excluded = known.written_by_trials | known.refused_files
-        excluded |= {path for call in calls for path in call.extra_paths}
+        sent = (path for call in calls for path in call.extra_paths)
+        excluded = {*self.needs.known.refused_files, *sent}
         returned_before = min(call.returned_before for call in calls)
         names = [
             name
@@ -84,14 +75,12 @@ class Outlines:
             and (path not in RETURNED_PATHS or RETURNED_PATHS.is_among_first(returned_before, path))
         ]
 
-        limit = max_files(archive.requirements)
         # Resending a call updates its submission time, although it needs no newer files.
         is_current = submitted_at <= self._searched_at or all(call.extra_paths for call in calls)
-        is_complete = self._is_complete and is_current and len(names) <= limit
-        if names and (self._is_cut_off or len(names) > limit) and not self._has_noted_limit:
+        is_complete = self._is_complete and is_current
+        if names and self._is_cut_off and not self._has_noted_limit:
             self._has_noted_limit = True
-            self._notes.append(notes.outline_ends(self.requests.function, names[:limit]))
-        del names[limit:]
+            self._notes.append(notes.outline_ends(self.requests.function, names))
         executable = sorted(self._executable.intersection(names))
         return Outline(names, executable, sorted(self._empty.intersection(names)), is_complete)
 
@@ -121,6 +110,11 @@ class Outlines:
         self._is_cut_off = next(entries, None) is not None
         self._is_complete = is_covered and not self._is_cut_off
 
+        if archive.requirements.home and self.needs.rules.grants_requests:
+            for path in _settings_in_home():
+                if self.program.recorded_name(path) not in archive.files:
+                    self._files[path] = self.program.name_of(path)
+
     def _is_unsent_input(
         self, entry: os.DirEntry[str], name: str, archive: FunctionArchive
     ) -> bool:
@@ -129,10 +123,16 @@ class Outlines:
             return False
         return (
             self.requests.is_available(entry, archive.requirements)
-            and not self.needs.outputs.is_appended(name)
             and (path in RETURNED_PATHS or not self._is_in_directory_of_calls(path))
             and self._is_requestable(name)
         )
 
     def _is_in_directory_of_calls(self, path: str) -> bool:
         return any(self.is_made_by_calls(str(parent)) for parent in PurePath(path).parents)
+
+
+def _settings_in_home() -> list[str]:
+    paths = sorted(Path(home_directory()).glob(".*"))
+    return [
+        str(path) for path in paths if os.path.isfile(path) and not has_suspicious_name(path.name)
+    ]

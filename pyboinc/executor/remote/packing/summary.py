@@ -11,7 +11,6 @@ Each variable is described just enough to be recognized, and a credential's valu
 
 from __future__ import annotations
 
-import glob
 import os
 from collections.abc import Collection, Iterable, Mapping
 from itertools import islice
@@ -22,14 +21,12 @@ from typing import Any
 from pyboinc.executor.remote.needs import Needs
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.program.remote_function import RemoteFunction
-from pyboinc.slave.calls.files.output_patterns import covers
 from pyboinc.slave.calls.state_checks import shown_name
 from pyboinc.slave.system_libraries import noun_for
 from pyboinc.utils.credentials import hide_environment, kind_of_named_value, redact
 from pyboinc.utils.messages.formatting import (
     SendingSummary,
     format_size,
-    pluralize,
     shell_quote,
     shorten_list,
 )
@@ -59,10 +56,11 @@ def summarize(
     function = needs.function
     variables = _describe_sent_variables(function, requirements)
     others = ["your other variables except secrets"] if manifest["inherited_variables"] else []
+    has_file_arguments = any(map(os.path.isabs, list(function.encoder.use_counts)))
     sections = {
         "files": [
-            *_describe_files(function, requirements, sizes),
-            *_describe_per_call_files(needs, requirements),
+            *_describe_files(function, sizes),
+            *(["the files that each call names"] if has_file_arguments else []),
         ],
         "variables": [name + description for name, description in variables.items()],
         "arguments": [redact(shell_quote(*manifest["arguments"]))],
@@ -108,42 +106,15 @@ def _describe_sent_variables(
 
 def _describe_programs(requirements: Requirements) -> list[str]:
     programs = requirements.needed_programs()
-    possible = sorted(requirements.programs.keys() - set(programs.required))
     return [
         *(f"the package {entry}" for entry in programs.named_packages),
         *(f"the {noun_for(name)} {name}" for name in programs.required),
-        *(f"perhaps the program {name}" for name in possible),
     ]
 
 
-def _describe_per_call_files(needs: Needs, requirements: Requirements) -> list[str]:
-    """Return the entries for files that go with single calls, rather than with all."""
-    function = needs.function
-    entries = []
-    has_file_arguments = any(map(os.path.isabs, list(function.encoder.use_counts)))
-    if requirements.sends_named_files or has_file_arguments:
-        entries.append("the files that each call names")
-    if needs.rules.grants_requests:
-        with_wildcards = filter(glob.has_magic, requirements.input_patterns)
-        patterns = map(function.program.display_name, with_wildcards)
-        entries += [f"what each call reads of {pattern}" for pattern in patterns]
-    return entries
-
-
-def _describe_files(
-    function: RemoteFunction, requirements: Requirements, sizes: Mapping[str, int]
-) -> list[str]:
-    """Return an entry of the summary for each derived pattern, and for each other file."""
-    entries = {}
-    others = dict(sizes)
-    for pattern in filter(glob.has_magic, requirements.input_patterns):
-        if matches := {name for name in others if covers(pattern, name)}:
-            total = sum(sizes[name] for name in matches)
-            entries[pattern] = f"{pluralize(len(matches), 'file')}, {format_size(total)}"
-            others = {name: size for name, size in others.items() if name not in matches}
-    entries |= {name: format_size(size) for name, size in others.items()}
-    shown = {function.program.display_name(name): text for name, text in entries.items()}
-    return [f"{name} ({shown[name]})" for name in sorted(shown)]
+def _describe_files(function: RemoteFunction, sizes: Mapping[str, int]) -> list[str]:
+    shown = {function.program.display_name(name): size for name, size in sizes.items()}
+    return [f"{name} ({format_size(shown[name])})" for name in sorted(shown)]
 
 
 def format_summary(headline: str, sections: Mapping[str, Iterable[str]]) -> str:

@@ -10,26 +10,21 @@ cannot hold a random generator, and may lack the ``__name__`` that ``update_wrap
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from subprocess import CompletedProcess
 from threading import Lock
 from types import FunctionType
 from typing import Any
 
-from pyboinc import codec
-from pyboinc.codec.class_checks import is_result_class, result_package
+from pyboinc.codec.class_checks import is_result_class
 from pyboinc.executor.local.dependency_hashes import find_dependencies
 from pyboinc.executor.local.function_snapshot import LiveFunction
 from pyboinc.executor.remote.program.call_encoder import CallEncoder
-from pyboinc.executor.remote.program.definition_registry import LoadedClassRegistry
 from pyboinc.executor.remote.program.host_state import StateRecorder
 from pyboinc.executor.remote.program.separate_values import PickledVariables, pickle_variables
 from pyboinc.executor.remote.program.used_code import UsedCode
-from pyboinc.executor.value_store import is_large_array
 from pyboinc.executor.variable_pickler import VariableName, origins_of_imports
 from pyboinc.reuse.keys.object_keys import Dependencies, is_users_module
-from pyboinc.slave.call_format import CALLS_BUDGET
 
 
 class Definitions:
@@ -58,18 +53,14 @@ class Definitions:
     ) -> None:
         self._dependencies = live.dependencies
         self._encoder = encoder
-        self._result_classes: list[type] = []
         self._state = state
-        self._recorded_revision: int | None = None
         self._sent_with_function = sent
         self._used_code = UsedCode()  # of the arguments' classes
         self.packages: set[str] = set()
         """The packages that the function, the definitions and the arguments' methods use."""
         self.unbound_names: set[str] = set()
         """The built-ins that this code uses, and the modules that it imports only when called."""
-        self._lock = Lock()  # the program's thread and the master's both add definitions
-        self.package_settings: dict[VariableName, Any] = {}
-        """Variables of installed packages that the program has changed."""
+        self._lock = Lock()  # several threads of the program may submit calls
         self.imports: dict[str, list[str]] = {}
         """The origin of each imported name that calls use, as ``["scipy.special", "comb"]``."""
         self._pickle()
@@ -81,39 +72,10 @@ class Definitions:
             self._pickle()
 
     def classes(self) -> list[type]:
-        """Return the classes that occur in the calls' arguments, or in the result of the trial."""
-        # A solver's wrapper often ends with `return subprocess.run(...)`, which no trial may reach.
+        """Return the classes that arguments and results may contain, besides the user's own."""
+        # A solver's wrapper often ends with `return subprocess.run(...)`.
         usual = [CompletedProcess] if "subprocess" in self._dependencies.modules else []
-        return list(dict.fromkeys([*self._encoder.classes(), *self._result_classes, *usual]))
-
-    def add_package_settings(self, names: Iterable[VariableName]) -> bool:
-        """Also send these variables of installed packages; return whether any of them is new."""
-        count_before = len(self.package_settings)
-        for module, name in names:
-            self.package_settings[module, name] = getattr(sys.modules[module], name)
-        self._pickle()
-        return len(self.package_settings) > count_before
-
-    def allow_classes_in(self, result: Any) -> None:
-        """Allow hosts to return the classes that appear in *result*, a local call's result."""
-        registry = _ResultRegistry()
-        if codec.try_encode(result, registry, CALLS_BUDGET):  # else the trial reports it
-            self._result_classes = list(registry.by_class)
-            self._pickle()
-
-    def installed_result_classes(self) -> list[str]:
-        """Return the names of the libraries' classes that a trial's result has contained."""
-        return sorted(
-            f"{cls.__module__}.{cls.__qualname__}"
-            for cls in self._result_classes
-            if cls is not CompletedProcess
-            and not (is_users_module(cls.__module__) or result_package(cls.__module__))
-        )
-
-    def adopt_findings(self, tried: Definitions) -> None:
-        """Copy the result classes and package settings that an earlier pool's trial found."""
-        self._result_classes = tried._result_classes
-        self.add_package_settings(tried.package_settings)
+        return list(dict.fromkeys([*self._encoder.classes(), *usual]))
 
     def _record_state(self, dependencies: Dependencies) -> None:
         """Record what the function, the definitions and the arguments' used methods need."""
@@ -148,7 +110,6 @@ class Definitions:
 
             for name in self._dependencies.variables:  # these are pickled with the function
                 dependencies.variables.pop(name, None)
-            dependencies.variables.update(self.package_settings)
             contents = definitions, self._installed_classes()
             self.pickled = pickle_variables(contents, dependencies, self._encoder.values)
 
@@ -161,25 +122,6 @@ class Definitions:
                 for module, name in unsent
                 if is_users_module(module)
             }
-            if revision != self._recorded_revision:  # else the program may have moved on
-                self._record_state(dependencies)
-                self._recorded_revision = revision
+            self._record_state(dependencies)
             # Set this last, so that another thread never sees a revision newer than the pickle.
             self.revision = revision
-
-
-class _ResultRegistry(LoadedClassRegistry):
-    """Finds the classes in a result, without copying its large arrays."""
-
-    def __init__(self) -> None:
-        super().__init__({})
-        self._arrays: dict[str, Any] = {}
-
-    def persistent_id(self, item: Any) -> str | None:
-        if not is_large_array(item) or item.dtype.hasobject:
-            return None
-        self._arrays[str(id(item))] = item
-        return str(id(item))
-
-    def persistent_load(self, name: str) -> Any:
-        return self._arrays[name]

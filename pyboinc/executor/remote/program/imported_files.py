@@ -49,7 +49,6 @@ class ImportedFiles:
         """The path of each module's file."""
         self.compiled_modules: dict[str, str] = {}
         """The path of each compiled module, which only :meth:`add_compiled_modules` sends."""
-        self.sends_compiled = False
         self.extra_import_path: list[str] = []
         """The directories that hosts search for modules, besides those on ``sys.path``."""
         for name, module in list(sys.modules.items()):
@@ -64,14 +63,10 @@ class ImportedFiles:
         }
         """The content of the script and of each module, by file name."""
 
-    def add_compiled_modules(self) -> bool:
-        """Also send the compiled modules; return whether any of them is new."""
-        self.sends_compiled = True
-        are_new = bool(self.compiled_modules.keys() - self.modules.keys())
+    def add_compiled_modules(self) -> None:
         for name, path in self.compiled_modules.items():
             self.modules[name] = path
             self.sources[self.name_of(path)] = Path(path).read_bytes()
-        return are_new
 
     def compiled_packages(self) -> set[str]:
         """Return the top-level packages of the compiled modules that are sent."""

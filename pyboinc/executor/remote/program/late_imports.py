@@ -6,8 +6,8 @@ For example, nothing has imported ``stiff`` when this function is sent to a lab:
         if problem.is_stiff:
             from solvers import stiff
 
-The trial covers only a few calls, and may miss that branch.  So the import statements in the source
-are followed instead.  A package from ``pip install -e`` or ``PYTHONPATH`` is sent whole.
+So the import statements in the source are followed.  A package from ``pip install -e`` or
+``PYTHONPATH`` is sent whole.
 
 The calls may not need these files, so one that cannot be sent causes only a warning.  Likewise, a
 compiled conda package that only a late module imports is skipped, without a search for its wheel.
@@ -37,15 +37,12 @@ _MAX_FILES = 10_000
 _MAX_NAMES_SHOWN = 5
 
 _ARCHIVE_FULL_WARNING = (
-    "the files of {function}() are so large that only the modules which the program "
-    "or the first call imports are sent; import the others at the top of the script"
+    "the files of {function}() are so large that only the modules which the program has "
+    "imported are sent; import the others at the top of the script"
 )
 # The reasons why files are not sent.
 _SECRET = "hidden or may hold secrets; name those that calls need with include"
 _TOO_LARGE = "too large together; name those that calls need with include"
-_COMPILED = (
-    "compiled, and the first calls work without them; if others don't, import them in the function"
-)
 
 
 class LateFiles:
@@ -61,13 +58,8 @@ class LateFiles:
         self.notes: list[str] = []
         """Warnings about the files that are not sent."""
 
-    def find(
-        self, functions: Iterable[FunctionType], modules: set[str], files_read: Iterable[str]
-    ) -> list[Path]:
-        """Return the files to send for the *functions* and *modules* that calls use.
-
-        *files_read* are the files that the first call has read.
-        """
+    def find(self, functions: Iterable[FunctionType], modules: set[str]) -> list[Path]:
+        """Return the files to send for the *functions* and *modules* that calls use."""
         if not self._are_sent:
             return []
         # This import is slow, and only labs need it.
@@ -76,23 +68,14 @@ class LateFiles:
         program = self._program
         directories = map(Path, program.output_roots)
         late = LateImports(functions, modules | program.compiled_packages(), directories)
-        late.add_files_read(Path(program.path_for(name)) for name in files_read)
         program.extra_import_path = sorted(map(str, late.import_path))
         self._imports = late
         # A module that hosts can't get must not stop the calls that never import it.
         self.packages = set(filter(InstalledPackages().can_send, late.installed))
-        self.packages |= late.compiled_packages(program.sends_compiled)
+        self.packages |= late.compiled_packages()
         sent = {program.script, *program.modules.values()}
-        files, self.notes = late.select(sent, program.sends_compiled)
+        files, self.notes = late.select(sent)
         return files
-
-    def add_compiled_files(self) -> bool:
-        """Also send the user's compiled modules and libraries; return whether any is new."""
-        if self._program.sends_compiled:
-            return False
-        late = self._imports
-        are_new = late is not None and not late.compiled_packages(with_all=True) <= self.packages
-        return self._program.add_compiled_modules() or are_new
 
     def leave_out(self) -> bool:
         """Stop sending late files; return whether that may make the archive smaller."""
@@ -122,12 +105,11 @@ class LateImports:
         self._directories = set(directories)
         self._locations: dict[Path, str] = {}  # of the user's top-level modules, with their names
         self._imported: dict[Path, str] = {}  # the late modules' files, with their top-level names
-        self._need_compiled: set[str] = set()  # the top-level modules whose compiled files are used
         for module in modules:
             self._locate(module.partition(".")[0])
         pending = [item for function in functions for item in _imports_of_function(function)]
         while pending:
-            pending += self._follow(*pending.pop())
+            pending += self._follow(pending.pop())
         self._trees = {
             path: SourceTree.read(path) for path in self._locations if self._is_sent_whole(path)
         }
@@ -143,11 +125,8 @@ class LateImports:
             self.import_path.update(path.parent for path in own)
         return locations
 
-    def _follow(self, imported: Import, is_optional: bool) -> Iterator[tuple[Import, bool]]:
-        """Record the modules that *imported* would load, and yield their imports.
-
-        An import *is_optional* if it occurs only in ``try`` statements.
-        """
+    def _follow(self, imported: Import) -> Iterator[Import]:
+        """Record the modules that *imported* would load, and yield their imports."""
         top_level = imported.module.partition(".")[0]
         for location in self._locate(top_level):
             if location not in self._locations:
@@ -155,8 +134,6 @@ class LateImports:
                 continue
             for name, file in _modules_loaded(imported, location):
                 if is_compiled(file.name):
-                    if not is_optional:
-                        self._need_compiled.add(top_level)
                     self._imported[file] = top_level
                 elif name not in sys.modules and file not in self._imported:
                     self._imported[file] = top_level
@@ -178,48 +155,24 @@ class LateImports:
             for file in tree.files.values()
         }
 
-    def add_files_read(self, paths: Iterable[Path]) -> None:
-        """Mark the compiled files among *paths* as needed; a call may load them with ``ctypes``."""
-        candidates = self._candidates()
-        compiled = (path for path in paths if is_compiled(path.name))
-        self._need_compiled.update(candidates[path] for path in compiled if path in candidates)
-
-    def compiled_packages(self, with_all: bool) -> set[str]:
-        """Return the top-level modules whose compiled files are sent.
-
-        Those files rule out hosts of other platforms.  Unless *with_all* is set, they are sent only
-        if a call has read one of them, or a function imports one outside a ``try`` statement.
-        """
-        if not with_all:
-            return self._need_compiled
+    def compiled_packages(self) -> set[str]:
+        """Return the top-level modules with compiled files, which rule out other platforms."""
         return {module for file, module in self._candidates().items() if is_compiled(file.name)}
 
-    def select(
-        self, sent: Collection[str], with_all_compiled: bool
-    ) -> tuple[list[Path], list[str]]:
+    def select(self, sent: Collection[str]) -> tuple[list[Path], list[str]]:
         """Return the files to send besides the paths *sent*, and warnings about the others."""
-        compiled = self.compiled_packages(with_all_compiled)
-        candidates = {
-            file: module
-            for file, module in self._candidates().items()
-            if str(file) not in sent and os.access(file, os.R_OK)
-        }
-        sizes = {file: file.stat().st_size for file in candidates}
+        unsent = (file for file in self._candidates() if str(file) not in sent)
+        sizes = {file: file.stat().st_size for file in unsent if os.access(file, os.R_OK)}
 
         secret = [name for tree in self._trees.values() for name in tree.withheld]
         large: list[str] = []
-        unused: list[str] = []
         files: list[Path] = []
         room = _MAX_BYTES
         # Source files have priority, and then small files.
         for file in sorted(sizes, key=lambda file: (file.suffix != ".py", sizes[file], file)):
-            module = candidates[file]
             name = self._name_of(file)
             if is_compiled(name):
-                if module in compiled:
-                    files.append(file)
-                else:
-                    unused.append(name)
+                files.append(file)
             elif sizes[file] > room or len(files) >= _MAX_FILES:
                 large.append(name)
             elif any(CredentialSearch().in_file(name, file.read_bytes())):
@@ -228,7 +181,7 @@ class LateImports:
                 files.append(file)
                 room -= sizes[file]
 
-        skipped = {_SECRET: secret, _TOO_LARGE: large, _COMPILED: unused}
+        skipped = {_SECRET: secret, _TOO_LARGE: large}
         warnings = [_not_sent_warning(names, reason) for reason, names in skipped.items() if names]
         return sorted(files), warnings
 
@@ -263,8 +216,7 @@ def _modules_loaded(imported: Import, location: Path) -> Iterator[tuple[str, Pat
         yield from ((".".join(candidate), file) for file in files if file.is_file())
 
 
-def _imports_of_function(function: FunctionType) -> Iterator[tuple[Import, bool]]:
-    """Yield each import in *function*, and whether it is optional."""
+def _imports_of_function(function: FunctionType) -> Iterator[Import]:
     with suppress(OSError, SyntaxError, TypeError):  # there is no source
         source = inspect.getsource(function.__code__)
         if source[0].isspace():  # an indented definition can be parsed only inside a block
@@ -272,16 +224,8 @@ def _imports_of_function(function: FunctionType) -> Iterator[tuple[Import, bool]
         yield from _imports_of_source(source, function.__globals__.get("__package__") or "")
 
 
-def _imports_of_source(source: str | bytes, package: str) -> list[tuple[Import, bool]]:
-    """Return each import in *source*, and whether it is optional: only in ``try`` statements."""
+def _imports_of_source(source: str | bytes, package: str) -> list[Import]:
     try:
-        tree = ast.parse(source)
+        return list(imports_in(ast.parse(source), package))
     except (SyntaxError, ValueError):
         return []
-    imports = imports_in(tree, package)
-    # The imports that remain without the bodies of those statements are required.
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Try) and node.handlers:
-            node.body = []
-    required = imports_in(tree, package)
-    return [(imported, imported not in required) for imported in imports]

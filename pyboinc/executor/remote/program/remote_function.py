@@ -5,7 +5,7 @@ imports the user's script, and then loads two pickles from the function's archiv
 that the function uses, and the *definitions* (functions and classes) that its calls refer to.
 ``host_state.py`` adds the rest of the program's state.
 
-Each call is encoded twice, for hosts and for a local fork, so that a trial can compare the results.
+Each call is also encoded as for a local pool, which gives it the same key on every route.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from concurrent.futures import Future
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from importlib.machinery import PathFinder
 from itertools import chain, zip_longest
@@ -26,6 +26,7 @@ from types import CodeType, FunctionType
 from typing import Any
 
 from pyboinc.errors import EncodeError
+from pyboinc.executor.inherited_files import list_open_files
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot, LiveFunction
 from pyboinc.executor.program_calls import (
     Arguments,
@@ -76,9 +77,8 @@ _NUMBER_TYPES = frozenset({int, float, complex, bool, type(None)})
 
 @dataclass(eq=False, kw_only=True)
 class RemoteCall(PoolCall):
-    """A call that is encoded for hosts; ``local_call`` is the same call for a local trial."""
+    """A call that is encoded for hosts."""
 
-    local_call: PoolCall
     values: Collection[SeparateValue] = ()
     """The separately encoded values that the call refers to."""
     files: Collection[str] = ()
@@ -88,13 +88,7 @@ class RemoteCall(PoolCall):
     submitted_at: int = field(default_factory=next_moment)
     """The logical time of submission, which is compared with that of file searches."""
     extra_paths: frozenset[str] = frozenset()
-    """Further files and directories that are sent with the call; see ``Needs.add``."""
-    seconds_here: float = 0.0
-    """The call's duration in a trial of its own, or 0 unless it was slow there."""
-
-    def with_paths(self, paths: Iterable[str]) -> RemoteCall:
-        """Return a copy with further *paths*.  Trials use it, so that hosts do not get them."""
-        return replace(self, extra_paths=self.extra_paths.union(paths))
+    """The requested files that are sent with the call; see ``Needs.add``."""
 
 
 class RemoteFunction(FunctionSnapshot):
@@ -133,6 +127,9 @@ class RemoteFunction(FunctionSnapshot):
         self._state.drop_needless_guesses(self._dependencies)
         self._pickled = self._pickle_function()
         self.definitions = Definitions(live, self.encoder, self._state, self._own_variables())
+        readable = list_open_files(os.O_RDONLY, os.O_RDWR) if self.unsent_values() else ()
+        self.open_files = sorted({file.path for file in readable})
+        """The files that the variables which cannot be pickled may have open."""
 
     @property
     def unsent_variables(self) -> set[VariableName]:
@@ -191,7 +188,7 @@ class RemoteFunction(FunctionSnapshot):
     def packages(self, files_read: Iterable[str]) -> list[str]:
         """Return the installed packages that the function, its variables and its calls need.
 
-        *files_read* are the files that the first call read.  They include any of the user's modules
+        *files_read* are the files in the archive.  They include any of the user's modules
         that are imported inside the function, whose own imports are needed too.
         """
         pickles = self._pickled, self.definitions.pickled, *self._state.updates
@@ -211,17 +208,17 @@ class RemoteFunction(FunctionSnapshot):
             imported |= top_level_imports(Path(self.program.job_directory, name))
         return set(filter(_is_installed, imported - vars(builtins).keys()))
 
-    def find_late_files(self, files_read: Iterable[str]) -> dict[str, RequestedBy]:
+    def find_late_files(self) -> dict[str, RequestedBy]:
         """Return the user's files that later calls may need, and why; see ``late_imports.py``.
 
-        *files_read* are the first call's files.  Afterwards, `packages` covers the returned files.
+        Afterwards, `packages` covers the returned files.
         """
         functions = [*self._dependencies.functions, *self.definitions.functions]
         functions = [function for function in functions if is_users_module(function.__module__)]
         modules = {str(item.__module__) for item in [*functions, *self.definitions.classes()]}
         modules |= {module for module, _ in self.sent_variables()}
         modules |= {module for module, *_ in self.definitions.imports.values()}
-        files = self.late_files.find(functions, modules, files_read)
+        files = self.late_files.find(functions, modules)
         # Code counts as if the user had named it, so that fewer rules can withhold it.
         for_code = RequestedBy.RELATED | RequestedBy.NAME
         return {str(path): for_code if _is_code(path) else RequestedBy.RELATED for path in files}
@@ -229,7 +226,7 @@ class RemoteFunction(FunctionSnapshot):
     def sent_variables(self) -> dict[VariableName, Any]:
         """Return the variables that the archive contains, by module and name."""
         sent = self._own_variables() | self._state.sent_variables
-        return sent | self.definitions.sent_variables | self.definitions.package_settings
+        return sent | self.definitions.sent_variables
 
     def _own_variables(self) -> dict[VariableName, Any]:
         """Return the variables that are pickled with the function."""
@@ -315,7 +312,7 @@ class RemoteFunction(FunctionSnapshot):
 
         *variant* is the function object to call, or None for the one in the archive.
         """
-        call = RemoteCall(local.content, local.key, local.future, local_call=local)
+        call = RemoteCall(local.content, local.key, local.future)
         call.array_bytes = local.array_bytes
         call.identity = local.identity
         if local.future.done():  # it could not even be pickled

@@ -4,8 +4,8 @@ A *shared object* is one through which ``multiprocessing`` connects the processe
 lock, a queue, shared memory or a manager's proxy.  Programs for Python's pools often pass them to
 their workers, and Python's own errors about them name neither the variable nor the real cause.
 
-These explanations are used after pickling or a trial has failed.  They take values that are keyed
-by *place*: a label for the user, such as "initializer argument 1".
+The explanations take values that are keyed by *place*: a label for the user, such as "initializer
+argument 1".
 """
 
 from __future__ import annotations

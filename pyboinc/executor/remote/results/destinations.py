@@ -123,14 +123,8 @@ class Destinations:
 
         For example, the program reads ``done.csv`` to skip the calls whose rows are there.
         """
-        is_seen_in_trial = any(
-            file.name in outputs.headers or glob.escape(file.name) in outputs.appended
-            for outputs in file.derived
-        )
-        if is_seen_in_trial:
+        if file.job.trial.is_appended(file.name):
             return True
-        if not file.job.requirements.trial.is_incomplete:
-            return False
         has_appended_before = self._writers.get(str(file.path)) == file.function.name
         return has_appended_before or file.display_name in file.outputs
 
@@ -186,6 +180,7 @@ def reason_to_add_pattern(file: ReceivedFile) -> str | None:
     reason = reason_to_need_pattern(
         relative,
         rules=file.job.requirements.placement_rules,
+        hidden_names=file.job.hidden_names,
         is_in_installation=is_in_installation(str(file.path), file.roots),
     )
     return reason or _problem_with_links(file.path, str(relative).count("/"))

@@ -22,9 +22,7 @@ class Doubt(Enum):
     DISPUTED_FILES = "disputed"
     LEFT_FILES = "left"
     REMOVED_FILES = "removed"
-    EXTENDED_FILES = "extended"
     MISSING_OUTPUTS = "missing"
-    DIFFERENT_OUTPUTS = "different"
     HOST_PATHS = "paths"
     MISSING_INPUTS = "lacked"
     UNOBSERVED_INPUTS = "unobserved"
@@ -36,6 +34,9 @@ class Doubt(Enum):
     UNSET_VARIABLES = "unset"
     ABSENT_PROGRAMS = "programs"
     SYMPTOM = "symptom"
+    # Job directories of earlier releases have these too.
+    EXTENDED_FILES = "extended"
+    DIFFERENT_OUTPUTS = "different"
 
 
 class ArchiveDoubts:

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from pyboinc.executor.remote.patterns.file_patterns import with_any_stem
+from pyboinc.executor.remote.needed_settings import with_any_stem
 from pyboinc.executor.remote.results.received_file import ReceivedFile
 from pyboinc.slave.calls.files.output_patterns import split_parents
 from pyboinc.utils.messages.formatting import (

@@ -1,7 +1,7 @@
 """Warns when a job's use of files on a host differs from what it would be locally.
 
-Trials cover only a few calls.  For the others, the warnings are derived from their job's
-``FileReport``.  They are stored, so that a run which reuses the results repeats them.
+The warnings are derived from the job's ``FileReport``.  They are stored, so that a run which reuses
+the results repeats them.
 
 A search that misses an output file gets no warning in these cases:
 
@@ -13,9 +13,8 @@ A search that misses an output file gets no warning in these cases:
 
 from __future__ import annotations
 
-import glob
 import os
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from itertools import chain
 
@@ -28,27 +27,12 @@ from pyboinc.jobs.jobdir.text_log import TextLog
 from pyboinc.shipping.analysis.missed_files import find_missed_files
 from pyboinc.shipping.analysis.send_policy import may_name_a_secret
 from pyboinc.slave.calls.files.call_files import path_of
-from pyboinc.slave.calls.files.output_patterns import covers
+from pyboinc.slave.calls.files.output_patterns import matches_outputs
 from pyboinc.slave.file_report import FileReport
 from pyboinc.utils.messages.formatting import Alert, excerpt_line, shorten_list
 
 _MAX_WARNING_CHARACTERS = 400
 
-_DIFFERENT_CONTENT = (
-    "writes other bytes to {files} on a host than here. If it lacks a file there, such as an "
-    "earlier version of that one, name it with include=[...]. Make a library's settings in the "
-    "function, not in the `if __name__` block. Paths and dates in a file also differ"
-)
-_UNOBSERVED_READ = (
-    "reads {file} in C code or a subprocess, which not all hosts can observe; if other calls need "
-    "{similar}, their results may be wrong; name the files of all calls with include=[...], as a "
-    "directory or a pattern"
-)
-_APPENDED_TO_EMPTY = (
-    "adds to {files}, but began with an empty file on its host; if it should continue such files, "
-    "copy them back from .pyboinc/replaced, name them with include=[...], and run with "
-    "PYBOINC_FRESH=1"
-)
 _DISPUTED_FILES = (
     "has written {files}, which is left out because the hosts of its quorum differ in it; if you "
     "need such files, run without a quorum"
@@ -87,46 +71,6 @@ class HostReports:
         """Copy the doubts about *archive* to its *replacement*."""
         self.doubts_about(replacement).update(self.doubts_about(archive).warnings())
 
-    def of_trial(self, archive: str, report: FileReport) -> list[str]:
-        """Return the new warnings about the changes that a trial's job could not return."""
-        return self.store(archive, _changes_not_returned(report))
-
-    def of_missing_files(self, archive: str, warning: str) -> list[str]:
-        return self.store(archive, {Doubt.MISSING_OUTPUTS: warning})
-
-    def of_different_files(self, archive: str, names: Sequence[str]) -> list[str]:
-        """Warn that the files *names* differ between a trial's imitated host and its local run."""
-        warning = _DIFFERENT_CONTENT.format(files=shorten_list(names))
-        return self.store(archive, {Doubt.DIFFERENT_OUTPUTS: warning})
-
-    def of_unobserved_reads(
-        self, archive: str, requirements: Requirements, names: set[str]
-    ) -> list[str]:
-        """Warn if files similar to *names* exist but are not sent.
-
-        *names* were read by C code or a subprocess during a trial.  Not every host can observe such
-        reads, so a missing file could go unnoticed.
-        """
-        program = self._program
-        named = list(self._function.encoder.use_counts) if requirements.sends_named_files else []
-
-        def may_go_unnoticed(path: str) -> bool:
-            # A host that could not request an expected input fails its calls.
-            name = program.name_of(path)
-            is_expected = any(covers(pattern, name) for pattern in requirements.input_patterns)
-            return not (is_expected or requirements.is_output(path, program.output_roots))
-
-        similar = find_missed_files(
-            (program.job_directory, program.working_directory),
-            set(map(_pattern_of_similar_files, names)),
-            [*requirements.paths, *named],
-            may_go_unnoticed,
-        )
-        if not similar:
-            return []
-        warning = _UNOBSERVED_READ.format(file=min(names), similar=shorten_list(similar))
-        return self.store(archive, {Doubt.UNOBSERVED_INPUTS: warning})
-
     def of_job(
         self,
         archive: str,
@@ -137,8 +81,6 @@ class HostReports:
     ) -> list[str]:
         """Return the new warnings about a job that ran *calls* and sent this *report*."""
         warnings = _changes_not_returned(report)
-        if extended := self._existing_outputs(requirements, report.extended):
-            warnings[Doubt.EXTENDED_FILES] = _APPENDED_TO_EMPTY.format(files=shorten_list(extended))
         if disputed := _disputed_files(output):
             warnings[Doubt.DISPUTED_FILES] = _DISPUTED_FILES.format(files=shorten_list(disputed))
         if names := list(report.with_host_paths):
@@ -154,16 +96,6 @@ class HostReports:
             if missed := self.describe_missed_files(requirements, calls, report, returned):
                 warnings[Doubt.MISSING_INPUTS] = missed
         return self.store(archive, warnings)
-
-    def _existing_outputs(self, requirements: Requirements, names: Iterable[str]) -> list[str]:
-        """Return the *names* that are outputs and already exist locally."""
-        roots = self._program.output_roots
-        paths = {name: self._program.path_for(name) for name in names}
-        return [
-            name
-            for name, path in paths.items()
-            if requirements.is_output(path, roots) and os.path.isfile(path)
-        ]
 
     def describe_missed_files(
         self,
@@ -182,7 +114,9 @@ class HostReports:
         if any(may_name_a_secret(os.path.basename(name)) for name in missed):
             include = "..."  # their directory would send that one too
         text = _MISSING_INPUTS.format(files=shorten_list(missed), include=include)
-        if self._existing_outputs(requirements, missed[:1]):
+        if matches_outputs(
+            self._program.path_for(missed[0]), self._program.output_roots, requirements.outputs
+        ):
             text += "; if they are only left from an earlier run, delete them before each run"
         return text
 
@@ -204,8 +138,8 @@ class HostReports:
             return []
         roots = self._program.output_roots
         named = (path for call in calls for path in call.files)
-        on_host = [path for path in named if requirements.sends_named_file(path, roots)]
-        on_host += [*requirements.paths, *requirements.output_folders]
+        on_host = [path for path in named if path in RETURNED_PATHS]
+        on_host += requirements.paths
         if not has_failed:
             on_host += returned
         on_host += (path for call in calls for path in call.extra_paths)
@@ -215,10 +149,10 @@ class HostReports:
             """Whether the call would have used *path*, which a search on its host has missed."""
             if path in RETURNED_PATHS:  # a call cannot rely on the outputs of concurrent calls
                 return RETURNED_PATHS.is_among_first(returned_before, path)
-            if has_failed or not requirements.is_output(path, roots):
+            writer = self._writers.get(path)
+            if has_failed or not (writer or matches_outputs(path, roots, requirements.outputs)):
                 return True
             # A search for the call's own outputs also matches the outputs of earlier runs.
-            writer = self._writers.get(path)
             is_leftover = bool(writer) if lists_own_files else writer == self._function.name
             # A widened pattern is likely to match the outputs of other functions.
             return not is_leftover and not are_widened
@@ -268,11 +202,3 @@ def _disputed_files(output: JobOutput) -> list[str]:
         returned = (name for _, name, _ in output.returned_files.get(position, ()))
         disputed |= set(report.optional_files).difference(returned)
     return sorted(disputed)
-
-
-def _pattern_of_similar_files(name: str) -> str:
-    """Return a pattern for the files with the suffix and the depth of *name*, as ``*/*.h5``."""
-    *directories, file = name.split("/")
-    parents = [part if part == os.pardir else "*" for part in directories]
-    suffix = os.path.splitext(file)[1]
-    return "/".join([*parents, f"*{glob.escape(suffix)}" if suffix else glob.escape(file)])

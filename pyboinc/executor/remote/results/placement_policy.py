@@ -1,7 +1,7 @@
 """Decides whether a file that a host has returned may be written on this computer.
 
 This is the counterpart of ``shipping/analysis/send_policy.py``, and does no I/O.  A *pattern* comes
-from the setting ``outputs``, or for a private host from a trial.
+from the setting ``outputs``.
 
 A file needs a "yes" from both tables.  The first is about its name:
 
@@ -14,9 +14,11 @@ is PyBOINC's own, Python code, or behind a link        no          no           
 is outside the work directories                        yes         no            no
 is inside a Python or conda installation               yes         no            no
 has a name that tools execute, such as ``Makefile``    yes         no            no
-is a hidden entry of a work directory, or inside one   yes         no            no
+is a hidden entry of a work directory, or inside one   yes         if spelled    no
 any other                                              yes         yes           no
 =====================================================  ==========  ============  ===========
+
+A hidden entry is *spelled* if it begins or ends with a text of the function, such as ``".done"``.
 
 The second is about what exists at its path already:
 
@@ -35,6 +37,7 @@ any other                                              yes                     y
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -66,7 +69,7 @@ _RENAME_ADVICE = "write it under another name, or remove it if an earlier run ha
 
 
 class PlacementRules(NamedTuple):
-    """What is accepted from hosts without confirmation by a run on this computer."""
+    """What is accepted from hosts although the user has not named it."""
 
     places_without_pattern: bool
     """Whether a file that no pattern covers may be put into a work directory."""
@@ -98,11 +101,13 @@ def reason_to_need_pattern(
     name: str | None,
     *,
     rules: PlacementRules = FROM_PRIVATE_HOSTS,
+    hidden_names: Sequence[str] = (),
     is_in_installation: bool = False,
 ) -> str | None:
     """Return why a file that no pattern covers must not be written, or None if it may be.
 
-    *name* is its path within a work directory, or None if it is in none.
+    *name* is its path within a work directory, or None if it is in none.  The function spells
+    out the *hidden_names*.
 
     >>> [reason_to_need_pattern(name) for name in ("out/1.csv", "out/Makefile")]
     [None, 'has a name that tools execute']
@@ -117,7 +122,8 @@ def reason_to_need_pattern(
     is_for_tool = any(map(_TOOL_ENTRY_PATTERN.fullmatch, parts))
     if is_for_tool or _EXECUTED_FILE_PATTERN.fullmatch(parts[-1]):
         return "has a name that tools execute"
-    return "is hidden" if name.startswith(".") else None
+    is_spelled = any(parts[0].startswith(text) or parts[0].endswith(text) for text in hidden_names)
+    return "is hidden" if name.startswith(".") and not is_spelled else None
 
 
 def reason_not_to_change(

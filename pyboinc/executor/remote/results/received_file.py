@@ -12,14 +12,14 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.results.sent_jobs import SentJob
 from pyboinc.executor.remote.work_directories import name_below
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.slave.call_format import APPENDED, BEGUN, ReturnedFile
 from pyboinc.slave.calls.files.call_files import path_of
-from pyboinc.slave.calls.files.output_patterns import covers, matching_patterns, split_parents
+from pyboinc.slave.calls.files.output_patterns import matching_patterns, split_parents
 from pyboinc.slave.calls.results.call_report import CallReport
+from pyboinc.slave.files_left import is_hidden, is_log_file
 from pyboinc.slave.host_paths import restore_in_bytes
 from pyboinc.slave.portable_paths import absolute_path, relative_name
 
@@ -30,15 +30,8 @@ class FileWriter(Protocol):
     name: str
     working_directory: str
 
-    @property
-    def derived_outputs(self) -> DerivedOutputs:
-        """The outputs that this run's trials have observed."""
-
     def is_named_by_calls(self, path: str) -> bool:
         """Whether the arguments of one of its calls name the file *path*."""
-
-    def was_written_by_trial(self, path: str) -> bool:
-        """Whether a call that was tried on this computer has changed the file *path*."""
 
 
 class PatternMatch(NamedTuple):
@@ -86,9 +79,14 @@ class ReceivedFile:
         return relative_name(str(self.path), self.function.working_directory)
 
     @property
-    def derived(self) -> tuple[DerivedOutputs, DerivedOutputs]:
-        """The outputs observed by the trials of the run that sent the job, and of this run."""
-        return self.job.requirements.derived, self.function.derived_outputs
+    def is_of_library(self) -> bool:
+        """Whether the file is hidden, under a name that the function does not spell out."""
+        is_spelled = any(part in self.job.hidden_names for part in self.display_name.split("/"))
+        return is_hidden(self.display_name) and not is_spelled
+
+    @property
+    def may_be_result(self) -> bool:
+        return not (self.is_of_library or is_log_file(self.display_name))
 
     @property
     def roots(self) -> list[str]:
@@ -99,14 +97,13 @@ class ReceivedFile:
 
     @cached_property
     def match(self) -> PatternMatch:
-        """The declared patterns that cover the file, or else a private host's derived ones."""
+        """The declared patterns that cover the file, or else those of an earlier trial."""
         requirements = self.job.requirements
         outputs = self.outputs if requirements.returns_any_file else requirements.outputs
         if declared := list(matching_patterns(str(self.path), self.roots, outputs)):
             _, name = declared[0]
             return PatternMatch([pattern for pattern, other in declared if other == name], name)
-        derived = {pattern for outputs in self.derived for pattern in outputs.patterns}
-        covering = [_without_parents(pattern) for pattern in derived if covers(pattern, self.name)]
+        covering = list(map(_without_parents, self.job.trial.patterns_for(self.name)))
         # The first releases did not record the kind of host, and their stored files must arrive.
         is_public = requirements.are_hosts_private is False
         patterns = covering if requirements.returns_any_file and not is_public else []
@@ -128,19 +125,19 @@ class ReceivedFile:
         """
         if self.kind not in (APPENDED, BEGUN):
             return False
-        if any(outputs.is_appended(self.name) for outputs in self.derived):
+        if self.job.trial.is_appended(self.name):
             return True
         if str(self.path) in RETURNED_PATHS:
             return self.kind == APPENDED or not self.is_scratch
-        if any(outputs.is_rewritten(self.name) for outputs in self.derived):
+        if self.job.trial.is_rewritten(self.name):
             return False
         # If the user has such a file, and the call may replace it, it has been resent with that.
-        return self.kind == APPENDED or self.job.requirements.trial.is_incomplete
+        return self.kind == APPENDED or not self.job.trial.is_complete
 
     @property
     def is_scratch(self) -> bool:
         """Whether calls overwrite the file without reading it, so that no content is lost."""
-        is_known = any(self.name in outputs.overwritten for outputs in self.derived)
+        is_known = self.name in self.job.trial.overwritten
         return is_known or (self.kind != BEGUN and self.name in self.report.overwritten)
 
     @property
@@ -153,7 +150,7 @@ class ReceivedFile:
             return True
         path = str(self.path)
         is_named = self.function.is_named_by_calls(path)
-        return is_named and requirements.sends_named_file(path, self.roots)
+        return is_named and path in RETURNED_PATHS
 
 
 def _without_parents(name: str) -> str:

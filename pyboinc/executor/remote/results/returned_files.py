@@ -41,7 +41,6 @@ from pyboinc.shipping.analysis.file_digests import file_digest
 from pyboinc.slave import MAX_OUTPUT
 from pyboinc.slave.call_format import APPENDED, BEGUN
 from pyboinc.slave.calls.results.call_report import CallReport
-from pyboinc.slave.files_left import is_hidden
 from pyboinc.slave.host_paths import restore_in_bytes, restored_size
 from pyboinc.slave.stamps import Stamp
 from pyboinc.utils.filesystem import disk
@@ -60,7 +59,6 @@ class ReturnedFiles:
         self._destinations = Destinations(directory)
         self._appends = Appends(TextLog(directory.paths.appends))
         self._replaced = directory.paths.replaced_files
-        self._jobs_that_extend: set[int] = set()
         self._after_appends: dict[Path, Stamp | None] = {}
 
     def check(self, job: SentJob, function: FileWriter, output: JobOutput) -> None:
@@ -80,10 +78,6 @@ class ReturnedFiles:
                 _, name, _ = file
                 raise RejectedResult(f"its file {name!r} {problem}")
 
-    def keep_files_replaced_by(self, sequence: int) -> None:
-        """Keep lasting copies of the files that a job replaces, since it meant to extend them."""
-        self._jobs_that_extend.add(sequence)
-
     def put_in_place(
         self, files: Sequence[ReceivedFile], position: int, is_new: bool
     ) -> dict[str, str]:
@@ -97,12 +91,11 @@ class ReturnedFiles:
             problem = None if is_checked else self._destinations.problem_with(file)
             if problem is None:
                 self._place(file, position, is_new)
-            elif file.name not in file.function.derived_outputs.skipped:
-                may_be_allowed = file.is_append and file.job.requirements.trial.is_incomplete
-                if may_be_allowed or problem == reason_to_add_pattern(file):
+            else:
+                if file.is_append or problem == reason_to_add_pattern(file):
                     problem = f"{problem}; {advise_outputs(files)}"
                 left_out[file.display_name] = problem
-                if not is_hidden(file.display_name):
+                if not file.is_of_library:
                     self._notes.left_out(file, problem)
         return left_out
 
@@ -138,7 +131,6 @@ class ReturnedFiles:
             not path.exists()
             or self._destinations.is_as_returned(path)
             or self._after_appends.get(path) == Stamp.of(str(path))
-            or file.function.was_written_by_trial(str(path))
         )
         if is_left_by_calls:
             return False
@@ -155,9 +147,7 @@ class ReturnedFiles:
     def _append(self, key: str, file: ReceivedFile, is_new: bool, is_from_hosts: bool) -> None:
         """Append *file*.  *is_from_hosts* means that the existing one has only calls' content."""
         path = file.path
-        is_expected = is_from_hosts or any(
-            outputs.is_appended(file.name) for outputs in file.derived
-        )
+        is_expected = is_from_hosts or file.job.trial.is_appended(file.name)
         if is_new and not is_expected and str(path) not in RETURNED_PATHS:
             self._notes.users_file(file, "appended to", self._keep(path))
         header, rows = _header_and_rows(file)
@@ -200,8 +190,6 @@ class ReturnedFiles:
             self._notes.collision(file, self._keep(path))
         elif not self._destinations.is_as_returned(path):
             self._notes.users_file(file, "replaced", self._keep(path))
-        elif file.job.sequence in self._jobs_that_extend:
-            self._keep(path)
         elif str(path) not in RETURNED_PATHS:
             copy = self._keep_previous_version(path)
             if is_new and not self._is_meant_to_replace(file):
@@ -239,11 +227,10 @@ class ReturnedFiles:
 
 def _header_and_rows(file: ReceivedFile) -> tuple[bytes, bytes]:
     """Split an append into its header, which only an empty file gets, and its rows."""
-    known = (outputs.header_for(file.name) for outputs in file.derived)
-    text = next((header for header in known if header is not None), "")
+    text = file.job.trial.header_for(file.name)
     header = restore_in_bytes(text.encode("latin-1"), file.job.job_directory)
     rows = file.content.removeprefix(header)
     # A host whose copy was given the header returns only rows.
-    if rows != file.content or any(file.name in outputs.headers for outputs in file.derived):
+    if rows != file.content or file.name in file.job.trial.headers:
         return header, rows
     return split_header(file.path, rows) if file.kind == BEGUN else (b"", rows)

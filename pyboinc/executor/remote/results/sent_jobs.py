@@ -7,13 +7,13 @@ the result of a lab's job, and must then put its files where the lab's run would
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import cached_property, partial
 
 from pyboinc.executor.cache.stored_jobs import digests_of_files, read_archive, read_attachments
-from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
-from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
+from pyboinc.executor.remote.packing.requirements import Requirements
+from pyboinc.executor.remote.results.trial_records import TrialRecord
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.slave.calls.files.call_files import attached_directories
 from pyboinc.slave.calls.files.outline import Outline
@@ -30,11 +30,9 @@ class SentJob:
     requirements: Requirements
     script_directory: str
     read_attachments: Callable[[], Mapping[str, bytes]]
-
-    @property
-    def is_provisional(self) -> bool:
-        """Whether the job was sent while its function's trial was still running."""
-        return self.requirements.trial is TrialState.RUNNING
+    hidden_names: Sequence[str] = ()
+    """The names with a leading dot that the function spells out."""
+    trial: TrialRecord = field(default_factory=TrialRecord)
 
     @cached_property
     def attachments(self) -> Mapping[str, bytes]:
@@ -71,7 +69,6 @@ class SentJobs:
 
     def __init__(self, directory: JobDirectory) -> None:
         self._directory = directory
-        self._derived: dict[str, DerivedOutputs] = {}  # by the program's version
         self._last: SentJob | None = None
 
     def get(self, sequence: int) -> SentJob | None:
@@ -86,15 +83,14 @@ class SentJobs:
         archive = read_archive(directory.bundle_path(job.bundle))
         if "needs" not in archive.manifest:  # only an archive for hosts stores its requirements
             return None
-        version = archive.version
-        if version not in self._derived:
-            self._derived[version] = DerivedOutputs.load(str(directory.state), version)
-        requirements = Requirements.from_stored(archive.manifest["needs"], self._derived[version])
+        needs = archive.manifest["needs"]
         return SentJob(
             sequence,
             job_directory=str(directory.path),
             archive=job.bundle,
-            requirements=requirements,
+            requirements=Requirements.from_stored(needs),
             script_directory=os.path.dirname(archive.manifest["script"]),
             read_attachments=partial(read_attachments, directory, job),
+            hidden_names=archive.manifest.get("hidden_names", ()),
+            trial=TrialRecord.of(needs, directory.state, archive.version),
         )

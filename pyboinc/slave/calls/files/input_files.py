@@ -15,13 +15,11 @@ from pyboinc.codec.output_files import CODE_SUFFIXES
 from pyboinc.errors import SlaveError
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.job_values import JobValues
-from pyboinc.slave.calls.observers.file_writes import FileWrites
 from pyboinc.slave.calls.script import ImportedProgram
 from pyboinc.slave.files import (
     mark_as_unchanged,
     require_valid_name,
     write_atomically,
-    write_bytes,
 )
 
 FILE_PREFIX = "file "
@@ -48,8 +46,7 @@ def digests_of_code(
     call may run or unpickle it.  *path_of* turns a name into a normalized path.
     """
     options = JobOptions.of(attachments)
-    headers = [(name, text.encode("latin-1")) for name, text in options.headers.items()]
-    files = [*_attached_files(attachments), *headers]
+    files = list(_attached_files(attachments))
     archive_paths = {path_of(name).lower() for name in in_archive} if files else set()
     for name, content in files:
         path = path_of(name).lower()
@@ -87,23 +84,6 @@ def write_files(
             os.chmod(path, 0o755)
         if program.outputs:
             mark_as_unchanged(path)
-
-
-def write_headers(headers: Mapping[str, str], program: ImportedProgram, writes: FileWrites) -> None:
-    """Create the files that calls append to, each with its header from *headers*.
-
-    A call then sees that the header exists, and does not write it again.  *writes* is told that
-    only what follows the header is to be returned.
-    """
-    for name, header in headers.items():
-        path = _prepare_path(name, program)
-        if path in program.given_files:
-            writes.offsets.setdefault(path, 0)
-            continue
-        if not program.is_resumed:
-            write_bytes(path, header.encode("latin-1"))
-        writes.offsets[path] = len(header)
-        writes.history[path].is_partial = True
 
 
 def _prepare_path(name: str, program: ImportedProgram) -> str:

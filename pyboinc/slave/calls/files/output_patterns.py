@@ -5,8 +5,7 @@ directory, the script's directory and the job directory.  A relative pattern app
 directory and in the script's directory.  An absolute pattern is rewritten as "/" followed by its
 path from the job directory.
 
-*Derived* patterns are those that the pool has inferred from a trial.  They are relative to the job
-directory.  Any pattern may begin with ``../``.
+Any pattern may begin with ``../``.
 """
 
 from __future__ import annotations
@@ -60,22 +59,6 @@ def matching_patterns(
 def matches_outputs(path: str, roots: Sequence[str], outputs: Collection[str]) -> bool:
     """Whether the setting *outputs* matches the absolute *path*."""
     return any(matching_patterns(path, roots, outputs))
-
-
-def covers(pattern: str, name: str) -> bool:
-    """Whether a derived *pattern* matches the file *name*.
-
-    This is stricter than ``matches_glob``: a pattern without a suffix matches only names without
-    one, so ``run*`` does not match ``run.sh``.
-
-    >>> [covers("out/*.txt", name) for name in ("out/a.txt", "out/a.txt/run.sh", "out/.a.txt")]
-    [True, False, False]
-    """
-    suffix = os.path.splitext(name.rpartition("/")[2])[1]
-    has_suffix = suffix[1:2].isalpha()  # the ".5" of "run_0.5" is not a suffix
-    if has_suffix and "." not in pattern.rpartition("/")[2]:
-        return False
-    return matches_glob(pattern, name)
 
 
 def matches_glob(pattern: str, name: str) -> bool:

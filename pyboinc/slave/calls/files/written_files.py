@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Iterable, Iterator, Mapping
 from pyboinc.codec.output_files import check_names, problem_with_name
 from pyboinc.errors import RejectedResult, SlaveError
 from pyboinc.slave.calls.files.call_files import CallFiles
-from pyboinc.slave.calls.files.output_patterns import covers, split_parents
+from pyboinc.slave.calls.files.output_patterns import split_parents
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.observers.file_writes import FileWrites
 from pyboinc.slave.files_left import describe_loss, is_hidden, is_idle_database_file, may_be_result
@@ -41,7 +41,7 @@ class AllWrittenFiles(CallFiles):
         self._working_directory = os.getcwd()
         self._stamps: dict[str, Stamp] = {}
         self._next_scan_at = 0.0
-        self._has_unseen_writes = self._options.starts_program
+        self._has_unseen_writes = self._options.has_quorum  # timing must not affect its hosts
         self._has_deferred_call = False  # whether the last call must run again in another job
         self._last_result_was_none = False
         self._early_streams: set[str] | None = None  # the streams known after the first call
@@ -59,10 +59,9 @@ class AllWrittenFiles(CallFiles):
         self._last_result_was_none = result is None
         if not self._collect(index):
             return False
-        # After a trial, the submitting program decides, since it can tell scratch files apart.
-        if result is None and not self._options.is_trial:
+        if result is None:
             for name, problem in self.problems_by_file.items():
-                if problem and may_be_result(name):
+                if may_be_result(name):
                     shown = self._display_name(self._program.path_of(name))
                     raise SlaveError(describe_loss(self._program.manifest["name"], shown, problem))
         return True
@@ -125,7 +124,7 @@ class AllWrittenFiles(CallFiles):
         self._leave_on_host(left)
         for path, problem in left.items():
             name = self._display_name(path)
-            if problem and not (self.reason_left or is_hidden(name)):
+            if not (self.reason_left or is_hidden(name)):
                 self.reason_left = f"{name} {problem}, and set PYBOINC_FRESH=1 once"
 
     def _opened(self) -> set[str]:
@@ -134,14 +133,13 @@ class AllWrittenFiles(CallFiles):
 
     def _needs_full_scan(self) -> bool:
         """Whether a full scan is needed.  Scanning after every short call would be too slow."""
-        if self._early_streams is None or self._has_unseen_writes or self._options.is_trial:
+        if self._early_streams is None or self._has_unseen_writes:
             return True
         if self._writes.has_started_program:
             return True
         if any(map(os.path.isdir, self._opened())):  # the call renamed a directory
             return True
-        # Hosts whose outputs are compared (a quorum) must agree, so timing must not affect them.
-        return not self._options.has_quorum and monotonic() >= self._next_scan_at
+        return monotonic() >= self._next_scan_at
 
     def _find_changes(self, full_scan: bool) -> dict[str, int]:
         """Return the changed files, each with the number of bytes that would be returned."""
@@ -188,17 +186,14 @@ class AllWrittenFiles(CallFiles):
             writes.offsets.setdefault(path, before[path].size)
 
     def _problem_with(self, path: str) -> str | None:
-        """Return why a file cannot be returned ("" for a scratch file), or None if it can."""
+        """Return why a file cannot be returned, or None if it can."""
         name = self._program.name_of(path)
-        if name in self._options.skipped:
-            return ""
         if not self._stamps[path].is_regular:
             return "is a link or a special file, which hosts cannot return; write a regular file"
         _, name_without_parents = split_parents(name)
         if problem := problem_with_name(name_without_parents, allows_hidden=True):
             return f"cannot be returned, as its name {problem}; give it another name"
-        only = self._options.only
-        if only is not None and not any(covers(pattern, name) for pattern in only):
+        if self._options.are_files_disputed:
             return "is not known to be the same on all hosts, as a quorum needs; name it in outputs"
         return None
 

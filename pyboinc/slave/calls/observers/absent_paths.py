@@ -13,6 +13,7 @@ import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Callable, Iterator
 
+from pyboinc.slave.calls.observers.commands import ParsedCommand
 from pyboinc.slave.stamps import path_exists
 from pyboinc.system import KERNEL_DIRECTORIES
 
@@ -45,9 +46,17 @@ class AbsentPaths:
         hidden = _hidden_parts(self._name_of(path))
         # A hidden file that the program does not name has a library's optional settings.
         if not (hidden and self._named.isdisjoint(hidden)) and not self._is_code(path):
-            self.add(path)
+            self._add(path)
 
-    def add(self, path: str) -> None:
+    def on_command(self, command: ParsedCommand) -> None:
+        """Note the paths in *command*, and the outside directories to which it may write."""
+        for path in command.possible_inputs:
+            self._add(path)
+        for path in (*command.possible_inputs, *command.overwritten, *command.appended):
+            if not self._program.contains(path):
+                self._add(os.path.dirname(path))
+
+    def _add(self, path: str) -> None:
         name = self._name_of(path)
         if self._program.contains(path):
             is_unknown = name.startswith(os.pardir) or bool(_hidden_parts(name))

@@ -11,7 +11,6 @@ from contextlib import ExitStack, contextmanager
 from typing import Iterable, Iterator, Mapping
 
 from pyboinc import file_events
-from pyboinc.errors import SlaveError
 from pyboinc.file_events import FileEvent
 from pyboinc.slave.calls.files.outline import Outline
 from pyboinc.slave.calls.job_options import JobOptions
@@ -22,8 +21,8 @@ from pyboinc.slave.calls.observers.file_writes import FileWrites
 from pyboinc.slave.calls.observers.job_events import OWN_ACCESS, observe_commands, observe_files
 from pyboinc.slave.calls.observers.missed_files import MissedFiles
 from pyboinc.slave.calls.observers.missed_programs import MissedPrograms
+from pyboinc.slave.calls.observers.outside_writes import OutsideWrites
 from pyboinc.slave.calls.observers.placeholders import Placeholders
-from pyboinc.slave.calls.observers.shared_directories import SharedDirectories, require_paths
 from pyboinc.slave.calls.observers.unsent_files import UNSENT_FILES_ATTACHMENT, UnsentFiles
 from pyboinc.slave.calls.observers.unsent_variables import (
     UNSENT_VARIABLES_ATTACHMENT,
@@ -57,12 +56,13 @@ class CallObserver:
         self._options = options
         self._is_in_call = False  # the initializer counts as a call
         self._started_programs: set[str] = set()
+        self._initializer_failure: tuple[Exception, CallReport] | None = None
 
         interrupter = CallInterrupter()
         on_read = interrupter.interrupt_now if options.stops_at_miss else None
         outline = Outline.of(attachments)
         self._placeholders = Placeholders(outline, program.root, program.path_of, on_read)
-        self.writes = FileWrites(program.root, observes_size=options.is_trial_incomplete)
+        self.writes = FileWrites(program.root)
         self._uses = self.writes.uses
         returned = attachments.get(UNSENT_FILES_ATTACHMENT, b"")
         self.unsent = UnsentFiles(program, options, returned, self.writes)
@@ -75,10 +75,10 @@ class CallObserver:
             interrupter,
         )
         self._absent_paths = AbsentPaths(slot, program, self.writes.exists_or_was_created)
+        self._outside_writes = OutsideWrites(slot)
 
         listed = NeededPrograms.listed_in(program.archive).names
         self._programs = MissedPrograms(slot, program.root, listed, options)
-        self._shared = SharedDirectories(options.shared_directories)
         variables = attachments.get(UNSENT_VARIABLES_ATTACHMENT, b"")
         self._variables = UnsentVariables(variables, program.root)
         self._packages = program.packages
@@ -104,6 +104,8 @@ class CallObserver:
         if self._is_in_call:
             if event.operation in _LOOKUPS:
                 self._on_lookup(event)
+            elif event.target and not self._program.contains(event.target):
+                self._outside_writes.add(event.target)
             self.unsent.on_file_event(event)
         self.writes.on_file_event(event)
 
@@ -111,7 +113,9 @@ class CallObserver:
         path = event.path
         creates = bool(event.flags & os.O_CREAT)
         if not self._program.contains(path):
-            if not creates:
+            if creates:
+                self._outside_writes.add(path)
+            else:
                 self._absent_paths.on_lookup(path)
             return
 
@@ -128,17 +132,10 @@ class CallObserver:
             self._absent_paths.on_lookup(path)
 
     def _on_command(self, command: ParsedCommand) -> None:
-        self._shared.on_command(command)
+        """Infer from its words what *command* uses."""
         if self._is_in_call:
-            for path in command.possible_inputs:
-                self._absent_paths.add(path)
+            self._absent_paths.on_command(command)
             sys.audit("pyboinc.uses", "send_env", command.variables)  # for the simulator
-        if self._options.is_trial_incomplete:
-            self._on_untried_command(command)
-        self._programs.on_command(command)
-
-    def _on_untried_command(self, command: ParsedCommand) -> None:
-        """Infer what *command* uses from its words, since no complete trial has shown that."""
         self._missed.on_command(command)
         self._started_programs.add(command.program)
         self.writes.has_started_program = True
@@ -152,19 +149,31 @@ class CallObserver:
             if not self._uses[path].was_in_command:
                 self._placeholders.remove(path, is_for_write=True)
                 self.writes.on_append(path)
+        self._programs.on_command(command)
 
     # Contexts around the initializer and each call, and the report on a call.
 
     @contextmanager
     def watching_initializer(self) -> Iterator[None]:
-        """Raise ``SlaveError`` if the initializer in the ``with`` block has missed an input."""
+        """Observe the initializer in the ``with`` block.
+
+        It has no report of its own.  So if it misses an input, each call fails and reports that.
+        """
         self._variables.watch_command_line()  # the import has set it
         self.writes.begin_initializer()
-        with self._in_call() as observers:
-            if self._options.is_trial_incomplete:
-                observers.enter_context(self._variables.watching_initializer())
-            observers.enter_context(self._programs.watching(is_initializer=True))
-            yield
+        self._placeholders.create()
+        try:
+            with self._in_call() as observers:
+                observers.enter_context(self._variables.watching())
+                observers.enter_context(self._missed.watching())
+                observers.enter_context(self._programs.watching(is_initializer=True))
+                yield
+        except Exception as error:
+            report = self.add_to(CallReport())
+            missed = report.missing_inputs, report.read_placeholders, report.missing_variables
+            if not (any(missed) or report.looked_for or self._options.lacks_open_files):
+                raise
+            self._initializer_failure = error, report
         self.writes.end_initializer()
         # From now on, a read of one of these files shows that it is an input.
         paths = map(self._program.path_of, self._options.possible_outputs)
@@ -173,16 +182,13 @@ class CallObserver:
     @contextmanager
     def watching_call(self) -> Iterator[None]:
         """Raise ``SlaveError`` if the call in the ``with`` block has missed an input."""
-        require_paths(self._options.required_paths)
+        if self._initializer_failure:
+            error, _ = self._initializer_failure
+            raise error.with_traceback(None)
         self._placeholders.create()
-        if self._options.must_watch and not self._placeholders.are_watched:
-            raise SlaveError(
-                "this host cannot request the files that C code or a subprocess reads; give the "
-                f"pool include={list(self._options.must_watch)!r}"
-            )
         self._started_programs.clear()
         # The first observer is the outermost, so its exception replaces those of the others.
-        in_order = self._shared, self._variables, self._missed, self._programs, self._packages
+        in_order = self._variables, self._missed, self._programs, self._packages
         with self._absent_paths.watching(), self._in_call() as observers:
             for observer in in_order:
                 observers.enter_context(observer.watching())
@@ -210,6 +216,9 @@ class CallObserver:
 
     def add_to(self, report: CallReport) -> CallReport:
         """Return the *report* of the last call with the observations about it."""
+        if self._initializer_failure:
+            _, of_initializer = self._initializer_failure
+            return of_initializer
         report = report._replace(
             looked_for=self.unsent.looked_for(),
             missing_inputs=self._missed.names(),
@@ -227,15 +236,13 @@ class CallObserver:
             started_programs=started,
             watched_programs=started if self._placeholders.covers_all_files else [],
             absent_programs=sorted(self._programs.findings.absent),
-            absent_paths=[] if self._options.is_trial else self._absent_paths.still_absent(),
-            failed_queries=self._programs.queries(),
+            absent_paths=self._absent_paths.still_absent(),
+            written_outside=self._outside_writes.take(),
             unset_variables=sorted(self._variables.read_by_libraries),
         )
 
     def _overwritten_unread(self) -> list[str]:
         """Return the files that the last call has overwritten without looking for them first."""
-        if not (self._options.is_trial or self._options.is_trial_incomplete):
-            return []  # a trial has shown that already
         paths = self._uses.where(lambda use: use.was_overwritten and not use.was_looked_for)
         return self._names(filter(os.path.isfile, paths))
 

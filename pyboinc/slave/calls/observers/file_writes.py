@@ -34,14 +34,10 @@ IS_HOOK_MODULE = True  # see `process_hooks.walk_stack`
 
 
 class FileWrites:
-    """Tracks the writes below *root*.
+    """Tracks the writes below *root*."""
 
-    With *observes_size*, a file also counts as begun if the call checks that it is empty.
-    """
-
-    def __init__(self, root: str, observes_size: bool = False) -> None:
+    def __init__(self, root: str) -> None:
         self._root = os.path.join(root, "")
-        self._observes_size = observes_size
         self.uses = RecordsByPath(ObservedUse)
         self.history = RecordsByPath(PathHistory)
         self.offsets: dict[str, int] = {}
@@ -58,8 +54,8 @@ class FileWrites:
         self._problem_with_name = ""
 
     def install(self) -> None:
-        if self._observes_size:  # a call may test for an empty file with ``file.tell() == 0``
-            process_hooks.wrap(builtins, "open", self._open_observed)
+        # A call may test for an empty file with ``file.tell() == 0``.
+        process_hooks.wrap(builtins, "open", self._open_observed)
 
     def exists_or_was_created(self, path: str) -> bool:
         """Whether *path* exists, or the job's Python code has ever created it."""
@@ -99,7 +95,7 @@ class FileWrites:
             self._on_overwrite(path)
             if event.target:
                 self._on_write(path)
-        elif event.operation == file_events.STAT and self._observes_size:
+        elif event.operation == file_events.STAT:
             self._on_size_check(path)
 
     def on_append(self, path: str) -> None:

@@ -8,8 +8,6 @@ missed a file if:
 * any process has read its *placeholder*, a dummy file of that name (``placeholders.py``);
 * a command line names it, which also works on a host without placeholders; or
 * the call fails with an ``OSError`` that names it.
-
-The last two are guesses.  They are used only if no trial has seen the calls to their end.
 """
 
 from __future__ import annotations
@@ -22,7 +20,6 @@ from typing import TYPE_CHECKING, Iterator, Sequence
 
 from pyboinc.errors import SlaveError
 from pyboinc.slave.calls import CallStopped
-from pyboinc.slave.calls.files.output_patterns import covers
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.observers.call_interrupter import CallInterrupter
 from pyboinc.slave.calls.observers.commands import ParsedCommand
@@ -87,7 +84,7 @@ class MissedFiles:
             finally:
                 self.read_placeholders = list(map(name_of, self._placeholders.end_call()))
         except BaseException as error:
-            if self._options.is_trial_incomplete and isinstance(error, OSError):
+            if isinstance(error, OSError):
                 self._examine_error(error)
             if not (self._stopped_for or self.read_placeholders):
                 raise
@@ -162,10 +159,4 @@ class MissedFiles:
 
     def _is_available(self, path: str) -> bool:
         """Whether the pool would send the call again with the user's file *path*."""
-        if not self._options.stops_at_miss:
-            return False
-        if path in self._returned:
-            return True
-        name = self._program.name_of(path)
-        outputs = self._options.known_outputs
-        return path in self._available and not any(covers(pattern, name) for pattern in outputs)
+        return self._options.stops_at_miss and (path in self._returned or path in self._available)

@@ -41,9 +41,6 @@ from pyboinc.slave.stamps import path_exists
 from pyboinc.slave.system_libraries import libraries_behind
 from pyboinc.slave.users_programs import expose
 
-PROGRAM_FOUND = "pyboinc.program_found"
-"""The event that announces what ``shutil.which`` has found, for a test run's sandbox."""
-
 _LOOKUP_COMMANDS = frozenset({"command", "hash", "type", "whereis", "which"})
 """These would take a shim for the program, so a command with one of them gets no shims."""
 
@@ -99,16 +96,8 @@ class MissedPrograms:
             if is_initializer:
                 self._sought_before_calls = self._sought()
                 self._initializer_findings = self.findings
-            if not self._options.is_trial and (names := self._reasons_to_decline()):
+            if names := self._reasons_to_decline():
                 raise HostLacksPrograms(*names)
-
-    def queries(self) -> list[str]:
-        """Return the last call's *queries*: commands that only ask a missing program for text.
-
-        Each begins with that program's name, as in ``nvidia-smi: /bin/sh -c nvidia-smi -L``.
-        """
-        names = self.findings.queried
-        return sorted(f"{name}: {line}" for name in names for line in self._uses[name].commands)
 
     def _begin(self, sought: Iterable[str]) -> None:
         """Reset the records for a new call; *sought* are the programs looked for before it."""
@@ -136,19 +125,13 @@ class MissedPrograms:
             self._uses[name].start = max(start, self._uses[name].start)
         own = classify(self._uses.copy(), has_failed, can_report=self._options.reports)
         earlier = self._initializer_findings
-        # To check a query, the pool must be able to run the call to its end locally.
-        can_be_compared = not self._options.is_trial_incomplete
-        self.findings = ProgramFindings(
-            missed=own.missed | earlier.missed,
-            absent=own.absent | earlier.absent,
-            queried=own.queried - earlier.missed if can_be_compared else frozenset(),
-        )
+        self.findings = ProgramFindings(own.missed | earlier.missed, own.absent | earlier.absent)
 
     def _reasons_to_decline(self) -> list[str]:
         """Return the listed programs that the last call has needed, if its job has just begun."""
         if time.monotonic() - self._started_at > _MAX_DECLINE_SECONDS:
             return []
-        needed = self.findings.missed - self.findings.queried
+        needed = self.findings.missed
         return [name for name in needed if name in self._listed and is_missing(name)]
 
     def _which(self, real: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
@@ -160,9 +143,7 @@ class MissedPrograms:
         if not found:
             expose([name], self._slot)  # only for a job that runs on the user's computer
             found = real(*arguments, **keywords)
-        if found:
-            process_hooks.publish(PROGRAM_FOUND, (name,))
-        else:
+        if not found:
             self._uses[name].was_sought = True
         return found
 
@@ -195,8 +176,6 @@ class MissedPrograms:
         can_use_shims = names and may_add_shims and self._finds_shims(command, text)
         if can_use_shims and self._shims.add(names):
             missing -= names
-            for name in names:
-                self._uses[name].commands.add(command.line)
         for name in missing:
             self._uses[name].was_named = True
 

@@ -50,8 +50,6 @@ class PathHistory:
     was_created = False
     #: some call has had ``ObservedUse.was_absent``
     was_absent = False
-    #: SQLite has opened the user's database, which was not sent
-    was_extended = False
     #: this host has only the end of the user's file: what its calls have appended
     is_partial = False
 

@@ -3,9 +3,6 @@
 A call needs a program that would have *handled data*: one of its streams is a pipe or a file, or an
 argument names a file.  From any other program, such as ``clear``, the call gets only the exit
 status.
-
-A program with output but no input, such as ``nvidia-smi``, is *queried*.  The call may only log its
-answer, so the result is returned, and the pool compares it with that of a local run.
 """
 
 from __future__ import annotations
@@ -19,8 +16,7 @@ class ShimStart(IntEnum):
 
     NEVER = 0
     WITHOUT_DATA = 1
-    WITH_OUTPUT = 2
-    WITH_INPUT = 3
+    WITH_DATA = 2
 
 
 class ProgramUse:
@@ -28,8 +24,6 @@ class ProgramUse:
 
     def __init__(self) -> None:
         self.start = ShimStart.NEVER
-        self.commands: set[str] = set()
-        """The command lines during which a logging script (a *shim*) stood in for the program."""
         self.was_attempted = False
         """Python has tried to start it, and has raised an error that the call may handle."""
         self.was_named = False
@@ -48,27 +42,22 @@ class ProgramFindings(NamedTuple):
     missed: frozenset[str] = frozenset()
     #: the programs that it has named or looked for, and may not need
     absent: frozenset[str] = frozenset()
-    #: the missed programs that would have had no input, so that the result may still be right
-    queried: frozenset[str] = frozenset()
 
 
 def classify(uses: Mapping[str, ProgramUse], has_failed: bool, can_report: bool) -> ProgramFindings:
     """Decide which programs a call has needed.
 
     A call that *has_failed* has not coped without any program that it started.  Unless its job
-    *can_report* to the pool, which warns or compares, a start without data counts too.
+    *can_report* to the pool, which warns, a start without data counts too.
     """
     may_do_without = can_report and not has_failed
-    least_needed = ShimStart.WITH_OUTPUT if may_do_without else ShimStart.WITHOUT_DATA
+    least_needed = ShimStart.WITH_DATA if may_do_without else ShimStart.WITHOUT_DATA
     missed = set()
     absent = set()
-    queried = set()
     for name, use in uses.items():
         is_needed = use.start >= least_needed and (has_failed or not use.has_fallback)
         if is_needed or use.has_caused_failure:
             missed.add(name)
         if use.was_named or (use.start is not ShimStart.NEVER and not is_needed):
             absent.add(name)
-        if is_needed and may_do_without and use.start is ShimStart.WITH_OUTPUT:
-            queried.add(name)
-    return ProgramFindings(frozenset(missed), frozenset(absent), frozenset(queried))
+    return ProgramFindings(frozenset(missed), frozenset(absent))

@@ -20,12 +20,12 @@ from pyboinc.system.descriptors import standard_stream_paths
 _SCRIPT_FILE = ".shim"
 _LOG_FILE = ".not-found"
 
-_MARKS = {"-": ShimStart.WITHOUT_DATA, "+": ShimStart.WITH_OUTPUT}
-"""What may precede a name in the log.  A program without a mark would have had input."""
+_NO_DATA_MARK = "-"
+"""Precedes the name in the log if the program would have handled no data."""
 
 # The command may have extended PATH, so the shim first searches that for the real program.
 # Otherwise it chooses its mark: a stream counts as data unless it is /dev/null or one of the job's
-# own, and an argument counts as input if it names a file.
+# own, and an argument does if it names a file.
 _SCRIPT = rf"""#!/bin/sh
 IFS=:
 for pyboinc_path in $PATH; do
@@ -38,8 +38,7 @@ for pyboinc_stream in 2 1 0; do
     for pyboinc_path in /dev/null JOB_STREAMS; do
         [ /dev/fd/$pyboinc_stream -ef "$pyboinc_path" ] && continue 2
     done
-    pyboinc_mark=+
-    [ $pyboinc_stream = 0 ] && pyboinc_mark=
+    pyboinc_mark=
 done
 for pyboinc_path in "$@"; do
     if [ -e "$pyboinc_path" ] || [ -e "${{pyboinc_path#*=}}" ]; then pyboinc_mark=; fi
@@ -95,6 +94,8 @@ class Shims:
             return []
         entries = read_bytes(log).decode().split()
         os.unlink(log)
+        starts = {_NO_DATA_MARK: ShimStart.WITHOUT_DATA}
         return [
-            (entry.lstrip("-+"), _MARKS.get(entry[0], ShimStart.WITH_INPUT)) for entry in entries
+            (entry.lstrip(_NO_DATA_MARK), starts.get(entry[0], ShimStart.WITH_DATA))
+            for entry in entries
         ]

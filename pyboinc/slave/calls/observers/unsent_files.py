@@ -24,7 +24,6 @@ from pyboinc.slave.calls.observers.file_writes import FileWrites
 from pyboinc.slave.calls.observers.hashed_names import HashedPaths
 from pyboinc.slave.calls.observers.path_uses import is_needed
 from pyboinc.slave.file_report import FileReport, FileSearches, calling_frame
-from pyboinc.slave.files_left import is_log_file
 from pyboinc.slave.stamps import path_exists
 
 if TYPE_CHECKING:
@@ -114,8 +113,9 @@ class UnsentFiles:
             if path in self._uses and self._uses[path].was_missed:
                 self._uses[path].was_read_in_vain = True
         elif event.operation == file_events.DATABASE and self._is_unsent(path):
-            # Unlike Python's appends, SQLite's are not returned as such.
-            self._history[path].was_extended = True
+            # SQLite begins an empty database, which is no substitute for the user's.
+            self._history[path].is_partial = True
+            self._record_miss(path)
         elif event.operation in _REMOVALS:
             self._on_removal(event.operation, path)
 
@@ -149,8 +149,8 @@ class UnsentFiles:
                 os.mkdir(path)  # this is observed too, and so creates the parents first
 
     def _may_be_unlisted(self, directory: str) -> bool:
-        """Whether the user may have *directory*, although neither the list nor a trial shows it."""
-        names = self._options.work_directories if self._options.is_trial_incomplete else ()
+        """Whether the user may have *directory*, although the list does not show it."""
+        names = self._options.work_directories
         known = tuple(os.path.join(self._program.path_of(name), "") for name in names)
         return bool(known) and not os.path.join(directory, "").startswith(known)
 
@@ -190,7 +190,7 @@ class UnsentFiles:
                 self._uses[path],
                 is_created=writes.exists_or_was_created(path),
                 is_continued=self._history[path].is_partial or path in self.returned_files,
-                is_begun=self._options.is_trial_incomplete and path in writes.begun,
+                is_begun=path in writes.begun,
             )
         ]
 
@@ -217,22 +217,17 @@ class UnsentFiles:
         """Return patterns for the files that the last call may have missed."""
         if not self._options.reports:  # several hosts must agree, which they do only on these
             return sorted(map(self._pattern_of, self._needed_paths()))
-        if self._options.is_trial:
-            paths = self._uses.where(lambda use: use.was_looked_for)
-        else:
-            absent = self._uses.where(lambda use: use.was_absent)
-            paths = [*self._needed_paths(), *self._never_had(absent)]
+        absent = self._uses.where(lambda use: use.was_absent)
+        paths = [*self._needed_paths(), *self._never_had(absent)]
         return sorted({*map(self._pattern_of, paths), *self.searches})
 
     def report(self) -> FileReport:
         """Return what all of the job's calls have searched for and changed."""
         name_of = self._program.name_of
-        extended = self._history.where(lambda history: history.was_extended)
         absent = self._never_had(self._history.where(lambda history: history.was_absent))
         return FileReport(
             searched=self._searches.report().searched,
             removed=list(map(name_of, self._removed)),
-            extended=[name for name in map(name_of, extended) if not is_log_file(name)],
             absent=[self._pattern_of(p) for p in absent if not p.endswith((".py", ".pyc"))],
         )
 

@@ -33,7 +33,6 @@ class UnsentVariables:
         self._root = root
         self._is_watching = False
         self._read_by_user = ""
-        self._read_by_initializer = ""
         self.read_by_libraries: set[str] = set()
 
     def install(self) -> None:
@@ -62,25 +61,13 @@ class UnsentVariables:
         return [self._read_by_user] if self._read_by_user else []
 
     @contextmanager
-    def watching_initializer(self) -> Iterator[None]:
-        """Stop the initializer like a call.  It has no report, so each call then fails instead."""
-        try:
-            with self.watching():
-                yield
-        except SlaveError:
-            if not self._read_by_user:
-                raise
-            self._read_by_initializer = self._read_by_user
-
-    @contextmanager
     def watching(self) -> Iterator[None]:
         """Raise ``SlaveError`` if the user's code in the ``with`` block reads such a variable."""
-        self._read_by_user = self._read_by_initializer
+        self._read_by_user = ""
         self.read_by_libraries.clear()
         self._is_watching = True
         try:
-            if not self._read_by_user:
-                yield
+            yield
         finally:
             self._is_watching = False
             if name := self._read_by_user:  # even if the call has caught the exception

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import json
-from typing import Any, Mapping, NamedTuple, Sequence
+from typing import Any, NamedTuple, Sequence
 
 from pyboinc.errors import RejectedResult
 
 MAX_REPORT_BYTES = 8_000_000
 
 _STORED_KEYS = {
-    "unreturned_files": "left",
     "optional_files": "optional",
     "missing_inputs": "missed",
     "outputs_read": "read",
@@ -41,8 +40,6 @@ class CallReport(NamedTuple):
     looked_for: Sequence[str] = ()
     #: the files that its Python code has overwritten without having looked for them
     overwritten: Sequence[str] = ()
-    #: in a test run on the user's computer, why each of its files cannot be returned
-    unreturned_files: Mapping[str, str] = {}
     #: under a quorum, its files that need not agree; see ``shipping/validation/optional_files.py``
     optional_files: Sequence[str] = ()
     #: the files that it was stopped for, or that it has named in a command and did not have
@@ -57,8 +54,6 @@ class CallReport(NamedTuple):
     missing_programs: Sequence[str] = ()
     #: other programs that it has named or looked for, and that its host does not have
     absent_programs: Sequence[str] = ()
-    #: the commands whose program was not found, and would have got no file and no standard input
-    failed_queries: Sequence[str] = ()
     #: the environment variable for which it was stopped, or ``sys.argv``
     missing_variables: Sequence[str] = ()
     #: the user's installed modules that it has imported, but that were not sent
@@ -73,6 +68,8 @@ class CallReport(NamedTuple):
     symptoms: Sequence[str] = ()
     #: the paths that it has not found, and that the user may have; see ``absent_paths.py``
     absent_paths: Sequence[str] = ()
+    #: the absolute paths outside its job's directory at which its Python code has left a file
+    written_outside: Sequence[str] = ()
 
     def encode(self, max_bytes: float = MAX_REPORT_BYTES) -> bytes:
         """Return the report, shortened to *max_bytes*; empty if nothing is left of it."""
@@ -99,7 +96,6 @@ class CallReport(NamedTuple):
             stdout=shorten_text(self.stdout, keep),
             stderr=shorten_text(self.stderr, keep) + notes,
             records=[*self.records[:head], *self.records[tail:]],
-            unreturned_files=dict(list(self.unreturned_files.items())[:keep]),
             **{field: getattr(self, field)[:keep] for field in _NAME_LISTS},
         )
 
@@ -107,7 +103,6 @@ class CallReport(NamedTuple):
         return (
             _is_list_of(str, [self.stdout, self.stderr])
             and _is_list_of(dict, self.records)
-            and type(self.unreturned_files) is dict
             and all(_is_list_of(str, getattr(self, field)) for field in _NAME_LISTS)
         )
 
@@ -118,6 +113,7 @@ class CallReport(NamedTuple):
             raise RejectedResult(f"a call's messages have more than {MAX_REPORT_BYTES:,} bytes")
         try:
             stored = {**json.loads(data)}
+            stored.pop("failed_queries", None)  # of earlier releases
             report = cls(**{_FIELDS_BY_KEY.get(key, key): stored[key] for key in stored})
             if report._is_well_formed():
                 return report
@@ -127,9 +123,7 @@ class CallReport(NamedTuple):
 
 
 _NAME_LISTS = [
-    field
-    for field in CallReport._fields
-    if field not in ("stdout", "stderr", "records", "unreturned_files")
+    field for field in CallReport._fields if field not in ("stdout", "stderr", "records")
 ]
 
 

@@ -46,7 +46,6 @@ class PublicSettings:
         self._contexts[id(context)] = context
         function = context.function
         path_for = function.program.path_for
-        # The archive may have the files that the first call names, which the others do not read.
         sent = set(map(path_for, job.requirements.paths)).difference(function.encoder.use_counts)
         sent.update(path for call in calls for path in call.extra_paths.difference(call.files))
         reasons = context.needs.known.file_reasons
@@ -97,7 +96,7 @@ class PublicSettings:
         variables = self._variables | (uses["send_env"] & inherited_variables(THIS_COMPUTER).keys())
         variables -= {"TZ", *variables_matching(context.settings.send_env)}
         declared = programs.declared.for_archive().names
-        started = programs.observe_commands(uses["programs"]).programs.keys()
+        started = programs.worth_declaring(uses["programs"])
         return {
             "include": include_patterns(names_of({*filter(os.path.isfile, self._inputs)}), root),
             "outputs": output_patterns(names_of(outputs), root),

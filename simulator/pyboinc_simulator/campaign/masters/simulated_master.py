@@ -68,12 +68,6 @@ _RETURNED_FILE_STEP = "unpack output"
 LAST_MESSAGE = "last message"
 """The kind of request with which a master sends its ``MasterReport``."""
 
-SLOW_TRIAL_MESSAGE = "slow trial"
-"""The kind of message that has the arguments of ``on_slow_trial``.  It gets no reply."""
-
-TRIAL_RUN_MESSAGE = "trial run"
-"""The kind of message that only shows the master to be active.  It gets no reply either."""
-
 
 class MasterStart(NamedTuple):
     """The settings that differ from one start of a master to the next."""
@@ -183,17 +177,11 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
         _count_calls_as_steps()
         timeouts.install()
         share_import_probes(scratch / "import-probes")
-        simulation_hooks.kept_trials = scratch / "kept-trials"
-        simulation_hooks.keeps_local_runs = start.is_like_baseline
         if start.is_like_baseline and not kill_point:
             simulation_hooks.on_job_of_hosts = on_job_of_hosts
-    simulation_hooks.on_trial_run = lambda: channel.send([TRIAL_RUN_MESSAGE])
-    simulation_hooks.on_slow_trial = lambda *values: channel.send([SLOW_TRIAL_MESSAGE, *values])
     if start.is_sampling:
         simulation_hooks.is_sampling = True
         exit_at_first_wait(steps.end)
-    simulation_hooks.trial_modules = ["pyboinc_simulator.probes.preload"]
-    simulation_hooks.trial_variables = {guard.VIEW_VARIABLE: view.directory}
     write_stack_on_signals(stack_descriptor)
     fix_entropy(start.entropy)
     temporary_names.use_digits()

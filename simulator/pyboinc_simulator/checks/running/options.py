@@ -82,7 +82,7 @@ class Options:
     def master_program(self) -> MasterProgram:
         # Pass only the settings that the user has given.  If a default were passed as a flag, the
         # master would mistake it for the user's choice.
-        names = *MASTER_SETTINGS, "send_env", "skip_trial"  # `simulate` has no flags for these two
+        names = *MASTER_SETTINGS, "send_env"  # `simulate` has no flag for that one
         flags = tuple(config.as_argv(self.settings.given(names)))
         path, module, console_script = self.program
         return MasterProgram(path.absolute(), self.arguments, flags, module, console_script)

@@ -17,7 +17,7 @@ def solve(seconds):
     time.sleep(seconds)
 
 if __name__ == "__main__":
-    with ProcessPoolExecutor(skip_trial=True) as pool:
+    with ProcessPoolExecutor() as pool:
         print(pool._max_workers)
         # The only host would make these calls one after the other, and never finish.
         futures = [pool.submit(solve, seconds) for seconds in (5, 10**6, 10**6 + 1)]

@@ -49,7 +49,7 @@ os.cpu_count = lambda: 1
 from pyboinc import Pool
 
 if __name__ == "__main__":
-    with Pool(skip_trial=True) as pool:
+    with Pool() as pool:
         print(pool._processes, pool.apply(abs, [-1]), flush=True)
         if "killed" in sys.argv:
             os._exit(0)
@@ -65,7 +65,7 @@ ServedBackend.host_cores = lambda *_: {"a": int(sys.argv[1])} if int(sys.argv[1]
 
 if __name__ == "__main__":
     for cores in 1, 2:
-        with ProcessPoolExecutor(skip_trial=True, cores=cores) as pool:
+        with ProcessPoolExecutor(cores=cores) as pool:
             print(pool._max_workers, flush=True)
             pool.submit(abs, -cores).result()
     os._exit(0)

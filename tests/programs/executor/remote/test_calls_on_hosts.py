@@ -7,7 +7,7 @@ import sys
 
 import pytest
 from pools.pool_files import script
-from pools.served_pools import SERVED, logged, run
+from pools.served_pools import SERVED, run
 from runs.masters import Workdir, crash
 from servers.served_masters import install_keys
 
@@ -62,7 +62,7 @@ def test_files_prints_and_log_records_come_home(tmp_path):
     results = tmp_path / "project/results"
     ran = run(workdir, "fit.py", str(tmp_path / "disk"))
 
-    assert "../data/*.txt (3 files, 3 bytes)" in ran.stderr
+    assert "has missed ../data/" in ran.stderr
     assert "notes.md" not in ran.stderr
     assert "stays on" not in ran.stderr
     assert [(results / f"fit_{name}.txt").read_text() for name in METALS] == ["2", "4", "6"]
@@ -92,7 +92,7 @@ def test_rows_arrive_once_if_the_program_is_killed_between_two_of_them(tmp_path)
     run(workdir, *command[1:])
     assert table_in(tmp_path) == TABLE
 
-    assert "other bytes" not in run(workdir, *command[1:], PYBOINC_FRESH="1").stderr
+    run(workdir, *command[1:], PYBOINC_FRESH="1")
     assert table_in(tmp_path) == [TABLE[0], *sorted(2 * TABLE[1:])]
 
 
@@ -104,25 +104,13 @@ def test_include_and_outputs_may_lead_out_of_the_scripts_directory(tmp_path):
     assert table_in(tmp_path) == TABLE
 
 
-CHANGES_FILES_ELSEWHERE = """to = Path(os.environ["ELSEWHERE"])
-    with open(to / "index.txt", "a") as file:
-        file.write("row")
-    (to / "new").mkdir()
-    (to / "new/a.txt").write_text("new")
-    (to / "overwritten.txt").write_text("new")
-    (to / "removed.txt").unlink()"""
-
-
-def test_trial_changes_no_file_outside_the_project(tmp_path):
-    before = dict.fromkeys(["index.txt", "overwritten.txt", "removed.txt"], "old")
-    elsewhere = Workdir(tmp_path / "elsewhere", before)
-    workdir = script(tmp_path / "job", CHANGES_FILES_ELSEWHERE, arguments="[0]")
-    names = sorted(path.name for path in elsewhere.path.iterdir())
-    ran = run(workdir, "fit.py", code=2, ELSEWHERE=str(elsewhere.path))
-
-    assert "nothing was sent" in ran.stderr
-    assert sorted(path.name for path in elsewhere.path.iterdir()) == names
-    assert {name: (elsewhere / name).read_text() for name in before} == before
+def test_no_call_runs_on_the_users_computer(tmp_path):
+    (tmp_path / "disk").mkdir()
+    body = f"""with open("{tmp_path}/disk/posted.txt", "a") as file:
+        print(argument, "PYBOINC_SLOT" in os.environ, file=file)"""
+    run(script(tmp_path / "job", body), "fit.py")  # these hosts share the disk
+    posted = (tmp_path / "disk/posted.txt").read_text().splitlines()
+    assert sorted(posted) == ["0 True", "1 True", "2 True"]
 
 
 WITH_A_TIME_STAMP = """Path(f"{argument}.txt").write_text("stable")
@@ -132,17 +120,10 @@ WITH_A_TIME_STAMP = """Path(f"{argument}.txt").write_text("stable")
 
 
 def test_time_stamps_do_not_keep_a_quorum_from_agreeing(tmp_path):
-    workdir = script(tmp_path, WITH_A_TIME_STAMP, "quorum=2")
-    ran = run(workdir, "fit.py", PYBOINC_WORKERS="2")
-    assert ran.stdout == "[0, 1, 2]\n"
-    assert re.search(r"wrote \d\.json.*, which stays", ran.stderr)
-    assert sorted(path.name for path in tmp_path.glob("?.*")) == ["0.txt", "1.txt", "2.txt"]
-
-
-def test_large_scratch_file_neither_comes_home_nor_fails_the_calls(tmp_path):
-    body = "Path('scratch.bin').write_bytes(bytes(3_000_000)); Path(f'{argument}.txt').touch()"
-    run(script(tmp_path, body, "max_output='2MB'"), "fit.py")
-    assert sorted(path.name for path in tmp_path.glob("*.[bt]??")) == ["0.txt", "1.txt", "2.txt"]
+    """Unlike BOINC clients, emulated hosts must agree on all files that they return."""
+    ran = run(script(tmp_path, WITH_A_TIME_STAMP, "quorum=2", "[0]"), "fit.py", PYBOINC_WORKERS="2")
+    assert ran.stdout == "[0]\n"
+    assert "0.json is not known to be the same on all hosts" in ran.stderr
 
 
 @pytest.mark.parametrize(
@@ -150,20 +131,21 @@ def test_large_scratch_file_neither_comes_home_nor_fails_the_calls(tmp_path):
     [
         (
             "Path(f'{argument}.bin').write_bytes(bytes(3_000_000))",
-            'its file 0.bin is too large to return; give the pool max_output="7MB"',
+            '.bin is too large to return; give the pool max_output="7MB"',
         ),
         (
             "Path('a.txt').write_text(Path('a.txt').read_text().upper())",
-            "its file a.txt is also its input",
+            "its file a.txt would replace an input",
         ),
     ],
     ids=["too large", "input"],
 )
-def test_run_stops_before_the_first_job_if_the_only_result_cannot_come_home(tmp_path, body, cause):
+def test_call_fails_if_its_only_result_cannot_come_home(tmp_path, body, cause):
     workdir = script(tmp_path, body, "max_output='2MB'")
     (workdir / "a.txt").write_text("input")
-    stderr = run(workdir, "fit.py", code=2).stderr
-    assert f"nothing was sent to your computers: call() returns None, and {cause}" in stderr
+    stderr = run(workdir, "fit.py", code=1).stderr
+    assert "call() returns None, and its file" in stderr
+    assert cause in stderr
     assert (workdir / "a.txt").read_text() == "input"
 
 
@@ -171,7 +153,7 @@ CATCHES_EACH_ERROR = """
 import pyboinc
 
 def call(number):
-    return open("PATH", "w").close()
+    return open("a.txt").read()
 
 if __name__ == "__main__":
     pool = pyboinc.Pool()
@@ -187,10 +169,10 @@ if __name__ == "__main__":
 
 
 def test_script_that_catches_each_error_cannot_hide_a_refusal(tmp_path):
-    source = CATCHES_EACH_ERROR.replace("PATH", str(tmp_path / "a.txt"))
-    ran = run(Workdir(tmp_path, {"fit.py": source, "a.txt": ""}), "fit.py", code=2)
+    workdir = Workdir(tmp_path, {"fit.py": CATCHES_EACH_ERROR, "a.txt": ""})
+    ran = run(workdir, "fit.py", code=2, PYBOINC_PUBLIC_HOSTS="1")
     assert ran.stdout == "skipped\nskipped\n"
-    assert f"computers: call() spells out the path {tmp_path}/a.txt" in ran.stderr
+    assert "call() reads a.txt, but public hosts" in ran.stderr
 
 
 def test_endless_messages_are_shortened_without_failing_the_call(tmp_path):
@@ -210,29 +192,25 @@ def test_endless_messages_are_shortened_without_failing_the_call(tmp_path):
     assert len(ran.stdout + ran.stderr) < 8_010_000
 
 
-LONG_CALLS = """
-import os, time
+TWO_ROUNDS = """
+import os
 from pyboinc import concurrent
 
 def train(seed):
-    time.sleep(2.2 * (seed == 0))
     is_new = not os.path.exists("results.csv")
     with open("results.csv", "a") as file:
         file.write("seed\\n" * is_new + f"{seed}\\n")
 
 if __name__ == "__main__":
-    from pyboinc.executor.remote.trials import launcher as trials
-    trials.MAX_TRIAL_SECONDS = 1
     with concurrent.futures.ProcessPoolExecutor() as pool:
         pool.submit(train, 0).result()
         list(pool.map(train, range(1, 4)))
 """
 
 
-def test_rows_of_calls_that_are_too_long_for_a_trial_arrive_below_one_header(tmp_path):
-    workdir = Workdir(tmp_path, {"fit.py": LONG_CALLS})
+def test_rows_of_all_rounds_arrive_below_one_header(tmp_path):
+    workdir = Workdir(tmp_path, {"fit.py": TWO_ROUNDS})
     run(workdir, "fit.py")
-    assert "takes long" in logged(workdir)
     header, *rows = (tmp_path / "results.csv").read_text().split()
     assert [header, *sorted(rows)] == ["seed", "0", "1", "2", "3"]
 
@@ -262,20 +240,11 @@ def test_subprocesses_append_much_to_a_common_file(tmp_path):
 def test_command_line_finds_its_inputs_by_absolute_paths_and_irregular_names(tmp_path):
     names = ["chr1", "chrX", "chr2"]
     commands = [f"cat {tmp_path}/{name}.fa > {tmp_path}/{name}.out" for name in names]
-    commands[0] += "; sleep 2.1"  # so that the second call is not tried
     workdir = script(tmp_path, "assert os.getcwd() in argument; os.system(argument)", "", commands)
     for name in names:
         (workdir / f"{name}.fa").write_text(name)
-    assert "chr*.fa (2 files" in run(workdir, "fit.py").stderr
+    run(workdir, "fit.py")
     assert [(workdir / f"{name}.out").read_text() for name in names] == names
-
-
-def test_path_outside_the_project_in_a_command_line_is_reported(tmp_path):
-    (tmp_path / "disk").mkdir()
-    (tmp_path / "home").mkdir()
-    commands = f"['test -d {tmp_path}/disk']"
-    workdir = script(tmp_path / "home/job", "return os.system(argument)", "", commands)
-    assert f"the path {tmp_path}/disk, which hosts have only if" in run(workdir, "fit.py").stderr
 
 
 WRITES_FOR_EACH_WORKER = """
@@ -311,19 +280,16 @@ def test_calls_that_have_left_files_are_recomputed_once_outputs_is_removed(tmp_p
 
 
 APPENDS_BY_GROUP = """
-import os, sys, time
+import os, sys
 from pyboinc import Pool
 
 def call(group, day):
-    time.sleep(2.1 * (group == "iron" and day == "mon"))  # so that the second group is not tried
     path = f"{group}.csv"
     is_new = IS_NEW
     with open(path, "a") as file:
         file.write("day\\nunit\\n" * (is_new or not file.tell()) + f"{day}\\n")
 
 if __name__ == "__main__":
-    from pyboinc.executor.remote.trials import function_trial
-    function_trial.PROBE_SECONDS = function_trial.MAX_WAIT_SECONDS = 60
     with Pool() as pool:
         for day in sys.argv[1:]:
             pool.starmap(call, [(group, day) for group in ("iron", "tin", "zinc")])
@@ -335,7 +301,7 @@ if __name__ == "__main__":
 def test_file_of_each_group_gets_one_header_in_all_rounds_and_runs(tmp_path, is_new):
     workdir = Workdir(tmp_path, {"fit.py": APPENDS_BY_GROUP.replace("IS_NEW", is_new)})
     for _ in ("computed", "cached"):
-        assert "here too" not in run(workdir, "fit.py", "mon", "tue").stderr
+        run(workdir, "fit.py", "mon", "tue")
     run(workdir, "fit.py", "wed")
     tables = [path.read_text().split() for path in tmp_path.glob("*.csv")]
     assert tables == [["day", "unit", "mon", "tue", "wed"]] * 3
@@ -343,48 +309,16 @@ def test_file_of_each_group_gets_one_header_in_all_rounds_and_runs(tmp_path, is_
 
 @pytest.mark.linux
 @pytest.mark.parametrize("other", ["train.en", "odd.en"])
-def test_subprocess_of_an_untried_call_gets_its_input(tmp_path, other):
-    body = """__import__("time").sleep(2.1 * (argument == "train.de"))
-    os.system(f"cp data/{argument} {argument[-2:]}.out")"""
+def test_subprocess_gets_its_input(tmp_path, other):
+    body = """os.system(f"cp data/{argument} {argument[-2:]}.out")"""
     names = ["train.de", other, "train.it"]
     workdir = script(tmp_path, body, arguments=names)
     (workdir / "data").mkdir()
     for name in names:
         (workdir / "data" / name).write_text(name)
     stderr = run(workdir, "fit.py").stderr
-    assert "has missed" in stderr and "here too" not in stderr
+    assert "has missed" in stderr
     assert (workdir / "en.out").read_text() == other
-
-
-NO_INOTIFY = """from pyboinc import system
-system.CAN_WATCH_FILES = "PYBOINC_SLOT" not in os.environ"""
-
-
-@pytest.mark.linux
-@pytest.mark.parametrize(
-    ("others", "preamble", "code"), [(300, "", 2), (0, NO_INOTIFY, 1)], ids=["many", "no inotify"]
-)
-def test_subprocess_whose_input_cannot_be_requested_fails_with_the_include_that_works(
-    tmp_path, others, preamble, code
-):
-    body = """__import__("time").sleep(2.1 * (argument == 0))  # so that one call is not tried
-    return os.popen(f"n={argument}; cat data/$n.txt").read()"""
-    workdir = script(tmp_path, body)
-    source = workdir / "fit.py"
-    source.write_text(source.read_text().replace("def call", f"{preamble}\ndef call"))
-    (workdir / "data").mkdir()
-    for number in range(3 + others):
-        (workdir / f"data/{number}.txt").write_text(str(number))
-    assert "include=['data/*.txt']" in run(workdir, "fit.py", code=code).stderr
-    assert run(workdir, "fit.py", PYBOINC_INCLUDE="data/*.txt").stdout == "['0', '1', '2']\n"
-
-
-def test_calls_fail_if_only_hosts_write_nothing(tmp_path):
-    body = """is_host = not os.path.exists(".pyboinc") and "-try-" not in os.getcwd()
-    os.system(f"{'missing-tool' if is_host else 'touch'} {argument}.out")"""
-    workdir = script(tmp_path, body)
-    for _ in ("first run", "not reused"):
-        assert "here, but has written nothing on a host" in run(workdir, "fit.py", code=1).stderr
 
 
 def test_default_argument_may_be_an_absolute_path(tmp_path):
@@ -395,16 +329,14 @@ def test_default_argument_may_be_an_absolute_path(tmp_path):
     assert run(workdir, "fit.py").stdout == "['found']\n"
 
 
-def test_inputs_of_untried_calls_go_only_to_the_calls_that_miss_them(tmp_path):
-    body = """__import__("time").sleep(2.1 * (argument == 0))  # so that one call is not tried
-    return Path(f"{argument}.in").read_text()"""
+def test_inputs_go_only_to_the_calls_that_miss_them(tmp_path):
+    body = """return Path(f"{argument}.in").read_text()"""
     workdir = script(tmp_path, body)
     for number in range(4):
         (workdir / f"{number}.in").write_text(str(number))
     ran = run(workdir, "fit.py")
     assert ran.stdout == "['0', '1', '2']\n"
-    assert "what each call reads of [0-9]*.in" in ran.stderr
-    assert "here too" not in ran.stderr
+    assert "3.in" not in ran.stderr
 
 
 def test_call_that_appends_in_a_new_directory_does_not_find_it_there_already(tmp_path):
@@ -427,7 +359,7 @@ def test_scratch_directories_of_an_earlier_run_do_not_fail_the_next(tmp_path):
     assert [path.read_text() for path in tmp_path.glob("case_?/mesh.dat")] == ["fine"] * 3
 
     (workdir / "case_0/notes.txt").write_text("the user's")
-    assert "FileExistsError" in run(workdir, "fit.py", code=1, PYBOINC_FRESH="1").stderr
+    run(workdir, "fit.py", PYBOINC_FRESH="1")
     assert (workdir / "case_0/notes.txt").exists()
 
 
@@ -447,7 +379,7 @@ def scale(number):
     return RATE * number
 
 if __name__ == "__main__":
-    with Pool(skip_trial=True) as pool:
+    with Pool() as pool:
         print(pool.map(scale, [1]))
 """
     workdir = Workdir(tmp_path, {"fit.py": source})

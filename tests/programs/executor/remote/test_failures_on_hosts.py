@@ -32,10 +32,3 @@ def test_full_disk_fails_the_instance_so_that_the_job_is_retried(
     workdir = Workdir(tmp_path, {"fit.py": SCRIPT.format(body=body)})
     assert run(workdir, "fit.py").stdout == f"{exception}\n"
     assert workdir.select("select count(*) from result") == [(1 + attempts,)]
-
-
-def test_trial_with_a_large_random_result_passes(tmp_path):
-    """Searching all of its ``repr`` for secrets would exceed the time limit for tests."""
-    source = SCRIPT.format(body="x = os.urandom(30_000_000)").replace(" == 0", "")
-    workdir = Workdir(tmp_path, {"fit.py": source})
-    assert run(workdir, "fit.py").stdout == "NoneType\n"

@@ -11,8 +11,6 @@ import pytest
 from pools.served_pools import run
 from runs.masters import Workdir
 
-from pyboinc.slave.calls.observers.shared_directories import PATH_ADVICE
-
 pytestmark = pytest.mark.linux
 
 SCRIPT = """
@@ -42,7 +40,6 @@ _LINE_PATTERN = re.compile(r"^    (\w+) = (\[.*\])$", re.MULTILINE)
 _VARIABLE_PATTERN = re.compile(r"""(?:set|with) (PYBOINC_\w+)=('.*?'|[^\s,;)]+)""")
 
 PUBLIC = {"PYBOINC_PUBLIC_HOSTS": "1"}
-NO_TRIAL = {"PYBOINC_SKIP_TRIAL": "1"}
 FILES = {"data/a.txt": "a" * 3, "data/b.txt": "b" * 3, ".hidden/c.txt": "ccc"}
 FILES["login.ini"] = "db_pass" + 'word = "dummy-4711-words"'
 
@@ -58,38 +55,34 @@ class Case(NamedTuple):
 CASES = {
     "file that a host has missed": Case(
         "return Path('da' + 'ta', 'a' * (argument + 1) + '.txt').read_text()",
-        NO_TRIAL,
+        {},
         {"include"},
         "aaa",
     ),
     "file that a public host has missed": Case(
         "return Path('data', chr(97 + argument) + '.txt').read_text()",
-        PUBLIC | NO_TRIAL,
+        PUBLIC,
         {"include"},
         "aaa",
     ),
     "files that are withheld from public hosts": Case(
         "return len(list(Path('data').glob('*.txt')))", PUBLIC, {"include"}, 2
     ),
-    "input and output of a public host": Case(
-        "return Path('out.txt').write_text(Path('data/a.txt').read_text())",
-        PUBLIC,
-        {"include", "outputs"},
-        3,
-        "out.txt",
+    "output of a public host": Case(
+        "return Path('out.txt').write_text('aaa')", PUBLIC, {"outputs"}, 3, "out.txt"
     ),
     "hidden file": Case(
-        "return Path(chr(46) + 'hidden', 'c.txt').read_text()", NO_TRIAL, {"include"}, "ccc"
+        "return Path(chr(46) + 'hidden', 'c.txt').read_text()", {}, {"include"}, "ccc"
     ),
     "variable that a host has missed": Case(
-        "return os.getenv('QT_COLOUR')", NO_TRIAL, {"send_env"}, "red"
+        "return os.getenv('QT_COLOUR')", {}, {"send_env"}, "red"
     ),
     "variable that a public host has missed": Case(
-        "return os.getenv('QT_COLOUR')", PUBLIC | NO_TRIAL, {"send_env"}, "red"
+        "return os.getenv('QT_COLOUR')", PUBLIC, {"send_env"}, "red"
     ),
     "directory and variable of a command": Case(
         "return subprocess.getoutput('ls data | wc -l; echo $QT_COLOUR')",
-        NO_TRIAL,
+        {},
         {"include", "send_env", "PYBOINC_FRESH"},
         "2\nred",
     ),
@@ -101,26 +94,17 @@ CASES = {
     ),
     "large output file": Case(
         "Path('out.bin').write_bytes(os.urandom(300_000)); return 1",
-        {"PYBOINC_MAX_OUTPUT": "100kB", **NO_TRIAL},
+        {"PYBOINC_MAX_OUTPUT": "100kB"},
         {"max_output", "PYBOINC_FRESH"},
         1,
         "out.bin",
     ),
     "result that must be unpickled": Case("return Opaque()", {}, {"trust_results"}, "opaque"),
-    "quorum of pickles that vary": Case(
-        "result = Opaque(); result.pid = os.getpid(); return result",
-        {"PYBOINC_QUORUM": "2", "PYBOINC_TRUST_RESULTS": "1"},
-        {"quorum"},
-        "opaque",
-    ),
-    "program with a fallback": Case(
-        "with suppress(OSError): return subprocess.check_output(['seq', '1'])",
-        {},
-        {"programs"},
-        b"1\n",
-    ),
     "credential": Case(
-        "return len(Path('login.ini').read_text())", {}, {"PYBOINC_ALLOW_CREDENTIALS"}, 32
+        "return len(Path('login.ini').read_text())",
+        {"PYBOINC_INCLUDE": "login.ini"},
+        {"PYBOINC_ALLOW_CREDENTIALS"},
+        32,
     ),
 }
 
@@ -142,18 +126,3 @@ def test_advice_works_when_it_is_pasted(tmp_path, case):
     assert followed.stdout == f"{[case.result]}\n"
     assert "give the pool" not in followed.stderr, followed.stderr
     assert (workdir / case.written).exists()
-
-
-def test_absolute_path_in_an_argument_of_its_own_is_sent(tmp_path):
-    path = tmp_path / "disk/gain.txt"
-    path.parent.mkdir()
-    path.write_text("2")
-    source = SCRIPT.format(body=f"return Path({str(path)!r}).read_text()", settings="")
-    workdir = Workdir(tmp_path / "job", {"fit.py": source})
-    assert PATH_ADVICE in run(workdir, "fit.py").stderr
-
-    source = source.replace(repr(str(path)), "argument").replace("[0]", f"[{str(path)!r}]")
-    (workdir / "fit.py").write_text(source)
-    followed = run(workdir, "fit.py")
-    assert followed.stdout == "['2']\n"
-    assert PATH_ADVICE not in followed.stderr

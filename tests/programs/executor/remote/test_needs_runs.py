@@ -49,15 +49,15 @@ def test_private_hosts_get_the_files_that_a_call_has_looked_for(tmp_path, body, 
 @pytest.mark.parametrize(
     ("body", "names"),
     [
-        pytest.param(READS, ["iron", "tin", "zinc"], id="read"),
+        pytest.param(READS, ["iron"], id="read"),
         pytest.param(LISTS, ["zinc"], id="listed"),
         pytest.param("return os.path.exists('data/tin.json')", ["tin"], id="tested by name"),
     ],
 )
 def test_public_hosts_get_no_file_until_it_is_named(tmp_path, body, names):
-    workdir = with_data(tmp_path, body, ["iron", "tin"])
+    workdir = with_data(tmp_path, body, ["iron"])
     ran = run(workdir, "fit.py", code=2, **PUBLIC)
-    assert not list(tmp_path.glob("old/*")), "no job has run"
+    assert files_sent(workdir) == set()
     line = f"include = {json.dumps([f'data/{name}.json' for name in names])}"
     assert f"\n    {line}\n" in ran.stderr
 
@@ -75,7 +75,7 @@ def test_public_hosts_get_no_file_until_it_is_named(tmp_path, body, names):
 )
 def test_finished_calls_are_kept_until_the_line_is_added(tmp_path, action, line, job_count):
     body = f"return {action} if argument else 0"
-    workdir = script(tmp_path, body, "skip_trial=True", arguments="[0]")
+    workdir = script(tmp_path, body, "", arguments="[0]")
     with open(workdir / "fit.py", "a") as file:
         file.write("        print(pool.submit(call, 1).result())")
     (workdir / "grid.txt").write_text("abc")
@@ -92,7 +92,7 @@ def follow_advice(workdir):
     """Add the lines that each run prints, until one succeeds; return the final settings."""
     lines = {}
     for _ in range(4):
-        ran = run(workdir, "fit.py", code=None, PYBOINC_SKIP_TRIAL="1", **PUBLIC)
+        ran = run(workdir, "fit.py", code=None, **PUBLIC)
         if ran.code == 0:
             return tomllib.loads("\n".join(lines.values()))
         lines |= {line.split()[0]: line for line in re.findall(r"(?m)^    (\w+ = .*)", ran.stderr)}
@@ -150,7 +150,7 @@ def call(argument):
     return time.sleep(600) if argument else open("grid.txt").read()
 
 if __name__ == "__main__":
-    with Pool(skip_trial=True) as pool:
+    with Pool() as pool:
         pool.map(call, range(9), chunksize=1)
 """
     workdir = Workdir(tmp_path, {"fit.py": source, "grid.txt": ""})

@@ -6,7 +6,7 @@ import os
 
 import pytest
 from pools.pool_files import script
-from pools.served_pools import logged, run
+from pools.served_pools import run
 from runs.masters import Workdir
 
 from pyboinc.executor.variable_pickler import encode_users_path
@@ -46,7 +46,7 @@ def test_which_paths_are_translated(home, monkeypatch, text, on_host):
     assert decoded == on_host
 
 
-USES_HOME = """out = Path.home() / "out" / str(argument)
+USES_HOME = """out = Path("~/out").expanduser() / str(argument)
     out.mkdir(parents=True)
     (out / "copy.txt").write_text(open(os.path.expanduser(f"~/data/{argument}.txt")).read())
     if not os.path.exists(".pyboinc"):
@@ -67,29 +67,24 @@ def test_command_line_may_have_paths_in_the_home_directory(home, has_tilde):
     top = "~" if has_tilde else home
     (home / "out").mkdir()
     commands = [f"cp {top}/data/{number}.txt {top}/out/{number}.txt" for number in range(3)]
-    commands[0] += "; sleep 2.1"  # so that the second call is not tried
     commands[1] = commands[1].replace("data/1.txt", "odd.dat")
     (home / "data/1.txt").rename(home / "odd.dat")
     workdir = script(home / "job", "return os.system(argument)", "", commands)
     ran = run(workdir, "fit.py", HOME=str(home))
     assert ran.stdout == "[0, 0, 0]\n"
-    assert "brings back ../out/[0-9]*.txt" in logged(workdir)
     assert (home / "out/1.txt").read_text() == "input 1"
-
-
-def refusal_of(workdir, **environ):
-    stderr = run(workdir, "fit.py", code=2, **environ).stderr
-    return stderr.partition("nothing was sent to your computers: ")[2].partition("\n")[0]
 
 
 def test_only_result_in_a_hidden_directory_needs_a_variable(home):
     body = "os.makedirs(OUT, exist_ok=True); Path(OUT, 'a.txt').touch()"
     workdir = script(home / "job", body.replace("OUT", "Path.home() / '.fit'"), "", [0])
-    assert "writes ~/.fit/a.txt, but hidden" in refusal_of(workdir, HOME=str(home))
+    assert (
+        "its file ../.fit/a.txt is outside" in run(workdir, "fit.py", code=1, HOME=str(home)).stderr
+    )
 
     workdir = script(home / "job", f"{body}\nOUT = Path.home() / '.fit'", "", [0])
     run(workdir, "fit.py", HOME=str(home))
-    assert "brings back ../.fit/a.txt" in logged(workdir)
+    assert (home / ".fit/a.txt").exists()
 
 
 COPIES = """text = Path(DATA + f"{argument}.txt").read_text()
@@ -97,22 +92,11 @@ COPIES = """text = Path(DATA + f"{argument}.txt").read_text()
     Path(OUT, f"{argument}.txt").write_text(text)"""
 
 
-def test_paths_in_code_are_reported_at_once_and_the_advice_works(home):
+def test_paths_in_variables_are_translated(home):
     data = f"{home}/data/"
     out = f"{home.parent}/disk/new/out"
-    workdir = script(home / "job", COPIES.replace("DATA", repr(data)).replace("OUT", repr(out)))
-    assert refusal_of(workdir).startswith(f"call() spells out the paths {out}, {data}, which")
-
     run(script(home / "job", f"{COPIES}\nDATA, OUT = {data!r}, {out!r}"), "fit.py")
     assert sorted(os.listdir(out)) == ["0.txt", "1.txt", "2.txt"]
-
-
-def test_call_fails_on_a_host_that_lacks_a_directory_in_its_command(home):
-    disk = home.parent / "disk"
-    body = f"""is_host = not os.path.exists(".pyboinc") and "-try-" not in os.getcwd()
-    os.system(("rmdir" if is_host else "ls") + " {disk}")"""
-    ran = run(script(home / "job", body, arguments="[0]"), "fit.py", code=1)
-    assert f"paths in {disk}, which its host does not have" in ran.stderr
 
 
 WITH_AN_OPEN_FILE = """
@@ -131,6 +115,6 @@ if __name__ == "__main__":
 """
 
 
-def test_refusal_begins_with_an_open_file(tmp_path):
+def test_call_fails_by_name_without_a_file_that_the_main_block_has_opened(tmp_path):
     workdir = Workdir(tmp_path, {"fit.py": WITH_AN_OPEN_FILE})
-    assert refusal_of(workdir).startswith("the variable table is an open file")
+    assert "name 'table' is not defined" in run(workdir, "fit.py", code=1).stderr

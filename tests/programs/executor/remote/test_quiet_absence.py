@@ -8,7 +8,7 @@ import pytest
 from pools.served_pools import run
 from runs.masters import Workdir
 
-from pyboinc.slave.calls.observers.shared_directories import PATH_ADVICE
+PATH_ADVICE = "put each into a global variable or an argument of its own"
 
 SCRIPT = """
 import configparser, functools, os, subprocess
@@ -30,8 +30,8 @@ def call(number):
 if __name__ == "__main__":
     {main}
 """
-PRINTS_RESULTS = "with Pool(skip_trial=True) as pool: print(pool.map(call, range(3)))"
-IGNORES_ERRORS = """with Pool(skip_trial=True) as pool:
+PRINTS_RESULTS = "with Pool() as pool: print(pool.map(call, range(3)))"
+IGNORES_ERRORS = """with Pool() as pool:
         for result in [pool.apply_async(call, [number]) for number in range(20)]:
             with suppress(Exception):
                 print(result.get())"""
@@ -63,6 +63,19 @@ def script_with_unshared_disk(tmp_path, body, main=PRINTS_RESULTS):
 def test_call_fails_without_an_absolute_path_that_the_user_has(tmp_path, body):
     ran = run(script_with_unshared_disk(tmp_path, body), "fit.py", code=1)
     assert f"has used {tmp_path}/disk/gain.txt, which exists on your computer but" in ran.stderr
+    assert PATH_ADVICE in ran.stderr
+
+
+def test_call_fails_if_its_host_lacks_the_directory_that_its_command_writes_to(tmp_path):
+    workdir = script_with_unshared_disk(tmp_path, "system('echo 1 > {disk}/out/new.txt'); return 1")
+    (workdir / ".disk/out").mkdir()
+    assert f"has used {tmp_path}/disk/out, which exists on" in run(workdir, "fit.py", code=1).stderr
+
+
+def test_call_fails_if_it_leaves_a_file_in_its_hosts_own_copy_of_a_directory(tmp_path):
+    body = "os.makedirs('.disk', exist_ok=True); return Path('{disk}/fit.txt').write_text('1')"
+    ran = run(script_with_unshared_disk(tmp_path, body), "fit.py", code=1)
+    assert f"has written {tmp_path}/disk/fit.txt on its host, which does not share" in ran.stderr
     assert PATH_ADVICE in ran.stderr
 
 

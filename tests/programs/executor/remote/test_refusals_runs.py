@@ -78,7 +78,7 @@ def run_command(command, directory):
 def test_run_fails_if_a_calls_only_output_is_withheld(tmp_path, name, code):
     (tmp_path / "results").mkdir()
     body = f"Path(' {name}'.strip()).touch(); return 7"
-    workdir = script(tmp_path / "job", body, "skip_trial=True", [0])
+    workdir = script(tmp_path / "job", body, "", [0])
     (workdir / "fit.py").write_text((workdir / "fit.py").read_text() + "    raise SystemExit(0)")
     install_keys(workdir / ".pyboinc/local")
     command = [sys.executable, "fit.py", "--serve=127.0.0.1:0", "--workers=1"]

@@ -234,47 +234,6 @@ def test_scenario_that_the_selected_check_does_not_support_is_reported_without_a
     assert (finding["title"], finding["cause"]) == ("the run breaks in this scenario", "")
 
 
-POOL_THAT_COUNTS_ITS_TRIALS = """\
-import sys, tempfile
-from pyboinc import Pool
-def use_scratch_file(number):
-    with tempfile.TemporaryDirectory() as scratch:
-        open(f"{scratch}/input", "w").close()
-        return number + len(open(f"{scratch}/input").read())
-def save(number):
-    with open(f"{number}.txt", "w") as file:
-        print(number, file=file)
-runs = set()
-def note_run(event, arguments):
-    if event == "subprocess.Popen" and "keeper" in str(arguments[1]):
-        runs.add("sandbox" if "trial_sandbox" in str(arguments[1]) else "local")
-if __name__ == "__main__":
-    sys.addaudithook(note_run)
-    with Pool() as pool:
-        pool.map(use_scratch_file, range(2))
-        pool.map(save, range(2))
-    print(sorted(runs), file=sys.stderr)
-"""
-
-
-def test_trials_of_a_pool_run_only_for_the_first_master(tmp_path: Path) -> None:
-    """The archive of ``use_scratch_file`` differs in each run, as it lists the files it read."""
-    master = write_program(tmp_path, {"app_master.py": POOL_THAT_COUNTS_ITS_TRIALS})
-    scenario = "--scenario=results arrive in reverse order"
-    assert simulate(master, scenario, "--keep", tmp_path / "kept")["findings"] == []
-    printed = [path.read_text() for path in sorted(tmp_path.glob("kept/*/stderr*"))]
-    assert printed == ["['local', 'sandbox']\n", "[]\n"]
-
-
-def test_restarted_master_repeats_the_local_run_of_a_trial(tmp_path: Path) -> None:
-    """It may meet files that the killed master has left."""
-    master = write_program(tmp_path, {"app_master.py": POOL_THAT_COUNTS_ITS_TRIALS})
-    scenario = "--scenario=the master is killed after 1 result"
-    assert simulate(master, scenario, "--keep", tmp_path / "kept")["findings"] == []
-    _, restarted, *_ = sorted(tmp_path.glob("kept/*/stderr*"))
-    assert "local" in restarted.read_text()
-
-
 RETURNS_A_TOTAL_AND_ITS_DURATION = """\
 began = time.monotonic()
 start, total = pyboinc_load_checkpoint() or (0, 0)

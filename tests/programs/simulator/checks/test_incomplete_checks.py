@@ -767,7 +767,7 @@ if __name__ == "__main__":
 @pytest.mark.parametrize(
     "change", ["sqlite3.connect(PATH).execute('create table t(x)')", "os.remove(PATH)"]
 )
-def test_trial_of_a_pools_call_leaves_the_original_files_alone(tmp_path: Path, change: str) -> None:
+def test_pools_call_leaves_the_original_files_alone(tmp_path: Path, change: str) -> None:
     database = tmp_path / "results.db"
     database.touch()
     program = tmp_path / "fit.py"

@@ -19,7 +19,7 @@ def solve(number):
     return number
 
 if __name__ == "__main__":
-    with ProcessPoolExecutor(skip_trial=True, max_errors=1) as pool:
+    with ProcessPoolExecutor(max_errors=1) as pool:
         try:
             for result in pool.map(solve, range(8), chunksize=8):
                 print(result)

@@ -29,7 +29,7 @@ def solve(item):
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO)
-    with ProcessPoolExecutor(skip_trial=True, max_errors=2) as pool:
+    with ProcessPoolExecutor(max_errors=2) as pool:
         results = pool.map(solve, sys.argv[1].split(","), chunksize=4)
         try:
             for result in results:

@@ -142,28 +142,6 @@ def test_report_that_overtakes_a_cancellation_does_not_hide_it(is_interrupted, a
 
 
 @pytest.mark.parametrize(
-    ("host_cores", "pending_jobs", "has_outlasted", "settings", "size"),
-    [
-        (64, 0, False, {}, 20),
-        (2, 0, False, {}, 1),
-        (64, 64, False, {}, 1),
-        (64, 0, True, {}, 1),
-        (64, 0, False, {"delay_bound": "3h"}, 1),
-        (64, 0, False, {"quorum": 2}, 1),
-    ],
-)
-def test_only_the_first_jobs_of_large_hosts_risk_several_unmeasured_calls(
-    tmp_path, host_cores, pending_jobs, has_outlasted, settings, size
-):
-    settings = config.load(tmp_path, arguments=settings, environ={})
-    sizes = JobSizes(settings, lambda: LAB, lambda: 64, lambda: host_cores)
-    call_time = CallTime()
-    call_time.record_trial(0, 4.0, was_cut_short=True)
-    call_time.has_outlasted_estimate = has_outlasted
-    assert sizes.calls_in_job(call_time, 1280, pending_jobs) == size
-
-
-@pytest.mark.parametrize(
     ("cores", "seconds", "size"),
     [(64, 1.0, 6), (64, 50.0, 1), (32, 25.0, 1), (8, 1.0, 1), (2, 1.0, 1)],
 )

@@ -1,4 +1,4 @@
-"""Tests that a host gains nothing from derived patterns, nor from the messages that it returns."""
+"""Tests that a host gains nothing from the requests, files and messages that it returns."""
 
 from __future__ import annotations
 
@@ -16,13 +16,12 @@ from pyboinc.errors import RejectedResult
 from pyboinc.executor.job_output import unpack_output
 from pyboinc.executor.remote.file_requests import FileRequests
 from pyboinc.executor.remote.observation import Observation
-from pyboinc.executor.remote.packing.requirements import Requirements, TrialState
-from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
+from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.results.destinations import is_in_installation
 from pyboinc.executor.remote.results.messages import show_messages
+from pyboinc.executor.remote.results.trial_records import TrialRecord
 from pyboinc.executor.remote.work_directories import WorkDirectories
 from pyboinc.executor.returned_paths import RETURNED_PATHS
-from pyboinc.shipping.analysis.send_policy import RequestedBy
 from pyboinc.shipping.archive.credential_guard import CredentialGuard
 from pyboinc.slave.call_format import APPENDED, BEGUN, WRITTEN
 from pyboinc.slave.calls.results.call_report import MAX_REPORT_BYTES, CallReport
@@ -31,7 +30,7 @@ from pyboinc.slave.calls.results.log_records import HANDLING_LOGGER
 
 @pytest.fixture
 def landing(tmp_path):
-    """A job whose tried calls have written ``*.txt`` and ``../results/*.csv``."""
+    """A job of an earlier release, whose trial has seen ``*.txt`` and ``../results/*.csv``."""
     job = tmp_path / "job"
     job.mkdir()
     (job / "input.txt").write_text("input")
@@ -39,10 +38,8 @@ def landing(tmp_path):
     (job / "link.txt").symlink_to("input.txt")
     landing = Landing(job)
     requirements = Requirements(returns_any_file=True, are_hosts_private=True)
-    landing.sent_with(requirements.with_files({"input.txt": ""}))
-    landing.function.derived_outputs = DerivedOutputs(
-        ["*.txt", "*/a.dat", "../results/*.csv", "[0-9]*"], appended=["*.txt"]
-    )
+    trial = TrialRecord(True, ["*.txt", "*/a.dat", "../results/*.csv", "[0-9]"])
+    landing.sent_with(requirements.with_files({"input.txt": ""}), trial)
     yield landing
     RETURNED_PATHS.clear()
 
@@ -75,8 +72,10 @@ def test_file_that_no_trial_has_allowed_is_left_out(tmp_path, landing, name, rea
     assert not any(b"from a host" in path.read_bytes() for path in files)
 
 
-def test_derived_pattern_lets_no_file_of_a_public_host_in(landing):
-    landing.sent_with(Requirements(returns_any_file=True, are_hosts_private=False))
+def test_pattern_of_a_trial_lets_no_file_of_a_public_host_in(landing):
+    landing.sent_with(
+        Requirements(returns_any_file=True, are_hosts_private=False), landing.job.trial
+    )
     assert UNNAMED in landing.receive("a.txt")["a.txt"]
     assert not (landing.path / "a.txt").exists()
 
@@ -173,9 +172,7 @@ def test_file_without_a_pattern_arrives_only_from_a_private_host(
 ):
     job = Path(project.program.job_directory)
     landing = Landing(job)
-    requirements = Requirements(
-        returns_any_file=True, are_hosts_private=is_private, trial=TrialState.SKIPPED
-    )
+    requirements = Requirements(returns_any_file=True, are_hosts_private=is_private)
     directories = WorkDirectories(project).for_outputs()
     landing.sent_with(requirements.with_files({"input.txt": ""}), work_directories=directories)
     problems = landing.receive(name, kind=kind)
@@ -221,8 +218,9 @@ def test_no_pattern_lets_a_host_return_settings(tmp_path, monkeypatch, name, is_
     (tmp_path / "sub").mkdir()
     (tmp_path / "sub/pyboinc.toml").symlink_to("../linked.toml")
     landing = Landing(tmp_path)
-    landing.sent_with(Requirements(returns_any_file=True, are_hosts_private=is_private))
-    landing.function.derived_outputs = DerivedOutputs([name])
+    landing.sent_with(
+        Requirements(returns_any_file=True, are_hosts_private=is_private), TrialRecord(True, [name])
+    )
     assert [*landing.receive(name, kind=WRITTEN).values()] == [OURS]
 
     landing.sent_with(Requirements(outputs=[name], are_hosts_private=is_private))
@@ -260,7 +258,11 @@ def test_file_without_a_pattern_is_sent_on_request_only_to_a_private_host(
     project, name, is_sent_if_private, is_private
 ):
     Path(project.program.job_directory, name).write_text("1")
-    assert requests_of(project, is_private).is_allowed(name) is (is_private and is_sent_if_private)
+    assert is_granted(requests_of(project, is_private), name) is (is_private and is_sent_if_private)
+
+
+def is_granted(requests, name):
+    return name in requests.grant(Mock(), [name], are_inputs=True).requested_files
 
 
 def requests_of(project, is_private=True):
@@ -288,7 +290,7 @@ def test_returned_file_is_sent_again_only_if_hosts_supplied_all_of_it(
     if after:
         path.write_text(after)
     requests = requests_of(project, is_private)
-    assert requests.is_allowed(path.name) is (is_private and is_hosts_own)
+    assert is_granted(requests, path.name) is (is_private and is_hosts_own)
     assert bool(requests.needs.select([path.name]).sent) is is_hosts_own
 
 
@@ -296,7 +298,7 @@ def test_file_that_the_function_spells_out_is_given_without_its_directory(tmp_pa
     project.string_constants = lambda: ["../../a.csv"]
     for name in ("a.csv", "b.csv"):
         (tmp_path / name).touch()
-    allowed = filter(requests_of(project).is_allowed, ["../../a.csv", "../../b.csv"])
+    allowed = filter(requests_of(project).is_requestable, ["../../a.csv", "../../b.csv"])
     assert list(allowed) == ["../../a.csv"]
 
 
@@ -317,18 +319,6 @@ def test_link_beside_a_script_in_the_home_directory_gives_no_files(tmp_path, pro
     assert directories.for_inputs() == [str(tmp_path / "disk")]
 
 
-def test_request_shows_a_series_of_inputs_whose_names_suggest_secrets(project):
-    paths = [Path(project.program.job_directory, f"tokens_{number}.txt") for number in (1, 2, 3)]
-    for path in paths:
-        path.touch()
-    requests = requests_of(project)
-    requests.needs.add(Observation.of_reason(map(str, paths[:2]), RequestedBy.CALL))
-    requests.needs.add(Observation.of_inputs({"tokens_1.txt"}))
-    assert not requests.is_allowed("tokens_3.txt")
-    requests.needs.add(requests.grant(Mock(extra_paths=frozenset()), ["tokens_2.txt"], True))
-    assert requests.is_allowed("tokens_3.txt")
-
-
 def test_requested_file_with_a_password_reaches_no_job(project):
     job = Path(project.program.job_directory)
     (job / "1.ini").write_text("size = 1")
@@ -337,7 +327,31 @@ def test_requested_file_with_a_password_reaches_no_job(project):
     call = Mock(extra_paths=frozenset())
     assert requests.grant(call, ["2.ini"], are_inputs=True) == Observation()
     granted = requests.grant(call, ["1.ini"], are_inputs=True)
-    assert (granted.requested_files, granted.input_patterns) == ({"1.ini"}, set())
+    assert granted.requested_files == {"1.ini"}
+
+
+def test_file_goes_with_every_job_once_a_second_call_has_requested_it(project):
+    requests = requests_of(project)
+    common = []
+    for call in (Mock(extra_paths=frozenset()), Mock(extra_paths=frozenset())):
+        requests.needs.add(requests.grant(call, ["input.txt"], are_inputs=True))
+        common.append(requests.needs.known.common_files)
+    assert common == [set(), {"input.txt"}]
+
+
+@pytest.mark.parametrize(
+    ("name", "arrives"),
+    [(".7.done", True), (".state/a.json", True), (".zshenv", False), (".git/x.done", False)],
+)
+def test_hidden_file_arrives_only_if_the_function_spells_it_out(project, name, arrives):
+    job = Path(project.program.job_directory)
+    landing = Landing(job)
+    requirements = Requirements(returns_any_file=True, are_hosts_private=True)
+    landing.sent_with(
+        requirements, hidden_names=[".done", ".git", ".state"], work_directories=["."]
+    )
+    landing.receive(name, kind=WRITTEN)
+    assert (job / name).exists() == arrives
 
 
 @pytest.mark.parametrize(
@@ -372,7 +386,7 @@ def test_output_with_a_forbidden_name_is_refused(landing, name):
         landing.receive(name, kind=WRITTEN)
 
 
-def test_users_file_is_kept_before_an_append_that_no_trial_has_made(tmp_path, landing):
+def test_users_file_is_kept_before_an_append(tmp_path, landing):
     (tmp_path / "job/7").write_text("mine")
     landing.receive("7", b"!", APPENDED, is_new=True)
     [copy] = (tmp_path / "job/.pyboinc/replaced").iterdir()
@@ -380,27 +394,9 @@ def test_users_file_is_kept_before_an_append_that_no_trial_has_made(tmp_path, la
     assert landing.warnings[0].startswith("call() has appended to your file 7")
 
 
-def test_file_that_a_derived_pattern_covers_arrives(tmp_path, landing):
+def test_file_that_the_pattern_of_an_earlier_trial_covers_arrives(tmp_path, landing):
     assert landing.receive("../results/a.csv", kind=WRITTEN) == {}
     assert (tmp_path / "results/a.csv").read_bytes() == b"from a host"
-
-
-@pytest.mark.parametrize(
-    ("name", "is_sent"),
-    [
-        ("data/7.csv", True),
-        ("data/salaries.csv", False),
-        ("data/7.csv/../../notes.csv", False),
-        ("data/8.csv", False),  # it does not exist
-        ("notes.csv", False),
-    ],
-)
-def test_host_gets_a_file_on_request_only_if_a_pattern_covers_it(tmp_path, name, is_sent):
-    (tmp_path / "data").mkdir()
-    for existing in ("data/7.csv", "data/salaries.csv", "notes.csv"):
-        (tmp_path / existing).write_text("1")
-    needs = needs_of(tmp_path, True, input_patterns={"data/[0-9]*.csv"})
-    assert needs.may_be_input(name) is is_sent
 
 
 def reports_in(reports):

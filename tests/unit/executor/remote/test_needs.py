@@ -61,37 +61,8 @@ def test_file_without_a_recorded_reason_is_a_guess(tmp_path, are_private, on_req
     for name in names:
         (tmp_path / name).touch()
     read = {str(tmp_path / "1.csv"): RequestedBy.CALL}
-    needs = needs_of(
-        tmp_path,
-        are_private,
-        [str(tmp_path / "2.csv")],
-        file_reasons=read,
-        input_patterns={"[0-9]*.csv"},
-    )
-    assert needs.inputs_for_every_host() == []
-    assert list(filter(needs.may_be_input, names)) == on_request
-
-
-@pytest.mark.parametrize(("pattern", "sent"), [("tokens_*.txt", ["tokens_a.txt"]), ("*.txt", [])])
-def test_wildcard_never_stands_for_the_word_token(tmp_path, pattern, sent):
-    (tmp_path / "tokens_a.txt").touch()
-    assert list(needs_of(tmp_path, True).select_matches([pattern]).sent) == sent
-
-
-def test_only_a_pattern_without_wildcards_sends_a_file_to_every_host(tmp_path):
-    for name in ("gain[1].txt", "grid.txt", "1.csv"):
-        (tmp_path / name).touch()
-    needs = needs_of(tmp_path, True, input_patterns={"gain[[]1].txt", "grid.txt", "[0-9]*.csv"})
-    assert needs.inputs_for_every_host() == ["gain[1].txt", "grid.txt"]
-
-
-@pytest.mark.parametrize("prefix", ["city_", "tokens_"])
-def test_input_with_a_dot_in_its_name_is_sent_like_those_without(tmp_path, prefix):
-    names = [f"{prefix}boston", f"{prefix}st.louis"]
-    for name in names:
-        (tmp_path / name).touch()
-    needs = needs_of(tmp_path, True, input_patterns={f"{prefix}*"})
-    assert list(needs.select(names).sent) == names
+    needs = needs_of(tmp_path, are_private, [str(tmp_path / "2.csv")], file_reasons=read)
+    assert list(needs.select(names).sent) == on_request
 
 
 def test_hosts_pattern_that_is_longer_than_any_name_is_not_searched(tmp_path):

@@ -39,8 +39,7 @@ def around(change):
 @pytest.mark.parametrize(
     ("count", "size", "archives"),
     [
-        pytest.param(IN_PYTHON, 1, 2, id="glob"),
-        pytest.param(f"1 if round == 1 else {IN_PYTHON}", 1, 1, id="later glob"),
+        pytest.param(IN_PYTHON, 1, 1, id="glob"),
         pytest.param(IN_SHELL, 1, 1, id="shell"),
         pytest.param(IN_SHELL, 2_000_000, 2, id="large"),
     ],
@@ -139,14 +138,3 @@ def test_run_says_that_the_initializer_sees_a_changed_file(tmp_path):
     script.write_text(script.read_text().replace("Pool()", "Pool(1, count, ['*'])"))
     stderr = run(workdir, "fit.py", PYBOINC_INCLUDE="data").stderr
     assert stderr.count("data/first has changed, and each job of count() runs the init") == 1
-
-
-def test_subprocess_sees_the_files_of_a_finished_run_but_not_of_a_resumed_one(tmp_path):
-    kill = "\nif not os.path.lexists('.resumed'): os._exit(9)"
-    workdir = program(tmp_path, around("write('second')") + kill, IN_SHELL)
-    script = workdir / "fit.py"
-    script.write_text(script.read_text().replace("shutil.rmtree", "# shutil.rmtree"))
-    run(workdir, "fit.py", code=9, PYBOINC_INCLUDE="data")
-    (workdir / ".resumed").touch()
-    for expected in ("1\n2\n", "2\n2\n"):
-        assert run(workdir, "fit.py", PYBOINC_INCLUDE="data").stdout == expected

@@ -1,7 +1,6 @@
 """Tests that calls on hosts have the state that the program's main block has made.
 
-The trial is skipped, so nothing but the job itself can notice a difference.  The expected output is
-that of the same script with Python's own forked pool.
+The expected output is that of the same script with Python's own forked pool.
 """
 
 from __future__ import annotations
@@ -210,7 +209,7 @@ def workdir_with(tmp_path: Path, work: str, main: str, then: str = "") -> Workdi
 
 
 def on_hosts(workdir: Workdir, code: int = 0, **environ: str) -> Run:
-    return run(workdir, "fit.py", code=code, PYBOINC_SKIP_TRIAL="1", **environ)
+    return run(workdir, "fit.py", code=code, **environ)
 
 
 def assert_as_in_pythons_pool(workdir: Workdir, **environ: str) -> None:

@@ -248,6 +248,7 @@ if __name__ == "__main__":
 def test_everything_sent_is_reported_once(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path, {"fit.py": SENDS_DATA, "prices.csv": "1,2\n"})
     environ = {"RATE": "5", "TZ": "Asia/Tokyo", "PYBOINC_ALLOW_CREDENTIALS": "fit.py,password"}
+    environ |= {"PYBOINC_INCLUDE": "prices.csv", "PYBOINC_SEND_ENV": "RATE"}
     first = run(workdir, "fit.py", "1", **environ)
     assert stderr_messages(first) == [
         "pyboinc: look() takes this to your computers, where others can read it:",
@@ -334,8 +335,6 @@ if __name__ == "__main__":
 
 
 def test_calls_can_read_and_write_files_on_hosts(tmp_path: Path) -> None:
-    """Hosts get the files that the first call read or ran, and those that each call's arguments
-    name.  For a function that builds file names itself, they get those that tried calls read."""
     (tmp_path / "data").mkdir()
     data = {f"data/{number}.txt": str(number) for number in range(3)}
     solver = "#!/bin/sh\necho $((10 * $(cat input.txt)))\n"
@@ -350,48 +349,7 @@ def test_calls_can_read_and_write_files_on_hosts(tmp_path: Path) -> None:
         "10 20",
         "0 1 2",
     ]
-    assert "solved() brings back input.txt, report.txt" in (tmp_path / ".pyboinc/log").read_text()
-    assert "data/[0-9]*.txt (3 files, 3 bytes)" in ran.stderr
-
-
-DIFFERS_ON_HOSTS = """
-import locale
-from pyboinc import Executor
-
-class Model:
-    def __setstate__(self, state):
-        vars(self).update(state)
-
-def fitted(x):
-    return Model()
-
-def localized(x):
-    return locale.setlocale(locale.LC_NUMERIC)
-
-def read(x):
-    with open("HOME/table.txt", "r+") as file:
-        return file.read()
-
-if __name__ == "__main__":
-    locale.setlocale(locale.LC_NUMERIC, "C.UTF-8")
-    with Executor() as pool:
-        for function in (fitted, localized, read):
-            print(function.__name__, pool.submit(function, 3).exception())
-"""
-
-
-def test_difference_from_local_run_is_reported_before_sending(tmp_path: Path) -> None:
-    """The trial finds three causes: a result that a host cannot return, a setting that is changed
-    under the ``__main__`` guard, and a file that the call may change by its absolute path."""
-    script = DIFFERS_ON_HOSTS.replace("HOME", str(tmp_path))
-    workdir = Workdir(tmp_path, {"fit.py": script, "table.txt": "1"})
-    fitted, localized, read = re.split(
-        r"^(?:localized|read) ", run(workdir, "fit.py", code=2).stdout, flags=re.M
-    )
-    assert "nothing was sent" in fitted and "Model has its own __setstate__" in fitted
-    assert "here, and 'C' there" in localized
-    assert "the locale has another value: set it outside the `if __name__`" in localized
-    assert f"read() spells out the path {tmp_path}/table.txt" in read.splitlines()[0]
+    assert (tmp_path / "report.txt").read_text() in ("10\n", "20\n")
 
 
 BOUND_KEYWORD = """
@@ -418,7 +376,6 @@ if __name__ == "__main__":
 def test_results_that_lacked_the_keywords_of_a_partial_are_not_reused(tmp_path: Path) -> None:
     """Earlier releases did not send these keywords with a call whose arguments were numbers."""
     workdir = Workdir(tmp_path, {"fit.py": BOUND_KEYWORD})
-    # With any other offset, the trial would notice the difference, and nothing would be sent.
     run(workdir, "fit.py", "0", AS_RELEASED="1")
     assert "reusing cached results" not in run(workdir, "fit.py", "0").stderr
     assert "3 calls are those of an earlier run" in run(workdir, "fit.py", "0").stderr
@@ -443,85 +400,6 @@ def test_lost_write_is_reported_although_the_file_exists(tmp_path: Path) -> None
     stderr = run(workdir, "fit.py").stderr
     assert "frame.txt on a host, which is left out: it would replace an input" in stderr
     assert (workdir / "frame.txt").read_text() == "0"
-
-
-SLOW_CALLS = """
-import signal, time
-import polars
-from pyboinc import Executor
-from pyboinc.executor.local import local_runner
-from pyboinc.executor.remote.trials import launcher as trials
-
-trials.MAX_TRIAL_SECONDS = local_runner.MAX_TRIAL_SECONDS = 1
-
-def wait(seconds):
-    with open("table.txt") as file:
-        factor = int(file.read())
-    time.sleep(seconds)
-    return factor
-
-def wait_in_c(seconds):
-    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGALRM])
-    time.sleep(seconds)
-    return 8
-
-if __name__ == "__main__":
-    with Executor() as pool:
-        futures = [pool.submit(function, 2.5) for function in (wait, wait_in_c)]
-        print(*(future.result() for future in futures))
-"""
-
-
-def test_slow_first_call_is_stopped_and_sent_to_hosts(tmp_path: Path) -> None:
-    """The trial is cut short, and the files that it has read until then are sent.
-
-    The trial is interrupted by SIGALRM; ``wait_in_c`` blocks that signal, and has to be killed.
-    PyBOINC does not fork a program that has imported ``polars``, so the empty module of that name
-    makes it start a new interpreter instead.
-    """
-    ran = run(
-        Workdir(tmp_path, {"fit.py": SLOW_CALLS, "table.txt": "7", "polars.py": ""}), "fit.py"
-    )
-    assert ran.stdout == "7 8\n"
-    log = (tmp_path / ".pyboinc/log").read_text()
-    for name in ("wait", "wait_in_c"):
-        assert f"a call of {name}() takes long, so only its beginning was tried" in log
-    assert "table.txt (1 bytes)" in ran.stderr
-
-
-FAILS_ELSEWHERE = """
-import ctypes, os, time
-from pyboinc import Executor
-
-def double(x):
-    return 2 * x
-
-def stamp(x):
-    if not ctypes.CDLL(None).getenv(b"LC_ONLY_HERE"):  # which Python does not see
-        raise LookupError("not set")
-    return time.time()
-
-if __name__ == "__main__":
-    with Executor() as pool:
-        futures = [pool.submit(double, 1), pool.submit(double, 2), pool.submit(stamp, 0)]
-        print(*(type(future.exception()).__name__ for future in futures))
-"""
-
-
-def test_function_that_fails_only_on_hosts_is_not_sent(tmp_path: Path) -> None:
-    """Hosts lack the variable LC_ONLY_HERE.  It is a login's, and only C code reads it.
-
-    In the first run, ``stamp`` is refused for raising on hosts, although differences in its result,
-    the time, would be tolerated.  In the second run, the script itself exits on hosts.
-    """
-    workdir = Workdir(tmp_path, {"fit.py": FAILS_ELSEWHERE})
-    ran = run(workdir, "fit.py", code=2, LC_ONLY_HERE="1")
-    assert ran.stdout == "NoneType NoneType ConfigurationError\n"
-    ending = 'if not ctypes.CDLL(None).getenv(b"LC_ONLY_HERE"):\n    os._exit(3)\n'
-    edited = FAILS_ELSEWHERE.replace("def double", f"{ending}def double")
-    (workdir / "fit.py").write_text(edited)
-    ran = run(workdir, "fit.py", code=2, LC_ONLY_HERE="1")
-    assert ran.stdout.split() == ["ConfigurationError"] * 3
 
 
 LARGE_RESULT = """
@@ -589,11 +467,7 @@ if __name__ == "__main__":
 """
 
 
-def test_equal_results_match_despite_internal_layout(tmp_path: Path) -> None:
-    """A trial runs the call both in the program and as on a host, and compares the two tables.
-
-    They must count as equal, although pandas stores them differently in memory.
-    """
+def test_table_in_a_generic_dataclass_comes_back(tmp_path: Path) -> None:
     pytest.importorskip("pandas")
     assert run(Workdir(tmp_path, {"script.py": RETURNS_A_TABLE}), "script.py").stdout == "6\n"
 

@@ -55,9 +55,9 @@ def test_lock_that_hosts_create_by_importing_the_script_only_warns(tmp_path: Pat
 
 
 def test_shared_variable_that_hosts_lack_is_named(tmp_path: Path) -> None:
-    error, _ = outcome_of("counted, 3", tmp_path)
-    assert "nothing was sent" in error
-    assert "the variable counter is a multiprocessing Value" in error
+    error, stderr = outcome_of("counted, 3", tmp_path, code=0)
+    assert error == "name 'counter' is not defined\n"
+    assert "the variable counter is a multiprocessing Value" in stderr
 
 
 @pytest.mark.parametrize(

@@ -12,11 +12,10 @@ from runs.masters import Workdir
 
 from pyboinc import codec
 from pyboinc.errors import ConfigurationError, RejectedResult
-from pyboinc.executor.job_output import JobOutput, UnloadedPickle, unpack_output
+from pyboinc.executor.job_output import UnloadedPickle, unpack_output
 from pyboinc.executor.remote.packing.requirements import Requirements
 from pyboinc.executor.remote.results.host_pickles import HostPickles, load_pickles
 from pyboinc.executor.remote.results.sent_jobs import SentJobs
-from pyboinc.executor.remote.trials.launcher import Trial, TrialPair
 from pyboinc.jobs.backend_api.hosts import FORWARDING_LAB, LAB, THIS_COMPUTER, VOLUNTEERS
 from pyboinc.shipping.validation.job_formats import format_of
 from pyboinc.slave.call_format import join_pickles
@@ -32,7 +31,6 @@ class Model:
     def __init__(self, size):
         self.size = size
         self.path = os.path.abspath("fit.py")
-        # more
     def __setstate__(self, state):
         vars(self).update(state)
 
@@ -92,22 +90,10 @@ def test_unreadable_pickle_fails_only_its_call():
     assert output.result_or_error(1) == 7
 
 
-class Cached:
-    def __init__(self, cache):
-        self.cache = cache
-
-
-@pytest.mark.parametrize("score", [1, 2])
-def test_trial_compares_data_but_not_the_inside_of_pickled_objects(score):
-    local = Trial.empty()._replace(output=JobOutput([(Cached(1), 1)]))
-    remote = Trial.empty()._replace(output=JobOutput([(Cached(2), score)], pickles={0: b""}))
-    assert bool(TrialPair("f", local, remote).describe_visible_difference()) == (score == 2)
-
-
 @pytest.mark.usefixtures("trusted_cache")
 def test_setting_that_a_refusal_names_works_until_hosts_are_public(tmp_path):
     workdir = Workdir(tmp_path, {"fit.py": SCRIPT})
-    refused = run(workdir, "fit.py", "--skip-trial", code=2)
+    refused = run(workdir, "fit.py", code=2)
     assert "give the pool trust_results=True" in refused.stderr
     assert run(workdir, "fit.py", "--trust-results").stdout == ANSWER
 
@@ -120,12 +106,6 @@ def test_setting_that_a_refusal_names_works_until_hosts_are_public(tmp_path):
     local = run(workdir, "fit.py", "--trust-results", PYBOINC_SERVE="")
     assert "may come from untrusted hosts: they are recomputed" in local.stderr
     assert local.stdout == ANSWER
-
-
-def test_trial_refuses_a_quorum_of_pickles_that_vary(tmp_path):
-    workdir = Workdir(tmp_path, {"fit.py": SCRIPT.replace("# more", "self.pid = os.getpid()")})
-    ran = run(workdir, "fit.py", "--trust-results", "--quorum", "2", code=2)
-    assert "no two hosts would agree; give the pool quorum=1" in ran.stderr
 
 
 def test_master_says_that_trust_has_no_effect(tmp_path):

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import ast
 import os
-import re
 import sys
 
 import pytest
@@ -94,31 +93,6 @@ def test_local_calls_get_a_thread_for_each_core(tmp_path):
     assert ran.stdout in ("[(2, [2])]\n", "[(2, [])]\n"), ran  # Apple's BLAS is not listed
 
 
-@pytest.mark.parametrize(
-    ("body", "code", "message"),
-    [
-        pytest.param(
-            "os.system(f'test -d .pyboinc && touch {argument}.out'); return None",
-            2,
-            "call() writes 0.out here, but not there",
-            id="missing file",
-        ),
-        pytest.param(
-            "os.system(f'rm -f {argument}.in; touch {argument}.out')",
-            0,
-            "call() removes or renames 0.in",
-            marks=pytest.mark.linux,
-            id="removal",
-        ),
-    ],
-)
-def test_trial_notices_files_that_would_be_wrong_on_hosts(tmp_path, body, code, message):
-    workdir = script(tmp_path, body, "outputs=['*.out']")
-    for number in range(3):
-        (workdir / f"{number}.in").write_text("input")
-    assert message in run(workdir, "fit.py", code=code).stderr
-
-
 def test_calls_are_recomputed_when_an_included_directory_gains_a_file(tmp_path):
     body = "return len(os.listdir(f'data/{argument}'))"
     workdir = script(tmp_path, body, "include=['data']")
@@ -131,26 +105,10 @@ def test_calls_are_recomputed_when_an_included_directory_gains_a_file(tmp_path):
     assert run(workdir, "fit.py").stdout == "[1, 2, 1]\n"
 
 
-def test_refusal_is_shown_even_if_nobody_reads_the_results(tmp_path):
-    workdir = script(tmp_path, "open('.pyboinc/run.json')", "outputs=['*.out']", "[0]")
-    source = workdir / "fit.py"
-    source.write_text(
-        source.read_text().replace("print(list(pool.map(call, [0])))", "pool.submit(call, 0)")
-    )
-    assert "nothing was sent" in run(workdir, "fit.py", code=2).stderr
-
-
 def test_single_call_returns_its_file(tmp_path):
-    body = "Path('a.out').write_text('x'); __import__('time').sleep(2.1)"
+    body = "Path('a.out').write_text('x')"
     run(script(tmp_path, body, "outputs=['*.out']", "[0]"), "fit.py")
     assert (tmp_path / "a.out").read_text() == "x"
-
-
-def test_rewritten_file_that_begins_like_its_old_content_causes_no_warning(tmp_path):
-    workdir = script(tmp_path, "Path('a.out').write_text('10')", "outputs=['*.out']", "[0]")
-    (workdir / "a.out").write_text("1")
-    assert "other bytes" not in run(workdir, "fit.py").stderr
-    assert (workdir / "a.out").read_text() == "10"
 
 
 ROUNDS = """
@@ -224,9 +182,7 @@ def test_later_round_does_not_get_files_that_the_program_has_removed(tmp_path):
     assert ran.stdout == "[16, 16]\n[4, 4]\n"
 
 
-ONLY_THE_MIDDLE_CALL = """import glob, shutil, time
-    if argument == 0:
-        time.sleep(1.1)  # so slow that only the first and the last call are tried
+ONLY_THE_MIDDLE_CALL = """import glob, shutil
     if argument == 2:
         {}
     return argument"""
@@ -243,15 +199,10 @@ def script_with_odd_call(path, statement):
 
 # The statements of one call have different causes, so that none can bring about another's message.
 ODD_CALLS = {
-    "glob and extra file": {
-        "glob.glob('data/*.csv')": "on a host that lacked data/unsent.csv, so its results",
-        "Path('extra.txt').touch()": "call() wrote extra.txt, which stays on the computer",
-    },
-    "rglob and file outside": {
-        "list(Path('.').rglob('*.csv'))": "on a host that lacked data/unsent.csv, so",
+    "extra file": {"Path('extra.txt').touch()": "call() wrote extra.txt, which stays on the"},
+    "file outside": {
         "os.mkdir('../up'); Path('../up/a.csv').touch()": "call() wrote ../up/a.csv, which",
     },
-    "listdir": {"os.listdir('data')": "lacked data/notes.txt, data/unsent.csv, so its results"},
     "removal and path of a host": {
         "shutil.rmtree('data')": "call() removes or renames data",
         "Path('2.out').write_bytes(bytes(1) + os.getcwdb())": "a path of its host into 2.out",
@@ -260,12 +211,18 @@ ODD_CALLS = {
 
 
 @pytest.mark.parametrize("messages", ODD_CALLS.values(), ids=ODD_CALLS)
-def test_call_that_no_trial_covers_is_reported_also_when_cached(tmp_path, messages):
+def test_odd_call_is_reported_also_when_cached(tmp_path, messages):
     workdir = script_with_odd_call(tmp_path, "; ".join(messages))
     for results in ("computed", "cached"):
         stderr = run(workdir, "fit.py", "--quiet").stderr
         for statement, message in messages.items():
             assert stderr.count(message) == 1, f"{statement}, {results}: {stderr}"
+
+
+def test_searches_get_the_files_that_include_overlooks(tmp_path):
+    searches = "glob.glob('data/*.csv'), list(Path().rglob('*.csv')), os.listdir('data')"
+    workdir = script_with_odd_call(tmp_path, f"return list(map(len, [{searches}]))")
+    assert run(workdir, "fit.py").stdout == "[0, 1, [2, 2, 3], 3]\n"
 
 
 def test_search_that_misses_no_input_causes_no_warning(tmp_path):
@@ -279,16 +236,16 @@ def test_search_that_misses_no_input_causes_no_warning(tmp_path):
 
 
 @pytest.mark.usefixtures("trusted_cache")
-def test_search_that_misses_a_file_with_the_name_of_an_output_is_reported(tmp_path):
+def test_search_gets_a_file_with_the_name_of_an_output(tmp_path):
     workdir = script_with_odd_call(tmp_path, "glob.glob('*.out'); Path('own.out').touch()")
     for _ in ("computed", "cached"):
         assert "own.out" not in run(workdir, "fit.py").stderr
     (workdir / "gain.out").write_text("2")
     assert "gain.out is new" in run(workdir, "fit.py").stderr
-    assert "on a host that lacked gain.out," in run(workdir, "fit.py", PYBOINC_FRESH="1").stderr
+    assert "has missed gain.out on a host" in run(workdir, "fit.py", PYBOINC_FRESH="1").stderr
 
 
-def test_untried_call_that_lacked_files_is_sent_again_with_them(tmp_path):
+def test_call_that_lacked_files_is_sent_again_with_them(tmp_path):
     statement = "return len(glob.glob('*.csv'))"
     workdir = script(tmp_path, ONLY_THE_MIDDLE_CALL.format(statement), "", "range(4)")
     (workdir / "a.csv").write_text("1")
@@ -365,23 +322,7 @@ def test_call_continues_from_its_restart_file(tmp_path, step, environ):
     assert "two calls have returned" not in ran.stderr
 
 
-def test_call_that_extends_an_earlier_runs_file_without_it_is_reported(tmp_path):
-    statements = {
-        "appended.out": "open('appended.out', 'a').close()",
-        "begun.out": "Path('begun.out').write_text('header'); open('begun.out', 'a').close()",
-        "gone.out": "Path('gone.out').unlink(missing_ok=True); open('gone.out', 'a').close()",
-        "rows.out": "import sqlite3; sqlite3.connect('rows.out').execute('create table t(x)')",
-    }
-    workdir = script_with_odd_call(tmp_path, "; ".join(statements.values()))
-    for name in statements:
-        (workdir / name).write_text("from an earlier run")
-    stderr = run(workdir, "fit.py", "--quiet").stderr
-    reported = re.findall(r"call\(\) adds to (.*), but began with an empty file", stderr)
-    assert reported == ["rows.out"], stderr
-
-
-READS_THROUGH_C = """import ctypes, subprocess, time
-    time.sleep(2.1 * (argument == 0))  # so slow that only the first and the last call are tried
+READS_THROUGH_C = """import ctypes, subprocess
     name = f"data/{argument}.h5"
     return """
 
@@ -404,45 +345,6 @@ def test_files_that_c_code_reads_are_sent(tmp_path, read):
     assert (ran.stdout, ran.stderr) == ("[True, True, True]\n", "")
 
 
-@pytest.mark.linux
-def test_files_that_c_code_may_miss_are_reported_if_only_one_call_can_be_tried(tmp_path):
-    workdir = script(tmp_path, "return os.system(f'cat data/{argument}.h5')", arguments="[0]")
-    (workdir / "data").mkdir()
-    for number in range(3):
-        (workdir / f"data/{number}.h5").write_text("")
-    for _ in ("computed", "cached"):
-        stderr = run(workdir, "fit.py", "--quiet").stderr
-        assert "reads data/0.h5 in C code or a subprocess" in stderr
-        assert "data/1.h5, data/2.h5" in stderr
-    assert "C code" not in run(workdir, "fit.py", "--quiet", PYBOINC_INCLUDE="data").stderr
-
-
-@pytest.mark.parametrize(
-    ("body", "arguments"),
-    [
-        ("return os.system('test -n \"$(cat only.csv)\"')", "range(2)"),
-        ("return os.system(f'cat {argument} > /dev/null')", "['0.h5', '1.h5']"),
-        ("return Path('0.h5').read_text()", "range(2)"),
-        ("return os.system('cat 0.h[5] > /dev/null')", "range(2)"),
-    ],
-    ids=["no similar file", "named by the call", "read by Python", "common input"],
-)
-@pytest.mark.linux
-def test_c_code_is_not_suspected_without_reason(tmp_path, body, arguments):
-    workdir = script(tmp_path, body, arguments=arguments)
-    for name in ("only.csv", "0.h5", "1.h5", "2.h5"):
-        (workdir / name).write_text("1")
-    assert "C code" not in run(workdir, "fit.py").stderr
-
-
-def test_simulation_reports_a_file_that_is_left_behind_as_a_warning(tmp_path):
-    workdir = script(tmp_path, "return Path(f'{argument}.txt').write_text('x')", "outputs=[]")
-    command = [sys.executable, "-m", "pyboinc", "simulate", "fit.py", "--select=baseline"]
-    ran = workdir.run(command=command)
-    assert ran.code == 0, ran
-    assert "setting outputs" in " ".join(ran.stdout.split())
-
-
 def test_absolute_path_may_be_in_directories_that_the_call_creates(tmp_path):
     body = "to, name = argument; to.mkdir(parents=True, exist_ok=True); (to / name).touch()"
     arguments = "[(Path.cwd() / 'runs' / name, Path('a.txt')) for name in 'ab']"
@@ -461,9 +363,9 @@ def test_earlier_output_is_no_input_if_a_subprocess_rewrites_it_before_it_is_rea
 
 
 @pytest.mark.linux
-def test_trial_that_runs_out_of_memory_names_the_limit_and_the_flag(tmp_path):
+def test_call_that_runs_out_of_memory_names_the_limit_and_the_flag(tmp_path):
     body = "data = b'x' * 300_000_000; sum(range(50_000_000))"
-    ran = run(script(tmp_path, body, arguments="[0]"), "fit.py", "--memory=100MB", code=2)
+    ran = run(script(tmp_path, body, arguments="[0]"), "fit.py", "--memory=100MB", code=1)
     assert "memory limit 100 MB reached" in ran.stderr
     assert "give --memory" in ran.stderr
 
@@ -478,8 +380,6 @@ def call(small, large, folder):
     return small.read_text(), (own_name, open(large).read(1)), (folder + "a", folder)
 
 if __name__ == "__main__":
-    from pyboinc.executor.remote.trials import function_trial
-    function_trial.PROBE_SECONDS = function_trial.MAX_WAIT_SECONDS = 60
     with Executor() as pool:
         results = pool.map(call, map(Path, "AB"), ["scan.bin"] * 2, [os.getcwd() + "/out/"] * 2)
         print(*zip(*results), sep="\\n")
@@ -525,20 +425,12 @@ def test_restart_file_of_several_megabytes_is_updated_in_each_round(tmp_path):
 
 
 @pytest.mark.linux
-def test_later_round_that_replaces_a_file_without_having_got_it_is_told_of_include(tmp_path):
+def test_later_round_of_a_public_host_appends_to_a_file_without_getting_it(tmp_path):
     workdir = script(tmp_path, "os.system(f'echo {argument} >> a.txt')", "outputs=['a.txt']", "[0]")
     with open(workdir / "fit.py", "a") as file:
         file.write("        pool.submit(call, 1).result()\n")
-    # A private host would notice the append, and get the file.
-    stderr = run(workdir, "fit.py", PYBOINC_PUBLIC_HOSTS="1").stderr
-    assert "a later round is to continue it, name it with include" in stderr
-
-
-def test_failed_trial_does_not_blame_a_function_of_pyboinc(tmp_path):
-    workdir = script(tmp_path, "return pyboinc_cores(), len(os.getcwd())", arguments="[0]")
-    stderr = run(workdir, "fit.py", code=2).stderr
-    assert " there" in stderr
-    assert "pyboinc_cores has another value" not in stderr
+    run(workdir, "fit.py", PYBOINC_PUBLIC_HOSTS="1")
+    assert (workdir / "a.txt").read_text() == "0\n1\n"
 
 
 def test_hosts_replace_included_files_that_local_calls_wrote_first(tmp_path):
@@ -558,7 +450,7 @@ def test_listing_does_not_lack_what_its_function_wrote_in_an_earlier_run(tmp_pat
 
 
 @pytest.mark.linux
-def test_trial_leaves_no_file_that_was_renamed_under_a_lock(tmp_path):
+def test_file_that_is_renamed_under_a_lock_arrives_under_its_last_name(tmp_path):
     lock = "import fcntl; file = open('.lock', 'w'); fcntl.flock(file, fcntl.LOCK_EX)"
     body = f"{lock}; Path('a.tmp').write_text('x'); os.replace('a.tmp', 'a.out')"
     workdir = script(tmp_path, body, "outputs=['*.out']", "[0]")
@@ -608,7 +500,7 @@ if __name__ == "__main__":
 
 @pytest.mark.linux
 @pytest.mark.parametrize("function", ["memory_map", "database", "locked"])
-def test_trial_does_not_update_an_output_file_in_place(tmp_path, function):
+def test_later_round_updates_an_output_file_in_place(tmp_path, function):
     workdir = Workdir(tmp_path, {"fit.py": UPDATES_IN_PLACE.format(function)})
     assert run(workdir, "fit.py").stdout == "[3, 4, 5] [3, 4, 5]\n"
 
@@ -627,13 +519,6 @@ def test_simulation_lets_a_round_overwrite_the_files_of_the_one_before(tmp_path)
     command = [sys.executable, "-m", "pyboinc", "simulate", "fit.py", "--select=baseline"]
     ran = workdir.run(command=command)
     assert ran.code == 0, ran
-
-
-def test_warning_of_other_bytes_is_repeated_with_the_cached_files(tmp_path):
-    body = "Path(f'{argument}.out').write_text(str(len(os.getcwd())))"
-    workdir = script(tmp_path, body, "outputs=['*']")
-    for _ in ("computed", "cached"):
-        assert run(workdir, "fit.py").stderr.count("writes other bytes to 0.out") == 1
 
 
 READS_AN_OPEN_DATABASE = """
@@ -660,20 +545,11 @@ def test_database_that_the_program_has_open_is_sent(tmp_path, statement):
 
 
 @pytest.mark.linux
-@pytest.mark.parametrize(
-    ("result", "code", "message"),
-    [
-        ("None", 0, "writes other bytes to 0.out"),
-        ("os.lstat('0.out').st_size", 2, "a host begins without your 0.out"),
-    ],
-)
-def test_trial_notices_a_subprocess_that_appends_to_an_earlier_file(
-    tmp_path, result, code, message
-):
-    body = f"os.system('echo new >> 0.out'); return {result}"
-    workdir = script(tmp_path, body, "outputs=['*.out']", "[0]")
+def test_subprocess_appends_to_an_earlier_file(tmp_path):
+    workdir = script(tmp_path, "os.system('echo new >> 0.out')", "outputs=['*.out']", "[0]")
     (workdir / "0.out").write_text("old\n")
-    assert message in run(workdir, "fit.py", code=code).stderr
+    run(workdir, "fit.py")
+    assert (workdir / "0.out").read_text() == "old\nnew\n"
 
 
 def test_listing_of_a_calls_own_directory_does_not_lack_a_later_stages_file(tmp_path):
@@ -701,17 +577,9 @@ def test_call_that_looks_for_a_file_it_has_removed_is_not_told_to_include_it(tmp
     assert "the call has removed data/sent.csv" in run(workdir, "fit.py", code=1).stderr
 
 
-def test_search_for_the_file_of_a_stage_that_ran_separately_is_reported(tmp_path):
+def test_search_gets_the_file_of_a_stage_that_ran_separately(tmp_path):
     workdir = script_with_odd_call(tmp_path, "glob.glob('hit*'); Path('sum.out').touch()")
     first = SCRIPT.format(body="Path('hit.out').touch()", settings="outputs=['*']", arguments="[0]")
     (workdir / "first.py").write_text(first.replace("call", "search"))
     run(workdir, "first.py")
-    assert "on a host that lacked hit.out" in run(workdir, "fit.py").stderr
-
-
-@pytest.mark.linux
-def test_call_that_checks_its_earlier_output_is_told_that_dates_are_lost(tmp_path):
-    body = "path = Path('0.out'); path.exists() and path.stat().st_mtime or path.write_text('x')"
-    workdir = script(tmp_path, body, "outputs=['*.out']", "[0]")
-    for count in (0, 1):
-        assert run(workdir, "fit.py", PYBOINC_FRESH="1").stderr.count("lose their dates") == count
+    assert "has missed hit.out on a host" in run(workdir, "fit.py").stderr

@@ -1,4 +1,4 @@
-"""Tests that a lab gets the user's files that a pool's first calls do not import or read."""
+"""Tests that a lab gets the user's files that calls may import later."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ def find(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Find]:
     sys.modules.pop("labtools", None)
 
 
-def selected(late: LateImports, with_all_compiled: bool = False) -> tuple[set[str], str]:
-    files, notes = late.select([sys.modules["labtools"].__file__], with_all_compiled)
+def selected(late: LateImports) -> tuple[set[str], str]:
+    files, notes = late.select([sys.modules["labtools"].__file__])
     return {file.as_posix().partition("/src/")[2] for file in files}, "\n".join(notes)
 
 
@@ -59,21 +59,10 @@ def test_only_imported_modules_are_sent_of_a_package_at_the_program(
     assert (late.installed, late.import_path) == ({"pytest"}, {tmp_path / "src"})
 
 
-@pytest.mark.parametrize(
-    ("body", "is_needed"),
-    [
-        ("from .fast import cube", True),
-        ("try: from .fast import cube\n except ImportError: pass", False),
-        ("pass", False),
-    ],
-)
-def test_compiled_files_are_sent_only_if_needed(find: Find, body: str, is_needed: bool) -> None:
+def test_compiled_files_are_sent_and_restrict_the_platform(find: Find) -> None:
     files = {f"labtools/{FAST}": "", "labtools/libs/libsolver.so.1": ""}
-    late = find(body, files)
-    sent, notes = selected(late)
-    assert (sent, "are compiled" in notes) == (({*files}, False) if is_needed else (set(), True))
-    assert late.compiled_packages(False) == ({"labtools"} if is_needed else set())
-    assert selected(late, with_all_compiled=True) == ({*files}, "")
+    late = find("pass", files)
+    assert (selected(late), late.compiled_packages()) == (({*files}, ""), {"labtools"})
 
 
 def test_secret_and_large_files_are_named_and_left_out(

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 from pools.pool_files import Landing
 
-from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.results import appends as appends_module
 from pyboinc.executor.remote.results.appends import Appends
+from pyboinc.executor.remote.results.trial_records import TrialRecord
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.jobdir.text_log import TextLog
 from pyboinc.slave.call_format import APPENDED, BEGUN
@@ -62,11 +62,13 @@ def test_program_that_has_the_file_open_does_not_overwrite_the_rows(tmp_path):
         pytest.param(BEGUN, {"overwritten": ["a"]}, "h 2", id="scratch file"),
     ],
 )
-def test_trials_decide_what_two_calls_make_of_an_existing_file(tmp_path, kind, derived, expected):
+def test_earlier_releases_trial_decides_what_two_calls_make_of_an_existing_file(
+    tmp_path, kind, derived, expected
+):
     (tmp_path / "a").write_text("h\nold\n")
     for _ in ("computed", "cached"):
         landing = Landing(tmp_path)
-        landing.function.derived_outputs = DerivedOutputs(**derived)
+        landing.sent_with(landing.job.requirements, TrialRecord(is_complete=True, **derived))
         for number in (1, 2):
             landing.receive("a", b"h\n%d\n" % number, kind, sequence=number)
         RETURNED_PATHS.clear()
@@ -74,10 +76,9 @@ def test_trials_decide_what_two_calls_make_of_an_existing_file(tmp_path, kind, d
 
 
 @pytest.mark.parametrize("order", [(1, 2), (2, 1)])
-def test_cached_rows_are_not_repeated_once_a_trial_has_seen_the_file_continued(tmp_path, order):
-    for numbers, derived in [((1, 2), DerivedOutputs()), (order, DerivedOutputs(appended=["a"]))]:
+def test_cached_rows_are_not_repeated_below_their_header(tmp_path, order):
+    for numbers in [(1, 2), order]:
         landing = Landing(tmp_path)
-        landing.function.derived_outputs = derived
         for number in numbers:
             landing.receive("a", b"h\n%d\n" % number, BEGUN, sequence=number)
         RETURNED_PATHS.clear()

@@ -162,15 +162,6 @@ def test_two_calls_with_one_file_name_are_reported_even_if_the_files_are_equal(t
     assert ["with the same content" in warning for warning in landing.warnings] == [True]
 
 
-def test_file_that_a_job_meant_to_extend_outlasts_later_versions(tmp_path):
-    Landing(tmp_path).receive("rows.csv", b"first")
-    landing = Landing(tmp_path)
-    landing.files.keep_files_replaced_by(0)
-    landing.receive("rows.csv", b"second")
-    Landing(tmp_path).receive("rows.csv", b"third")
-    assert kept_files(tmp_path) == [b"first"]
-
-
 def test_input_of_a_function_that_returns_no_files_is_protected_too(tmp_path):
     (tmp_path / "input.txt").write_text("input")
     landing = Landing(tmp_path)

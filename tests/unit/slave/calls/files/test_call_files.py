@@ -138,9 +138,8 @@ def test_declared_file_with_ten_times_the_limit_names_the_setting(tmp_path):
 
 
 LEFT_BEHIND = {
-    "too large": ("big.bin", bytes(10_000), {}, "too large to return; give the pool max_output="),
-    "code": ("model.py", b"", {}, "give it another name"),
-    "varying under a quorum": ("b.txt", b"", {"only": ["a.txt"]}, "as a quorum needs"),
+    "too large": ("big.bin", bytes(10_000), "too large to return; give the pool max_output="),
+    "code": ("model.py", b"", "give it another name"),
 }
 
 
@@ -148,10 +147,10 @@ LEFT_BEHIND = {
 def test_undeclared_file_that_cannot_return_fails_only_a_call_without_a_result(
     tmp_path, monkeypatch, case
 ):
-    name, content, options, reason = LEFT_BEHIND[case]
+    name, content, reason = LEFT_BEHIND[case]
     (tmp_path / "job").mkdir()
     monkeypatch.chdir(tmp_path / "job")
-    host = Host(tmp_path, AllWrittenFiles, **options)
+    host = Host(tmp_path, AllWrittenFiles)
     assert host.call(0, {"a.txt": b"kept", name: content})
     assert host.files.by_call == {0: [(WRITTEN, "a.txt", b"kept")]}
     assert host.files.names_left() == [name]
@@ -161,7 +160,7 @@ def test_undeclared_file_that_cannot_return_fails_only_a_call_without_a_result(
 
 
 def test_unseen_file_of_a_later_short_call_returns_with_the_last_call(tmp_path):
-    host = Host(tmp_path, AllWrittenFiles, only=["*.txt"])
+    host = Host(tmp_path, AllWrittenFiles)
     host.call(0, {})
     (host.directory / "by_c_code.txt").write_bytes(b"x")
     host.call(1, {"a.txt": b"y"})
@@ -171,12 +170,6 @@ def test_unseen_file_of_a_later_short_call_returns_with_the_last_call(tmp_path):
         1: [(WRITTEN, "a.txt", b"y")],
         2: [(WRITTEN, "by_c_code.txt", b"x")],
     }
-
-
-def test_scratch_file_stays_behind_without_failing_its_call(tmp_path):
-    host = Host(tmp_path, AllWrittenFiles, skipped=["scratch.bin"])
-    assert host.call(0, {"scratch.bin": b"x"}, result=None)
-    assert host.files.by_call == {}
 
 
 def test_files_give_way_to_the_results(tmp_path):

@@ -12,33 +12,26 @@ from pyboinc.slave.calls.observers.symptoms import RAISED, Symptom
 from pyboinc.worker.host_view import is_users_own_path
 
 
-@pytest.mark.parametrize(
-    ("caught", "has_any_result", "are_suspicious"),
-    [(0, False, True), (0, True, True), (1, False, False), (3, True, False), (3, False, True)],
-)
-def test_exceptions_are_suspicious_if_they_are_ignored_or_all_calls_raise(
-    caught, has_any_result, are_suspicious
-):
+@pytest.mark.parametrize("caught", [0, 1, 3])
+def test_exceptions_are_overlooked_if_the_script_has_caught_none(caught):
     raised = CallExceptions()
-    raised.has_any_result = has_any_result
     for number in range(3):
         future = Future()
         future.set_exception(ValueError(number))
         raised.add(future, future.exception())
         with suppress(ValueError):
             assert number >= caught or future.result()
-    assert raised.are_suspicious() == are_suspicious
     assert raised.are_overlooked() == (not caught)
 
 
 @pytest.mark.parametrize(
     "text",
-    ["", "7", '["raised", 1]', '["other"]', '["raised", "", "", "", NaN]', "[" * 10_000],
+    ["", "7", '["raised", 1]', '["other"]', "{}", "[" * 10_000],
     ids=lambda text: text[:30],
 )
 def test_malformed_symptom_of_a_host_is_ignored(text):
     assert Symptom.decode(text) is None
-    assert Symptom.decode(Symptom(RAISED, seconds=0.5).encode()) == Symptom(RAISED, seconds=0.5)
+    assert Symptom.decode(Symptom(RAISED, "OSError").encode()) == Symptom(RAISED, "OSError")
 
 
 @pytest.mark.parametrize(

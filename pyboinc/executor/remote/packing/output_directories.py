@@ -8,34 +8,30 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
-from itertools import chain, islice
+from itertools import islice
 
 from pyboinc.executor.remote.logical_clock import next_moment
-from pyboinc.executor.remote.patterns.file_patterns import find_matches
 from pyboinc.executor.returned_paths import RETURNED_PATHS
-from pyboinc.jobs.jobdir.ownership import OUTCOME_DIRECTORIES
 from pyboinc.reuse.folder_files import is_below
 from pyboinc.reuse.program_files import PROGRAM_FILES
-from pyboinc.slave.calls.files.output_patterns import JOB_DIRECTORY_ROOT, patterns_by_directory
+from pyboinc.slave.calls.files.output_patterns import patterns_by_directory
 from pyboinc.slave.files_left import walk_files
 from pyboinc.slave.output_files import parts_of
-from pyboinc.slave.portable_paths import absolute_path
 
-MAX_DIRECTORIES = 100  # a host searches them all for files after each call
+_MAX_DIRECTORIES = 100  # a host searches them all for files after each call
 _MAX_UNDECLARED_DIRECTORIES = 2_000
 
 
 class OutputDirectories:
     """The directories that a job creates on its host before it runs any call.
 
-    They come from three sources:
+    They come from two sources:
 
     * the *patterns* of the setting ``outputs``, resolved against *roots* (the working directory,
       the script's directory and the job directory);
-    * the directory patterns that were derived from *trials*, which are local test runs;
     * directories that the main program created below the function's *directories*.
     """
 
@@ -50,30 +46,17 @@ class OutputDirectories:
         self._directories = directories
         self._paths: list[str] = []
         self._searched_at = 0
-        self._searched_for: Collection[str] = ()
 
-    def for_call(self, submitted_at: int, derived: Collection[str]) -> list[str]:
-        """Return the directories for a call, searching again if the cached list may be stale.
-
-        *submitted_at* is the call's logical time, and *derived* are the patterns from trials.
-        """
-        if submitted_at > self._searched_at or derived != self._searched_for:
+    def for_call(self, submitted_at: int) -> list[str]:
+        """Return the directories for a call that was submitted at this logical time."""
+        if submitted_at > self._searched_at:
             self._searched_at = next_moment()
-            self._searched_for = derived
             declared = find_output_directories(self._roots, self._patterns)
-            undeclared = chain(self._derived_from_trials(), self._made_by_program())
             self._paths = [
-                *islice(declared, MAX_DIRECTORIES),
-                *islice(undeclared, _MAX_UNDECLARED_DIRECTORIES),
+                *islice(declared, _MAX_DIRECTORIES),
+                *islice(self._made_by_program(), _MAX_UNDECLARED_DIRECTORIES),
             ]
         return self._paths
-
-    def _derived_from_trials(self) -> list[str]:
-        job_directory = self._roots[JOB_DIRECTORY_ROOT]
-        names = find_matches(job_directory, self._searched_for)
-        allowed = (name for name in names if name not in OUTCOME_DIRECTORIES)
-        paths = (absolute_path(name, job_directory) for name in allowed)
-        return sorted(filter(os.path.isdir, paths))
 
     def _made_by_program(self) -> list[str]:
         created = sorted(PROGRAM_FILES.new_directories.copy())

@@ -4,7 +4,7 @@ import pytest
 from pools.served_pools import run
 from runs.masters import Workdir
 
-from pyboinc.executor.remote.patterns.output_directories import find_output_directories
+from pyboinc.executor.remote.packing.output_directories import find_output_directories
 
 
 @pytest.mark.parametrize(
@@ -50,5 +50,5 @@ if __name__ == "__main__":
 """
 
 
-def test_call_finds_the_directories_of_its_round_even_if_no_trial_writes_there(tmp_path):
+def test_call_finds_the_directories_of_its_round(tmp_path):
     assert run(Workdir(tmp_path, {"fit.py": ROUNDS}), "fit.py").stdout == "['hit.txt']\n" * 2

@@ -1,14 +1,11 @@
-"""Tests calls that outlast their trial.
-
-Here, ``compute()`` stands for hours of work: it never returns on the user's computer, and takes no
-time on a host.  So each test also shows that no call runs to its end locally.
-"""
+"""Tests that a call gets the files and variables that it misses on its host."""
 
 from __future__ import annotations
 
 import re
-import signal
+import sqlite3
 import zipfile
+from contextlib import closing
 from pathlib import Path
 from textwrap import dedent, indent
 
@@ -25,50 +22,18 @@ import glob, os, subprocess, sys, time
 from pathlib import Path
 from pyboinc import ProcessPoolExecutor
 
-def place():
-    if os.path.isdir(".pyboinc"):
-        return "fork"
-    return "sandbox" if "-try-" in os.getcwd() else "host"
-
-def compute():
-    if place() != "host":
-        os.system("sleep 600")
-
-def wait_for_host():
-    os.system("cd / && until grep -qs . {state}/arrived; do sleep 0.1; done")
-
 def call(argument):
 {body}
 
 if __name__ == "__main__":
-    from pyboinc.executor.remote.trials import function_trial, launcher
-    function_trial.PROBE_SECONDS = 1
-    launcher.MAX_TRIAL_SECONDS = {cut_off}
-    from pyboinc.executor.remote import host_only_failures
-    host_only_failures.FAR_SOONER = float("inf")  # these calls are meant to end sooner on a host
-    from pyboinc.executor.dispatch.pool_master import PoolMaster
-
-    def on_all_jobs_finished(master, wait=PoolMaster._wait_for_trial):
-        os.system("cd / && echo yes > {state}/arrived")
-        if os.getenv("BOINC_KILL"):
-            os.kill(os.getpid(), 9)
-        wait(master)
-
-    PoolMaster._wait_for_trial = on_all_jobs_finished
     for arguments in {rounds}:
         with ProcessPoolExecutor() as pool:
             print(list(pool.map(call, arguments)))
 """
-NO_TRIAL = {"PYBOINC_SKIP_TRIAL": "1"}
 
 
-def project(path, body, files=(), rounds=([0, 1],), cut_off=1, signals=None):
-    source = SCRIPT.format(
-        body=indent(dedent(body), "    "),
-        rounds=rounds,
-        cut_off=cut_off,
-        state=str(signals or path / ".pyboinc").lstrip("/"),
-    )
+def project(path, body, files=(), rounds=([0, 1],)):
+    source = SCRIPT.format(body=indent(dedent(body), "    "), rounds=rounds)
     for name in files:
         (path / name).parent.mkdir(parents=True, exist_ok=True)
     return Workdir(path, {"fit.py": source, **dict(files)})
@@ -83,7 +48,6 @@ def test_files_written_at_the_end_arrive_and_the_next_run_reuses_them(tmp_path):
     body = """
         source, target = argument
         text = Path(source).read_text()
-        compute()
         os.system(f"cp {source} {target}; echo {text} > logs/{text}; echo {text} >> all.txt")
         Path("scratch.tmp").write_text(text)
         with open("table.csv", "a") as file:
@@ -103,30 +67,18 @@ def test_files_written_at_the_end_arrive_and_the_next_run_reuses_them(tmp_path):
 
 def test_solver_replaces_the_old_output_that_its_command_names(tmp_path):
     body = """
-        seconds = 0 if place() == "host" else 600
-        subprocess.run(["sh", "solve.sh", str(seconds), f"out/{argument}.dat"])
+        subprocess.run(["sh", "solve.sh", f"out/{argument}.dat"])
     """
-    files = {"solve.sh": "sleep $1 && echo new > $2", "out/0.dat": "old", "out/1.dat": "old"}
+    files = {"solve.sh": "echo new > $1", "out/0.dat": "old", "out/1.dat": "old"}
     run(project(tmp_path, body, files), "fit.py")
     assert [path.read_text() for path in tmp_path.glob("out/*")] == ["new\n"] * 2
-
-
-def test_fully_tried_call_replaces_an_old_output_that_it_has_tested(tmp_path):
-    body = """
-        os.path.exists("out.txt")
-        time.sleep(1.5 * (place() == "host"))  # longer than a host waits for the file's creation
-        Path("out.txt").write_text("new")
-    """
-    workdir = project(tmp_path, body, {"out.txt": "old"}, [[0]], cut_off=60)
-    run(workdir, "fit.py")
-    assert (workdir / "out.txt").read_text() == "new"
 
 
 def test_refused_file_is_placed_by_the_advised_setting_without_a_new_job(tmp_path):
     body = "(Path.cwd().parent / 'elsewhere/a.txt').write_text('a'); Path('Makefile').touch()"
     (tmp_path / "elsewhere").mkdir()
     workdir = project(tmp_path / "job", body, rounds=[[0]])
-    stderr = run(workdir, "fit.py", code=1, **NO_TRIAL).stderr
+    stderr = run(workdir, "fit.py", code=1).stderr
     assert not (workdir / "Makefile").exists()
 
     run(workdir, "fit.py", PYBOINC_OUTPUTS=re.search(r"PYBOINC_OUTPUTS=(\S+),", stderr)[1])
@@ -150,7 +102,7 @@ def test_call_stops_at_each_missed_file_and_is_sent_again_with_it(tmp_path):
         "late/__init__.py": "VALUE = 3",
         "parts/a.txt": "",
     }
-    ran = run(project(tmp_path, body, files, [[0]]), "fit.py", **NO_TRIAL)
+    ran = run(project(tmp_path, body, files, [[0]]), "fit.py")
     assert ran.stdout == "[('solved', 3, ['parts/a.txt'])]\n"
     assert "has missed optional.cfg on a host" in ran.stderr
     assert "include=['parts/*.txt']" in ran.stderr
@@ -158,11 +110,10 @@ def test_call_stops_at_each_missed_file_and_is_sent_again_with_it(tmp_path):
 
 
 def test_file_arrives_in_a_directory_that_the_function_spells_out(tmp_path):
-    body = "compute(); Path(f'../results/fit_{argument}.txt').touch(); return argument"
+    body = "Path(f'../results/fit_{argument}.txt').touch(); return argument"
     (tmp_path / "results").mkdir()
-    stderr = run(project(tmp_path / "scripts", body), "fit.py").stderr
+    run(project(tmp_path / "scripts", body), "fit.py")
     assert sorted(path.name for path in tmp_path.glob("results/*")) == ["fit_0.txt", "fit_1.txt"]
-    assert stderr.endswith("pyboinc: 2 files came back without a pattern, in ../results/\n")
 
 
 PUBLIC = {"PYBOINC_PUBLIC_HOSTS": "1"}
@@ -170,29 +121,124 @@ PUBLIC = {"PYBOINC_PUBLIC_HOSTS": "1"}
 
 def test_public_hosts_call_stops_at_a_variable_that_was_not_sent(tmp_path):
     workdir = project(tmp_path, "return os.getenv('QT_COLOUR') or time.sleep(600)", rounds=[[0]])
-    environ = {"QT_COLOUR": "red", **PUBLIC, **NO_TRIAL}
+    environ = {"QT_COLOUR": "red", **PUBLIC}
     assert 'send_env = ["QT_COLOUR"]' in run(workdir, "fit.py", code=2, **environ).stderr
     assert run(workdir, "fit.py", PYBOINC_SEND_ENV="QT_COLOUR", **environ).stdout == "['red']\n"
 
 
 def test_public_hosts_call_stops_at_a_command_line_that_was_not_sent(tmp_path):
     workdir = project(tmp_path, "return '--fast' in sys.argv", rounds=[[0]])
-    assert "reads sys.argv" in run(workdir, "fit.py", "--fast", code=1, **PUBLIC, **NO_TRIAL).stderr
+    assert "reads sys.argv" in run(workdir, "fit.py", "--fast", code=1, **PUBLIC).stderr
 
 
 def test_private_host_gets_a_variable_and_the_command_line_on_request(tmp_path):
     workdir = project(tmp_path, "return os.getenv('QT_COLOUR'), '--fast' in sys.argv", rounds=[[0]])
     for colour in ("red", "blue"):
-        ran = run(workdir, "fit.py", "--fast", QT_COLOUR=colour, **NO_TRIAL)
+        ran = run(workdir, "fit.py", "--fast", QT_COLOUR=colour)
         assert ran.stdout == f"[({colour!r}, True)]\n"
 
 
 def test_initializer_gets_a_variable_on_request(tmp_path):
     workdir = project(tmp_path, "return colour", rounds=[[0]])
     source = (workdir / "fit.py").read_text().replace("Executor()", "Executor(initializer=begin)")
-    begin = "def begin():\n    global colour\n    colour = os.getenv('QT_COLOUR')\n\ndef place"
-    (workdir / "fit.py").write_text(source.replace("def place", begin))
-    assert run(workdir, "fit.py", QT_COLOUR="red", **NO_TRIAL).stdout == "['red']\n"
+    begin = "def begin():\n    global colour\n    colour = os.getenv('QT_COLOUR')\n\ndef call"
+    (workdir / "fit.py").write_text(source.replace("def call", begin))
+    assert run(workdir, "fit.py", QT_COLOUR="red").stdout == "['red']\n"
+
+
+WITH_SETUP = """
+import os, sqlite3, subprocess
+from pyboinc import Pool
+
+{top}
+
+def begin():
+    global gain
+    gain = {gain}
+
+def call(number):
+    return number * int(gain)
+
+if __name__ == "__main__":
+    with Pool(initializer=begin) as pool:
+        print(pool.map(call, [1, 2]))
+"""
+
+
+@pytest.mark.parametrize(
+    "gain",
+    [
+        "open('gain.txt').read()",
+        "open('gain.txt').read() if os.path.exists('gain.txt') else 1",
+        "subprocess.getoutput('f=gain; cat $f.txt')",
+    ],
+    ids=["read", "optional", "subprocess"],
+)
+def test_initializer_gets_a_file_on_request(tmp_path, gain):
+    workdir = Workdir(tmp_path, {"fit.py": WITH_SETUP.format(top="", gain=gain), "gain.txt": "7"})
+    assert run(workdir, "fit.py").stdout == "[7, 14]\n"
+    if "subprocess" not in gain:  # these hosts get no placeholders
+        assert 'include = ["gain.txt"]' in run(workdir, "fit.py", code=2, **PUBLIC).stderr
+
+
+@pytest.mark.parametrize(
+    ("top", "gain"),
+    [
+        ("db = sqlite3.connect('gain.db')", "db.execute('select * from gains').fetchone()[0]"),
+        ("file = open('gain.txt')", "os.pread(file.fileno(), 1, 0)"),
+    ],
+    ids=["database", "file"],
+)
+@pytest.mark.parametrize("is_in_initializer", [False, True])
+def test_import_gets_the_file_that_a_variable_has_open(tmp_path, top, gain, is_in_initializer):
+    source = WITH_SETUP.format(top=top, gain=gain if is_in_initializer else 0)
+    source = source if is_in_initializer else source.replace("int(gain)", f"int({gain})")
+    workdir = Workdir(tmp_path, {"fit.py": source, "gain.txt": "7"})
+    with closing(sqlite3.connect(tmp_path / "gain.db")) as database:
+        database.executescript("create table gains as select 7")
+    assert run(workdir, "fit.py").stdout == "[7, 14]\n"
+
+
+@pytest.mark.parametrize("variable", ["db", "db.cursor()"])
+def test_call_fails_if_the_main_block_has_changed_its_database_in_memory(tmp_path, variable):
+    top = "db = sqlite3.connect(':memory:'); db.execute('create table t as select 7')"
+    top += f"; t = {variable}"
+    source = WITH_SETUP.format(top=top, gain="sum(n for n, in t.execute('select * from t'))")
+    workdir = Workdir(tmp_path, {"fit.py": source})
+    assert run(workdir, "fit.py").stdout == "[7, 14]\n"
+
+    insert = "    db.execute('insert into t values (1)')\n    with Pool"
+    (workdir / "fit.py").write_text(source.replace("    with Pool", insert))
+    assert "the call uses t, which is not as in" in run(workdir, "fit.py", code=1).stderr
+
+
+def test_settings_that_only_a_subprocess_reads_at_home_are_named(tmp_path):
+    (tmp_path / "home").mkdir()
+    (tmp_path / "home/.solverrc").write_text("tight")
+    body = """return subprocess.getoutput("cd; name=solver; cat .${name}rc 2> /dev/null")"""
+    workdir = project(tmp_path / "study", body, rounds=[[0]])
+    home = {"HOME": str(tmp_path / "home")}
+    stderr = run(workdir, "fit.py", **home).stderr
+    (path,) = re.findall(r"has tried to read .*solverrc.* include=\['(.*)'\]", stderr)
+    assert run(workdir, "fit.py", PYBOINC_INCLUDE=path, **home).stdout == "['tight']\n"
+
+
+def test_call_gets_the_database_that_it_opens(tmp_path):
+    body = """
+        import sqlite3
+        database = sqlite3.connect("rows" + ".db")
+        return database.execute("select count(*) from sqlite_master").fetchone()[0]
+    """
+    workdir = project(tmp_path, body, rounds=[[0]])
+    with closing(sqlite3.connect(tmp_path / "rows.db")) as database:
+        database.execute("create table rows(number)")
+    assert run(workdir, "fit.py").stdout == "[1]\n"
+
+
+def test_hidden_file_comes_back_only_if_the_function_spells_out_its_name(tmp_path):
+    body = "Path(f'.{argument}.done').touch(); Path(chr(46) + 'other').touch(); return argument"
+    run(project(tmp_path, body), "fit.py")
+    assert sorted(path.name for path in tmp_path.glob(".[!p]*")) == [".0.done", ".1.done"]
 
 
 def test_existing_table_is_continued_or_replaced_as_it_would_be_locally(tmp_path):
@@ -205,7 +251,7 @@ def test_existing_table_is_continued_or_replaced_as_it_would_be_locally(tmp_path
     """
     files = dict.fromkeys(["fresh.csv", "continued.csv"], "old\n")
     workdir = project(tmp_path, body, files, [["fresh", "continued"]])
-    run(workdir, "fit.py", **NO_TRIAL)
+    run(workdir, "fit.py")
     assert [(workdir / name).read_text() for name in files] == ["new\n", "old\nnew\n"]
 
 
@@ -216,7 +262,7 @@ def test_calls_that_share_an_existing_table_are_not_sent_again(tmp_path):
             file.write("n\\n" * is_new + f"{argument}\\n")
     """
     workdir = project(tmp_path, body, {"all.csv": "n\n9\n"})
-    run(workdir, "fit.py", **NO_TRIAL)
+    run(workdir, "fit.py")
     assert sorted((workdir / "all.csv").read_text().split()) == ["0", "1", "9", "n"]
     assert job_count(workdir) == 2
 
@@ -226,7 +272,7 @@ def test_edited_file_that_a_solver_updates_in_place_is_computed_again(tmp_path):
     workdir = project(tmp_path, body, rounds=[["a.log"]])
     for lines in ("21", "43"):
         (workdir / "a.log").write_text("\n".join(lines))
-        assert "returncode=0" in run(workdir, "fit.py", **NO_TRIAL).stdout
+        assert "returncode=0" in run(workdir, "fit.py").stdout
         assert (workdir / "a.log").read_text().split() == sorted(lines)
 
 
@@ -235,7 +281,7 @@ def test_solver_gets_its_own_output_if_the_user_has_edited_it(tmp_path):
     workdir = project(tmp_path, body, rounds=[[0]])
     for state in ("first", "second"):
         (workdir / "state.txt").write_text(state)
-        assert run(workdir, "fit.py", **NO_TRIAL).stdout == f"[{state!r}]\n"
+        assert run(workdir, "fit.py").stdout == f"[{state!r}]\n"
 
 
 def stored_for_hosts(workdir):
@@ -249,13 +295,12 @@ def stored_for_hosts(workdir):
     return b"".join(contents)
 
 
-@pytest.mark.parametrize("environ", [{}, NO_TRIAL], ids=["tried", "untried"])
-def test_file_is_sent_only_when_a_call_asks_for_it(tmp_path, environ):
+def test_file_is_sent_only_when_a_call_asks_for_it(tmp_path):
     body = "return subprocess.getoutput(f'f=data/{argument}; cat $f.txt')"
     files = {f"data/{number}.txt": f"asked for {number}" for number in range(3)}
     files |= dict.fromkeys(["grades.csv", "data/7.txt", "data/1.bak"], "Q4711 has failed")
-    workdir = project(tmp_path, body, files, [[0, 1, 2]], cut_off=60)
-    ran = run(workdir, "fit.py", **environ)
+    workdir = project(tmp_path, body, files, [[0, 1, 2]])
+    ran = run(workdir, "fit.py")
     assert ran.stdout == "['asked for 0', 'asked for 1', 'asked for 2']\n"
     stored = stored_for_hosts(workdir)
     assert (b"asked for 1" in stored, b"Q4711 has failed" in stored) == (True, False)
@@ -264,7 +309,7 @@ def test_file_is_sent_only_when_a_call_asks_for_it(tmp_path, environ):
 def test_command_gets_the_matches_of_its_glob_and_the_run_names_what_else_it_lacks(tmp_path):
     body = "return subprocess.getoutput('cat parts/*; ls data $QT_COLOUR')"
     workdir = project(tmp_path, body, {"parts/a.txt": "a", "data/b.txt": ""}, [[0]])
-    ran = run(workdir, "fit.py", QT_COLOUR="red", **NO_TRIAL)
+    ran = run(workdir, "fit.py", QT_COLOUR="red")
     assert ran.stdout == "['ab.txt']\n"
     assert "include=['data']" in ran.stderr
     assert "send_env=['QT_COLOUR']" in ran.stderr
@@ -278,12 +323,12 @@ def test_program_gets_the_files_that_it_reads(tmp_path):
     """
     files = {"db/reads.index": "ACG", "db/reads.names": "first", "db/other.txt": "old"}
     workdir = project(tmp_path, body, files, [[0]])
-    ran = run(workdir, "fit.py", **NO_TRIAL)
+    ran = run(workdir, "fit.py")
     assert (ran.stdout, (workdir / "found.txt").read_text()) == ("['first']\n", "ACG")
     assert "may be wrong" not in ran.stderr
 
     (workdir / "db/reads.index").write_text("ACGT")
-    run(workdir, "fit.py", **NO_TRIAL)
+    run(workdir, "fit.py")
     assert (workdir / "found.txt").read_text() == "ACGT"
 
 
@@ -293,21 +338,18 @@ def test_files_outdate_a_result_that_has_only_tested_or_listed_them(tmp_path):
         return os.path.exists("flag.txt"), len(glob.glob("parts/*"))
     """
     workdir = project(tmp_path, body, dict.fromkeys(["flag.txt", "parts/a"], "1"), [[0]])
-    ran = run(workdir, "fit.py", **NO_TRIAL)
+    ran = run(workdir, "fit.py")
     assert ran.stdout == "[(True, 1)]\n"
     (workdir / "parts/a").unlink()
-    assert run(workdir, "fit.py", **NO_TRIAL).stdout == "[(True, 0)]\n"
+    assert run(workdir, "fit.py").stdout == "[(True, 0)]\n"
 
 
-def test_untried_quick_call_gets_the_file_that_its_c_code_reads(tmp_path):
+def test_call_gets_the_file_that_its_c_code_reads(tmp_path):
     body = """
         libc = __import__("ctypes").CDLL(None)
         return libc.open(b"other/table" if argument == 1 else b"table", 0) > 0
     """
-    workdir = project(tmp_path, body, {"table": "1", "other/table": ""}, [[0, 1, 2]], cut_off=60)
-    source = workdir / "fit.py"
-    no_sample = "    function_trial.SAMPLE_SECONDS = 0\n    launcher.MAX"
-    source.write_text(source.read_text().replace("    launcher.MAX", no_sample))
+    workdir = project(tmp_path, body, {"table": "1", "other/table": ""}, [[0, 1, 2]])
     assert run(workdir, "fit.py").stdout == "[True, True, True]\n"
 
 
@@ -319,7 +361,7 @@ def test_call_gets_all_matches_of_its_glob_at_once_and_may_extend_an_old_log(tmp
     """
     files = {f"runs/{number}/x.txt": f"{number}" for number in range(4)}
     workdir = project(tmp_path, body, {**files, "solver.log": "old"}, [[0]])
-    assert run(workdir, "fit.py", **NO_TRIAL).stdout == "[6]\n"
+    assert run(workdir, "fit.py").stdout == "[6]\n"
     assert job_count(workdir) == 2
 
 
@@ -327,7 +369,7 @@ def test_program_neither_sees_nor_gets_files_that_must_not_leave(tmp_path):
     body = "return subprocess.getoutput('p=data/db; cat $p.ini 2> /dev/null; find .')"
     files = dict.fromkeys(["data/.hidden", "data/id_rsa", ".private/a.txt", "data/b.txt"], "")
     files["data/db.ini"] = "url = postgres://ann:Xk29vLq81zPw@db.example.org/survey"
-    ran = run(project(tmp_path, body, files, [[0]]), "fit.py", **NO_TRIAL)
+    ran = run(project(tmp_path, body, files, [[0]]), "fit.py")
     assert "b.txt" in ran.stdout
     assert not re.search("hidden|id_rsa|private|db.ini|Xk29", ran.stdout)
     assert "has tried to read data/db.ini, which no host gets on request" in ran.stderr
@@ -338,7 +380,7 @@ def test_program_of_a_later_round_reads_the_file_of_an_earlier_one(tmp_path):
         return subprocess.getoutput(f"n={argument}; echo $(cat $((n - 1)).txt) $n | tee $n.txt")
     """
     workdir = project(tmp_path, body, {"0.txt": "0"}, [[1], [2]])
-    assert run(workdir, "fit.py", **NO_TRIAL).stdout == "['0 1']\n['0 1 2']\n"
+    assert run(workdir, "fit.py").stdout == "['0 1']\n['0 1 2']\n"
 
 
 def test_call_replaces_an_earlier_rounds_file_that_it_has_removed(tmp_path):
@@ -348,14 +390,14 @@ def test_call_replaces_an_earlier_rounds_file_that_it_has_removed(tmp_path):
             file.write(str(argument))
     """
     workdir = project(tmp_path, body, rounds=[[1], [2]])
-    run(workdir, "fit.py", **NO_TRIAL)
+    run(workdir, "fit.py")
     assert (workdir / "steps.txt").read_text() == "2"
 
 
 def test_run_warns_if_the_home_directory_leaves_a_program_without_an_outline(tmp_path):
     body = "return subprocess.getoutput('grep -r iron data')"
     workdir = project(tmp_path, body, {"data/a.txt": "iron"}, [[0]])
-    stderr = run(workdir, "fit.py", HOME=str(tmp_path), **NO_TRIAL).stderr
+    stderr = run(workdir, "fit.py", HOME=str(tmp_path)).stderr
     assert "whose reads its host cannot observe" in stderr
     assert "include=['data']" in stderr
 
@@ -363,7 +405,7 @@ def test_run_warns_if_the_home_directory_leaves_a_program_without_an_outline(tmp
 def test_run_says_where_the_outline_of_a_large_directory_ends(tmp_path):
     files = {f"data/{number:04}.txt": "x" for number in range(MAX_FILES + 1)}
     workdir = project(tmp_path, "return subprocess.getoutput('true')", files, [[0]])
-    stderr = run(workdir, "fit.py", **NO_TRIAL).stderr
+    stderr = run(workdir, "fit.py").stderr
     assert re.search(r"knows only the 2,000 files up to data/199\d.txt", stderr)
 
 
@@ -372,90 +414,13 @@ def test_public_host_gets_an_unread_argument_unless_it_may_be_secret(tmp_path, s
     files = dict.fromkeys(["a.csv", secret], "")
     body = "return os.system(f'test -e {argument}') == 0"
     workdir = project(tmp_path, body, files, [["a.csv"], [secret]])
-    ran = run(workdir, "fit.py", code=2, PYBOINC_PUBLIC_HOSTS="1", **NO_TRIAL)
+    ran = run(workdir, "fit.py", code=2, PYBOINC_PUBLIC_HOSTS="1")
     assert ran.stdout == "[True]\n"
     assert f'include = ["{secret}"]' in ran.stderr
-
-
-def test_function_is_tried_once_in_a_run(tmp_path):
-    body = """
-        if argument and place() != "host":
-            os.abort()
-        colour = os.environ["QT_COLOUR"]
-        compute()
-        return colour
-    """
-    ran = run(project(tmp_path, body, rounds=[[0], [1]]), "fit.py", QT_COLOUR="red")
-    assert ran.stdout == "['red']\n" * 2
-
-
-def test_difference_that_the_trial_finds_after_hosts_have_finished_stops_the_run(
-    tmp_path, shared_with_trials
-):
-    body = """
-        if place() != "host":
-            wait_for_host()
-        Path("out.txt").touch()
-        return place() == "fork"
-    """
-    workdir = project(tmp_path, body, rounds=[[0]], cut_off=60, signals=shared_with_trials)
-    for advice in ("the first jobs sent to your computers are cancelled", "gives True here"):
-        ran = run(workdir, "fit.py", code=2)
-        assert advice in ran.stderr
-        assert not ran.stdout
-        assert not (workdir / "out.txt").exists()
-
-
-def test_first_jobs_are_not_used_if_the_trial_finds_another_input(tmp_path, shared_with_trials):
-    body = """
-        if place() != "host":
-            wait_for_host()
-        return subprocess.getoutput("cat table$(echo .txt)")
-    """
-    workdir = project(
-        tmp_path, body, {"table.txt": "7"}, [[0]], cut_off=60, signals=shared_with_trials
-    )
-    ran = run(workdir, "fit.py", code=2, **PUBLIC)  # a private host notices the file itself
-    assert not ran.stdout
-    assert 'include = ["table.txt"]' in ran.stderr
-
-
-def test_run_that_is_killed_during_the_trial_repeats_only_the_trial(tmp_path, shared_with_trials):
-    body = """
-        if place() != "host":
-            wait_for_host()
-        return argument
-    """
-    workdir = project(tmp_path, body, rounds=[[5]], cut_off=60, signals=shared_with_trials)
-    run(workdir, "fit.py", code=-signal.SIGKILL, BOINC_KILL="1")
-    ran = run(workdir, "fit.py", BOINC_KILL="", PYBOINC_VERBOSE="1")
-    assert "trying call() here" in ran.stderr
-    assert ran.stdout == "[5]\n"
-    assert job_count(workdir) == 1
-
-
-def test_solver_that_gives_up_at_once_under_a_hosts_conditions_stops_the_run(tmp_path):
-    (tmp_path / "setup.sh").touch()
-    files = {"solve.sh": "cat ../setup.sh && sleep 600"}
-    workdir = project(tmp_path / "job", "os.system('sh solve.sh')", files, [[0]], cut_off=8)
-    source = workdir / "fit.py"
-    any_time = "from pyboinc.executor.remote.trials import comparison; comparison._EARLY_SHARE = 9"
-    patched = source.read_text().replace("    launcher.MAX", f"    {any_time}\n    launcher.MAX")
-    source.write_text(patched)
-    stderr = run(workdir, "fit.py", code=2).stderr
-    assert "takes long here, but ends at once there" in stderr
-    assert "../setup.sh: No such file" in stderr
-
-
-def test_calls_are_sent_if_the_trial_runs_out_of_memory(tmp_path):
-    body = "return argument if place() == 'host' else os.kill(os.getpid(), 9)"
-    ran = run(project(tmp_path, body, cut_off=60), "fit.py")
-    assert ran.stdout == "[0, 1]\n"
-    assert "runs out of memory on this computer" in ran.stderr
 
 
 def test_quorum_delivers_the_files_on_which_its_hosts_agree(tmp_path):
     body = "Path('a.txt').write_text('stable')"
     workdir = project(tmp_path, body, rounds=[[0]])
-    run(workdir, "fit.py", PYBOINC_QUORUM="2", PYBOINC_WORKERS="2", **NO_TRIAL)
+    run(workdir, "fit.py", PYBOINC_QUORUM="2", PYBOINC_WORKERS="2")
     assert (workdir / "a.txt").read_text() == "stable"
