@@ -198,8 +198,7 @@ class ArchiveBuilder:
 
     def _included_files(self) -> list[str]:
         """Return the files that ``include`` names, and those of imports inside functions."""
-        are_managed = self.context.hosts.are_managed
-        late = self.function.find_late_files() if are_managed else {}
+        late = self.function.find_late_files()
         self.needs.add(Observation(file_reasons=late))
         return [*self._included.search_without_cache(), *map(self.program.recorded_name, late)]
 

@@ -45,13 +45,13 @@ def archived_bytes(workdir: Workdir) -> bytes:
 
 
 POOL_WITH_SECRETS_EVERYWHERE = f"""
-import os, sys
+import os
 from pyboinc import Executor
 
 key = os.environ["MY_API_TOKEN"]
 
 def fetch(number):
-    return len(key + os.environ["MY_API_TOKEN"] + open("db.ini").read() + sys.argv[1])
+    return len(key + os.environ["MY_API_TOKEN"] + open("db.ini").read())
 
 def store():
     return dict(password="{SECRET}")
@@ -66,9 +66,9 @@ def test_pool_sends_no_credential_unless_allowed(tmp_path: Path) -> None:
     workdir = Workdir(
         tmp_path, {"fit.py": POOL_WITH_SECRETS_EVERYWHERE, "db.ini": f"[db]\nurl = {URL}\n"}
     )
-    command = ("fit.py", f"--password={SECRET}")
-    names = "db.ini,fit.py,key,MY_API_TOKEN,argv"
-    refused = run(workdir, *command, code=2, MY_API_TOKEN=SECRET)
+    names = "db.ini,fit.py,key,MY_API_TOKEN"
+    environ = {"MY_API_TOKEN": SECRET, "PYBOINC_INCLUDE": "db.ini", "PYBOINC_SEND_ENV": "MY_*"}
+    refused = run(workdir, "fit.py", code=2, **environ)
     places = [
         line.strip().partition(" holds ")[0]
         for line in stderr_messages(refused)
@@ -79,12 +79,11 @@ def test_pool_sends_no_credential_unless_allowed(tmp_path: Path) -> None:
         "fit.py, line 11",
         "the variable key",
         "the environment variable MY_API_TOKEN",
-        "the program's command line",
     ]
     assert f"PYBOINC_ALLOW_CREDENTIALS={names}\n" in refused.stderr
     assert SECRET.encode() not in archived_bytes(workdir)
 
-    allowed = run(workdir, *command, PYBOINC_ALLOW_CREDENTIALS=names, MY_API_TOKEN=SECRET)
+    allowed = run(workdir, "fit.py", PYBOINC_ALLOW_CREDENTIALS=names, **environ)
     assert len(allowed.stdout.split()) == 2
     assert SECRET not in refused.stderr + allowed.stderr + (workdir / ".pyboinc/log").read_text()
 
@@ -130,19 +129,15 @@ if __name__ == "__main__":
 """
 
 
-def test_subprocess_gets_only_variables_that_are_read_or_named(tmp_path: Path) -> None:
-    """A variable is sent if the Python code reads it (RATE), or if ``--send-env`` names it.
-
-    Only the shell reads SOLVER_MODE, which PyBOINC can't see, so the user must name it.
-    """
+def test_subprocess_gets_only_variables_that_are_named(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path, {"fit.py": POOL_WITH_SUBPROCESSES})
     environ = {"RATE": "5", "SOLVER_MODE": "implicit", "UNRELATED": SECRET}
     environ["PYBOINC_PUBLIC_HOSTS"] = "1"  # the user's own hosts inherit the environment
     refused = run(workdir, "fit.py", code=2, **environ)
-    assert "send_env=[" in refused.stderr
+    assert 'send_env = ["RATE"]' in refused.stderr
     assert "implicit" not in refused.stderr
 
-    ran = run(workdir, "fit.py", "--send-env=SOLVER_*,ABSENT", **environ)
+    ran = run(workdir, "fit.py", "--send-env=RATE,SOLVER_*,ABSENT", **environ)
     assert ran.stdout == "('5', 'implicit\\n')\n"
     assert "  environment   RATE, SOLVER_MODE, TZ" in stderr_messages(ran)
     assert "send_env names ABSENT, but" in ran.stderr

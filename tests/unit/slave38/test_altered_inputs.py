@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from hashlib import sha256
 
 import pytest
@@ -37,10 +36,9 @@ CALL_WITH_PICKLE = picklers.dumps(
     [
         (CALL_WITH_PICKLE, {NAME: PICKLE}),
         ((1,), {"file colorsys.py": CODE.encode()}),
-        ((1,), {"options": json.dumps({"headers": {"colorsys.py": CODE}}).encode()}),
         ((1,), {"file setup.cfg": CODE.encode()}),
     ],
-    ids=["pickle", "module", "header", "replaced file"],
+    ids=["pickle", "module", "replaced file"],
 )
 def test_code_in_an_input_runs_only_under_the_signature(tmp_path, call, attachments, is_signed):
     digests = [

@@ -1,6 +1,6 @@
 """Finds the user's modules that calls import *late*: only when they run.
 
-For example, nothing has imported ``stiff`` when this function is sent to a lab::
+For example, nothing has imported ``stiff`` when this function is sent to hosts::
 
     def solve(problem):
         if problem.is_stiff:
@@ -62,17 +62,13 @@ class LateFiles:
         """Return the files to send for the *functions* and *modules* that calls use."""
         if not self._are_sent:
             return []
-        # This import is slow, and only labs need it.
-        from pyboinc.shipping.app_versions.installed_packages import InstalledPackages
-
         program = self._program
         directories = map(Path, program.output_roots)
         late = LateImports(functions, modules | program.compiled_packages(), directories)
         program.extra_import_path = sorted(map(str, late.import_path))
         self._imports = late
         # A module that hosts can't get must not stop the calls that never import it.
-        self.packages = set(filter(InstalledPackages().can_send, late.installed))
-        self.packages |= late.compiled_packages()
+        self.packages = _sendable(late.installed) | late.compiled_packages()
         sent = {program.script, *program.modules.values()}
         files, self.notes = late.select(sent)
         return files
@@ -189,6 +185,14 @@ class LateImports:
         """Return the path of *file* from the directory that contains its top-level module."""
         location = next(filter(file.is_relative_to, self._locations))
         return file.relative_to(location.parent).as_posix()
+
+
+def _sendable(packages: set[str]) -> set[str]:
+    if not packages:
+        return set()
+    from pyboinc.shipping.app_versions.installed_packages import InstalledPackages  # it is slow
+
+    return set(filter(InstalledPackages().can_send, packages))
 
 
 def _not_sent_warning(names: Iterable[str], reason: str) -> str:

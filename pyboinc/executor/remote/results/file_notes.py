@@ -7,11 +7,13 @@ import os
 import re
 import sys
 from collections.abc import Callable, Iterable
+from itertools import filterfalse
 from pathlib import Path
 
 from pyboinc.executor.remote.needed_settings import with_any_stem
 from pyboinc.executor.remote.results.received_file import ReceivedFile
 from pyboinc.slave.calls.files.output_patterns import split_parents
+from pyboinc.slave.files_left import is_hidden
 from pyboinc.utils.messages.formatting import (
     Alert,
     Remark,
@@ -80,12 +82,14 @@ class FileNotes:
         self._warn_once(file, "left out", Alert(printable_line(text)))
 
 
-def advise_outputs(files: Iterable[ReceivedFile]) -> str:
-    """Suggest a value for ``outputs`` with which a call's *files* would be accepted.
+def advise_outputs(left_out: ReceivedFile, files: Iterable[ReceivedFile]) -> str:
+    """Suggest a value for ``outputs`` with which *left_out* and its call's *files* are accepted.
 
     The value covers them all, because new jobs return nothing else once it is set.
     """
-    patterns = sorted(set(map(_pattern_for, files)))[:_MAX_PATTERNS]
+    if is_hidden(_pattern_for(left_out)):  # the setting refuses such a pattern
+        return "if you need it, write it under a name that is not hidden"
+    patterns = sorted(set(filterfalse(is_hidden, map(_pattern_for, files))))[:_MAX_PATTERNS]
     return (
         f"it stays in the stored result; outputs={patterns!r} puts it in place, so if you expect "
         f"it, run again with PYBOINC_OUTPUTS={shell_quote(','.join(patterns))}, which computes "

@@ -93,7 +93,7 @@ class ReturnedFiles:
                 self._place(file, position, is_new)
             else:
                 if file.is_append or problem == reason_to_add_pattern(file):
-                    problem = f"{problem}; {advise_outputs(files)}"
+                    problem = f"{problem}; {advise_outputs(file, files)}"
                 left_out[file.display_name] = problem
                 if not file.is_of_library:
                     self._notes.left_out(file, problem)

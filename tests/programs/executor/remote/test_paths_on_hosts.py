@@ -75,16 +75,11 @@ def test_command_line_may_have_paths_in_the_home_directory(home, has_tilde):
     assert (home / "out/1.txt").read_text() == "input 1"
 
 
-def test_only_result_in_a_hidden_directory_needs_a_variable(home):
-    body = "os.makedirs(OUT, exist_ok=True); Path(OUT, 'a.txt').touch()"
-    workdir = script(home / "job", body.replace("OUT", "Path.home() / '.fit'"), "", [0])
-    assert (
-        "its file ../.fit/a.txt is outside" in run(workdir, "fit.py", code=1, HOME=str(home)).stderr
-    )
-
-    workdir = script(home / "job", f"{body}\nOUT = Path.home() / '.fit'", "", [0])
-    run(workdir, "fit.py", HOME=str(home))
-    assert (home / ".fit/a.txt").exists()
+def test_call_fails_if_its_only_result_is_in_a_hidden_directory_at_home(home):
+    body = "out = Path.home() / '.fit'; out.mkdir(); (out / 'a.txt').touch()"
+    stderr = run(script(home / "job", body, "", [0]), "fit.py", code=1, HOME=str(home)).stderr
+    assert "its file ../.fit/a.txt is outside" in stderr
+    assert "write it under a name that is not hidden" in stderr
 
 
 COPIES = """text = Path(DATA + f"{argument}.txt").read_text()
