@@ -39,6 +39,7 @@ from tooling import measuring
 
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_files import start_recording
+from pyboinc.system import landlock
 
 CI = os.environ.get("CI", "").lower() not in ("", "0", "false")
 
@@ -149,6 +150,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 def _can_run_here(item: pytest.Item) -> bool:
     if sys.platform != "linux" and item.get_closest_marker("linux"):
+        return False
+    if item.get_closest_marker("landlock") and not landlock.is_available():
         return False
     return all(sys.version_info >= mark.args for mark in item.iter_markers("python"))
 

@@ -14,6 +14,7 @@ Other packages ask for a capability, never for the name of the system::
 * ``storage.py``: durable writes, and facts about file systems.
 * ``short_paths.py``: paths that are short enough for a Unix socket.
 * ``inotify.py`` and ``overlays.py``: Linux's file events and overlay file systems.
+* ``landlock.py``: keeps a process from changing files, on Linux.
 * ``task.py``: the processes of a BOINC task on a host (``posix_task.py``, ``windows_task.py``).
 
 The modules that ``shipping/app_versions/slave_half.py`` lists are sent to hosts, and run on Python

@@ -10,9 +10,21 @@ MAX_SOCKET_PATH_BYTES = 103
 _STANDARD_DIRECTORIES = "/tmp", "/var/tmp", "/dev/shm"
 """These come before TMPDIR, which batch systems may set to a program's working directory."""
 
+_PREFIX = "pyboinc-"
+_RANDOM_BYTES = 6
+
 
 def random_name() -> str:
-    return f"pyboinc-{os.urandom(6).hex()}"
+    return _PREFIX + os.urandom(_RANDOM_BYTES).hex()
+
+
+def is_in_short_path(path: str) -> bool:
+    """Whether *path* is, or is below, what :func:`new_short_paths` proposes in a standard place."""
+    for directory in map(os.path.realpath, _STANDARD_DIRECTORIES):
+        if path.startswith(f"{directory}/{_PREFIX}"):
+            digits = path[len(f"{directory}/{_PREFIX}") :].partition("/")[0]
+            return len(digits) == 2 * _RANDOM_BYTES and not digits.strip("0123456789abcdef")
+    return False
 
 
 def new_short_paths(max_bytes: int, name: str = "") -> list[str]:

@@ -133,6 +133,8 @@ class IsolatedValidator:
     classes: UserClasses
     max_output: int
     is_needed: Callable[[], bool] = lambda: True
+    prepare_fork: Callable[[], object] = lambda: None
+    """Called in each fork, before the user's function."""
 
     def add(self, modules: Collection[str]) -> None:
         self.classes.add(modules)
@@ -163,10 +165,12 @@ class IsolatedValidator:
             return False
 
     def _call_isolated(self, validator: OutputValidator, *outputs: bytes) -> str:
+        def judge() -> list[str]:
+            self.prepare_fork()
+            return [_verdict(validator, outputs)]
+
         if system.CAN_FORK:
-            return call_in_fork(
-                lambda: [_verdict(validator, outputs)], MAX_VERDICT_SECONDS, self.is_needed
-            )
+            return call_in_fork(judge, MAX_VERDICT_SECONDS, self.is_needed)
         request = str(self.job_directory), list(self.classes.added), self.max_output, outputs
         return self._helper.ask(request, self.is_needed)
 

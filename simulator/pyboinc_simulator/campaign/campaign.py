@@ -50,7 +50,7 @@ from pyboinc_simulator.campaign.slaves import Slaves
 from pyboinc_simulator.campaign.users_modules import users_modules
 from pyboinc_simulator.campaign.volunteers import OneFastComputer, Volunteers
 from pyboinc_simulator.campaign.watchdog import Watchdog
-from pyboinc_simulator.repository import trees
+from pyboinc_simulator.repository import guard, trees
 from pyboinc_simulator.repository.survey import roots_of, size_of, survey
 from pyboinc_simulator.repository.workspace import Workspace, is_quickly_copied
 
@@ -92,8 +92,8 @@ class Campaign:
         self.watchdog = Watchdog()
         self._max_output = max_output
         self._baseline: SimulatedRun | None = None
-        self.changed_originals: list[str] = []
-        """The files of the repository that have changed while the baseline ran."""
+        self.refused_writes: list[str] = []
+        """The real paths that C code or a subprocess could not write in the baseline."""
         self._digests: dict[str, str] = {}  # of large files, by `shared_identity`
         self._kept_files = KeptFiles()
         self._is_command = is_command
@@ -146,7 +146,6 @@ class Campaign:
         """
         if self._baseline is None:
             self._baseline = self._run_in_best_directory()
-            self.changed_originals = self.files.workspace.changed_originals()
             self.slaves.baseline_jobs = [call.job for call in self._baseline.calls]
         return self._baseline
 
@@ -174,13 +173,16 @@ class Campaign:
             run = self._run(
                 OneFastComputer(), FaultPlan(), Scenario(), title="baseline", is_baseline=True
             )
+            errors = run.last_exit.stderr, *self.slaves.stderr_of_jobs()
+            refused = (path for error in errors for path in self.files.writes_refused_in(error))
+            self.refused_writes = list(dict.fromkeys([*self.refused_writes, *refused]))
             if run.has_worked or not self.files.fetch_files_named_in(run.last_exit.stderr):
                 break
         return run
 
     @property
     def can_run_in_parallel(self) -> bool:
-        """Whether forks get their mirrors quickly, and share no GPU and no new file outside."""
+        """Whether forks get their mirrors quickly, and share no GPU."""
         workspace = self.files.workspace
         uses_gpu = any(call.job.gpu for call in self.baseline().calls)
         return workspace.is_light and not (uses_gpu or workspace.needs_own_runs)
@@ -393,7 +395,12 @@ class Campaign:
         self.show_baseline()
         directory = self.files.workspace.mirrored(self.files.directory)
         with self.running_users_code():
-            validator = IsolatedValidator(directory, UserClasses(directory), self.slaves.max_output)
+            validator = IsolatedValidator(
+                directory,
+                UserClasses(directory),
+                self.slaves.max_output,
+                prepare_fork=guard.confine,
+            )
             validator.add(self.slaves.modules)
             yield validator
 
@@ -426,8 +433,7 @@ class Campaign:
 
     def close(self) -> None:
         self._end_processes()
-        # A test may still look at a file that it has told the program to write.
-        self.files.workspace.close(keeps_new_files=not self._is_command)
+        self.files.workspace.close()
         self._scratch_directory.close()
 
 

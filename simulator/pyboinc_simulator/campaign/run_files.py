@@ -12,7 +12,7 @@ import re
 import shutil
 import stat
 import tempfile
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum, auto
 from pathlib import Path
@@ -21,10 +21,13 @@ from pyboinc.file_events import is_within
 from pyboinc.jobs.jobdir.ownership import OUTCOME_DIRECTORIES
 from pyboinc.jobs.state_names import STATE_DIRECTORY
 from pyboinc.slave.stamps import Stamp
+from pyboinc.system import landlock
 from pyboinc_simulator.answers import files_written
 from pyboinc_simulator.answers.files_written import REMOVED, WrittenFile
 from pyboinc_simulator.campaign.shared_large_files import shared_identity
 from pyboinc_simulator.repository import trees
+from pyboinc_simulator.repository.redirection import Redirector
+from pyboinc_simulator.repository.view import with_parents
 from pyboinc_simulator.repository.workspace import Workspace
 
 TEMPORARY_PREFIX = "$TMPDIR"
@@ -32,6 +35,8 @@ TEMPORARY_PREFIX = "$TMPDIR"
 
 _WORD_PATTERN = re.compile(r"""(?<=')[^'\n]+(?=')|(?<=")[^"\n]+(?=")|[^\s'",:]+""")
 _MAX_ERROR_CHARACTERS = 10_000
+_REFUSAL_PATTERN = re.compile("Permission denied|Read-only file system", re.IGNORECASE)
+_ABSENCE_PATTERN = re.compile("No such file", re.IGNORECASE)
 
 
 class Leftover(Enum):
@@ -96,7 +101,7 @@ class RunFiles:
         return {
             self.name_of(real): files_written.read_file(Path(place)) if _is_file(place) else REMOVED
             for real, place in places.items()
-            if _is_file(place) or self.workspace.has_original(real, place)
+            if _is_file(place) or self.workspace.has_original(real)
         }
 
     def _changed_files(self, changes: Mapping[str, str]) -> dict[str, str]:
@@ -117,7 +122,7 @@ class RunFiles:
     def _differs(self, real: str, place: str) -> bool:
         if place in self._given:
             return Stamp.of(place) != self._given[place]
-        if not (self.workspace.has_original(real, place) and _is_file(real)):
+        if not (self.workspace.has_original(real) and _is_file(real)):
             return _is_file(place)
         if os.path.islink(place) and os.path.islink(real):
             return self.workspace.as_original(os.path.realpath(place)) != os.path.realpath(real)
@@ -131,9 +136,7 @@ class RunFiles:
         workspace = self.workspace
         changes = workspace.changes()
         kinds = {
-            real: Leftover.CHANGED_FILE
-            if workspace.has_original(real, place)
-            else Leftover.NEW_FILE
+            real: Leftover.CHANGED_FILE if self.workspace.has_original(real) else Leftover.NEW_FILE
             for real, place in self._changed_files(changes).items()
         }
         kinds |= dict.fromkeys(self._new_directories(changes), Leftover.NEW_DIRECTORY)
@@ -160,7 +163,7 @@ class RunFiles:
             real
             for real, place in changes.items()
             if os.path.isdir(place)
-            and not (os.path.islink(place) or self.workspace.has_original(real, place))
+            and not (os.path.islink(place) or self.workspace.has_original(real))
             and files_written.has_users_name(Path(real))
             and not any(is_within(real, path) for path in outcomes)
             and not any(is_within(path, real) for path in states)
@@ -174,6 +177,26 @@ class RunFiles:
         words = set(_WORD_PATTERN.findall(error[-_MAX_ERROR_CHARACTERS:]))
         paths = {os.path.normpath(self.working_directory / word) for word in words}
         return self.workspace.fetch(filter(self._is_near, sorted(paths)))
+
+    def writes_refused_in(self, error: str) -> Iterator[str]:
+        """Yield the real paths of which *error* says that they cannot be written, if the user can.
+
+        The kernel does not tell what it has refused.  Nor does C code find a directory outside that
+        Python code has made, since that is in the mirror.
+        """
+        view = self.workspace.view
+        for line in error[-_MAX_ERROR_CHARACTERS:].splitlines():
+            paths = list(filter(os.path.isabs, _WORD_PATTERN.findall(line)))
+            if not paths or is_within(real := os.path.realpath(paths[-1]), view.scratch):
+                continue
+            is_inside = view.is_in_repository(real)
+            if _ABSENCE_PATTERN.search(line):
+                if not is_inside and Redirector(view).is_in_new_directory(real):
+                    yield real
+            elif _REFUSAL_PATTERN.search(line) and not (is_inside and view.has_mounts):
+                existing = next(filter(os.path.exists, with_parents(real)))
+                if landlock.is_available() and os.access(existing, os.W_OK):
+                    yield real
 
     def to_keep(self) -> dict[str, str]:
         """Return the paths of the changed files, and of a small program's others, by their names.

@@ -64,6 +64,7 @@ from pyboinc_simulator.campaign.scenario import Kind, Scenario
 from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
 from pyboinc_simulator.campaign.volunteers import Volunteers
 from pyboinc_simulator.campaign.watchdog import NOTICE_SECONDS, POLL_SECONDS, NoEnd
+from pyboinc_simulator.repository import guard
 from pyboinc_simulator.volunteers.population import Population
 from pyboinc_simulator.world.jobs_and_tasks import HostTask, TaskFate
 from pyboinc_simulator.world.policies import DAY, JobTemplate
@@ -235,7 +236,9 @@ class SimulatedProject:
         self._max_output = self._slaves.max_output = max_output  # the program may set it itself
         if not self.was_contacted:
             self.classes = UserClasses(self._directory)
-            validator = IsolatedValidator(self._directory, self.classes, self._max_output)
+            validator = IsolatedValidator(
+                self._directory, self.classes, self._max_output, prepare_fork=guard.confine
+            )
             self._runner = InstanceSimulator(self._slaves, self._faults, validator, self._scenario)
             self.was_contacted = True
 

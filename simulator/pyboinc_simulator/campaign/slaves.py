@@ -247,6 +247,10 @@ class Slaves:
             self._collect_reports()
         return self._exits[job]
 
+    def stderr_of_jobs(self) -> list[str]:
+        """Return what the jobs that have ended so far have printed, each text once."""
+        return list(dict.fromkeys(slave_exit.stderr for slave_exit in self._exits.values()))
+
     def has_probed(self, job: DistinctJob, probe: Probe) -> bool:
         return (job, probe) in self._probes
 

@@ -90,7 +90,8 @@ def require_jobs(experiments: Experiments) -> None:
 
 def _advice(experiments: Experiments) -> list[str]:
     """Return what the program lacks of its repository, which may be why it fails."""
-    return [f"Note: {note}." for note in protection.notes(experiments.campaign)]
+    notes = *protection.refusals(experiments.campaign), *protection.notes(experiments.campaign)
+    return [f"Note: {note}." for note in notes]
 
 
 def run(experiments: Experiments, result: CheckResult) -> None:

@@ -6,6 +6,8 @@ effect of importing this module.
 """
 
 from pyboinc_simulator.probes import early_stop, slave_setup
+from pyboinc_simulator.repository import guard
 
 slave_setup.install()
+guard.confine()
 early_stop.install()

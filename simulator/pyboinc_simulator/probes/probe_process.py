@@ -44,11 +44,13 @@ from pyboinc_simulator.probes.probe import (
 )
 from pyboinc_simulator.probes.repairs import JobRepairer
 from pyboinc_simulator.probes.unsent_files import FileSupplier
+from pyboinc_simulator.repository import guard
 
 
 def main(order: ProbeOrder) -> int:
     slave_setup.install()
     has_hosts_view = Trait.ONLY_SENT_FILES in order.traits and foreign_host.enter_hosts_view(order)
+    guard.confine()  # only now, since a host's view needs mounts
     processes.take_stdin_as_lifeline(order.parent)
     program = SlaveProgram(order.program_directory, order.slave)
     program.install()

@@ -2,7 +2,7 @@
 
 The program runs in a *mirror*: a temporary directory in which each file has its absolute path, so
 that ``/home/ada/study/fit.py`` is ``MIRROR/home/ada/study/fit.py``.  The mirror holds the
-repository, and the program's versions of any other files that it replaces.  For example::
+repository, and the program's versions of any other files that it writes.  For example::
 
     with closing(Workspace(["/study"], "/study", scratch / "files", scratch)) as workspace:
         with guard.applied(workspace.view):
@@ -20,4 +20,5 @@ Each process that runs the user's code gets a ``View`` (``view.py``), and instal
 * ``redirection.py`` decides which file a path stands for.
 * ``file_functions.py`` applies that to Python's functions, and ``imports.py`` to modules.
 * ``mounts.py`` lets the kernel do the same for C code and subprocesses, where that is allowed.
+* ``pyboinc/system/landlock.py`` refuses every other write, except to those in ``caches.py``.
 """

@@ -25,7 +25,6 @@ from pyboinc.file_events import is_within
 from pyboinc.process_hooks import UNOBSERVED
 from pyboinc.system.descriptors import path_of_descriptor
 from pyboinc_simulator.repository.redirection import FileAccess, Redirector
-from pyboinc_simulator.repository.view import RecordKind
 
 IS_HOOK_MODULE = True
 """Tells ``process_hooks.walk_stack`` that this module's frames only pass calls on."""
@@ -189,7 +188,6 @@ class FileFunctions:
         with UNOBSERVED:
             source = _path_of(named.get("src"), keywords.get("src_dir_fd")) or ""
             target = _path_of(named.get("dst"), keywords.get("dst_dir_fd")) or ""
-            created = list(redirector.created_by_move(source, target))
         try:
             real(*values, **keywords)
         except OSError as error:
@@ -201,9 +199,6 @@ class FileFunctions:
                 if not any(is_within(path, redirector.view.mirror) for path in paths):
                     raise
                 _move(source, target)
-        with UNOBSERVED:  # only now: a target that was refused may hold the user's files
-            for path in created:
-                redirector.view.record(RecordKind.CREATED, path)
 
     def _merged_names(self, path: Any) -> tuple[str, dict[Any, int]] | None:
         """Return the absolute *path* and its entries, unless the real function can list it.

@@ -1,6 +1,7 @@
 """Keeps a process that runs the user's code from changing the user's files.
 
-:func:`install` guards a master or a job for good, and with it the Pythons that it starts.
+:func:`install` guards a master or a job for good, and with it the Pythons that it starts.  After
+:func:`confine`, the kernel refuses the writes that this could not redirect.
 :func:`applied` guards the simulator's own process, which imports the user's modules to read and
 validate outputs.
 """
@@ -10,7 +11,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import cache
 from importlib.machinery import PathFinder
 from importlib.util import module_from_spec
@@ -21,8 +22,9 @@ import pyboinc
 from pyboinc import file_events, process_hooks
 from pyboinc.errors import ConfigurationError
 from pyboinc.process_hooks import UNOBSERVED
+from pyboinc.system import landlock
 from pyboinc.utils.introspection.user_code import is_users_file
-from pyboinc_simulator.repository import mounts
+from pyboinc_simulator.repository import caches, mounts
 from pyboinc_simulator.repository.file_functions import FileFunctions
 from pyboinc_simulator.repository.imports import MirrorFinder
 from pyboinc_simulator.repository.redirection import Redirector, is_exempt
@@ -41,6 +43,9 @@ _CHANGING_OPERATIONS = (
     file_events.REMOVE,
     file_events.RENAME,
 )
+_KERNEL_INTERFACES = "/dev", "/proc"
+"""GPU drivers write to both, and ``multiprocessing`` keeps its semaphores in ``/dev/shm``."""
+
 _OWN_DIRECTORIES = (
     os.path.join(os.path.dirname(pyboinc.__file__), ""),
     os.path.join(os.path.dirname(os.path.dirname(__file__)), ""),
@@ -96,6 +101,21 @@ def install(view: View, is_job: bool) -> None:
         if (translated := translate(value)) != value:
             os.environ[name] = translated
     os.environ.update(view.startup_variables(is_job))
+
+
+def confine() -> None:
+    """Let a guarded process and its children write only to the copy, if the kernel can do that.
+
+    Threads that are running already stay free.  Nothing can be mounted afterwards.
+    """
+    view = _GUARD.redirector.view if _GUARD.redirector else None
+    if view is None or not (view.protects_outside and landlock.is_available()):
+        return
+    # The way up from a tree that is mounted over its original does not pass the scratch directory.
+    copies = view.scratch, *map(view.mirrored, view.trees)
+    with UNOBSERVED:
+        landlock.allow_changes_only_in([*copies, *view.caches, *_KERNEL_INTERFACES])
+    caches.keep_bytecode_in(f"{view.scratch}/bytecode")
 
 
 def _redirect(view: View, is_job: bool) -> MirrorFinder:
@@ -156,7 +176,7 @@ def _watch_unwrapped_functions() -> None:
 
 
 def _on_audit_event(name: str, arguments: tuple[Any, ...]) -> None:
-    """Notice a change that no wrapper has redirected.  In the repository, refuse it."""
+    """Refuse a change to the repository that no wrapper has redirected."""
     if _GUARD.redirector is None or (event := file_events.decode(name, arguments)) is None:
         return
     is_entry = event.operation in (file_events.REMOVE, file_events.RENAME)
@@ -168,25 +188,25 @@ def _on_audit_event(name: str, arguments: tuple[Any, ...]) -> None:
             if path == placed or redirector.view.is_own_file(path):
                 continue
             directory, last = os.path.split(path) if is_entry else (path, "")
-            _check_change(redirector, os.path.join(os.path.realpath(directory), last).rstrip("/"))
+            _check_change(
+                redirector.view, os.path.join(os.path.realpath(directory), last).rstrip("/")
+            )
 
 
-def _check_change(redirector: Redirector, real: str) -> None:
-    view = redirector.view
-    if real.startswith(view.scratch) or is_exempt(real):
-        return
-    if not view.is_in_repository(real):
-        with suppress(OSError):
-            status = os.lstat(real)
-            if view.protects_outside and redirector.needs_protection(real, status):
-                redirector.note_unprotected(real, status)
-    elif not _GUARD.is_covered:
+def _check_change(view: View, real: str) -> None:
+    if view.is_in_repository(real) and not (_GUARD.is_covered or is_exempt(real)):
         view.record(RecordKind.REFUSED, real)
-        raise ConfigurationError(refusal_of(real))
+        raise ConfigurationError(refusal_of(view, real))
 
 
-def refusal_of(real: str) -> str:
+def refusal_of(view: View, real: str) -> str:
+    if view.is_in_repository(real):
+        return (
+            f"the program changes {real} by its absolute path, in a way that a simulation cannot "
+            "redirect to its copy; let the program find it from the working directory or __file__"
+        )
     return (
-        f"the program changes {real} by its absolute path, in a way that a simulation cannot "
-        "redirect to its copy; let the program find it from the working directory or __file__"
+        f"{real} is outside the repository, where a simulation lets no C code or subprocess "
+        "write; for the test, give the program a path inside the repository, or a link there "
+        f"that leads to {os.path.dirname(real)}"
     )

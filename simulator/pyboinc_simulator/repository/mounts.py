@@ -9,7 +9,7 @@ from functools import cache
 
 from pyboinc import system
 from pyboinc.system import covers, overlays
-from pyboinc_simulator.repository.view import RecordKind, View
+from pyboinc_simulator.repository.view import View
 
 
 @cache
@@ -44,7 +44,6 @@ def cover_originals(view: View) -> bool:
         os.chdir(working_directory)  # or relative paths would still lead to the originals
         overlays.drop_capabilities()
     except OSError:
-        view.record(RecordKind.NOT_MOUNTED, view.trees[0])
         return False
     return True
 
@@ -58,6 +57,7 @@ def _mount_trees(view: View) -> None:
     for directory in sorted(view.installed - {view.scratch}):
         if os.path.isdir(view.mirrored(directory)):
             overlays.bind(directory, view.mirrored(directory))
+            overlays.make_read_only(view.mirrored(directory))
     with ExitStack() as stack:
         # The scratch directory may be inside a tree, and so be hidden by the first mount.
         sources = {path: view.mirrored(path) for path in view.trees}

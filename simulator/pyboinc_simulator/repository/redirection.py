@@ -6,7 +6,8 @@ The path leads                      The program gets
 into the repository                 the file in the mirror
 to an uncopied part of the mirror   a copy that is made on first use; removals are only recorded
 outside, to an existing file        the real file to read, and one in the mirror to change
-outside, to no file                 a real new file, so that C code and subprocesses find it too
+outside, to no file                 a new file in the mirror
+to a cache                          the real file
 to an installed or a special file   the real file
 ==================================  ===========================================================
 """
@@ -29,12 +30,13 @@ from pathlib import Path
 from pyboinc.file_events import is_within
 from pyboinc.jobs.state_names import CHECKPOINT_FILE, STATE_DIRECTORY
 from pyboinc.slave.stamps import stamp_as_numbers
+from pyboinc.system.short_paths import is_in_short_path
 from pyboinc.utils.filesystem.spellings import respell_below
 from pyboinc.utils.introspection.user_code import is_users_file
 from pyboinc_simulator.repository.view import RecordKind, View, is_special, with_parents
 
 MAX_FETCHED_BYTES = 10**8
-"""A larger uncopied file is read in place.  Outside the repository it is updated in place too."""
+"""A larger uncopied file is read in place.  Outside the repository, the kernel refuses updates."""
 
 MAX_GATHERED_FILES = 2_000
 
@@ -210,48 +212,19 @@ class Redirector:
         self, real: str, access: FileAccess, status: os.stat_result | None, has_copy: bool
     ) -> bool:
         """Whether an *access* to a file outside the repository goes to the real file."""
-        if not self.view.protects_outside:
+        view = self.view
+        if not view.protects_outside or view.is_in_cache(real) or is_in_short_path(real):
             return True
         is_directory = status is not None and stat.S_ISDIR(status.st_mode)
         if has_copy and not is_directory:
             return False
-        if not os.path.lexists(real):
-            if self._is_only_in_mirror(os.path.dirname(real)):
-                return False
-            if access in (FileAccess.UPDATE, FileAccess.REPLACE) and not is_exempt(real):
-                self.view.record(
-                    RecordKind.CREATED_BY_JOB if self._is_job else RecordKind.CREATED, real
-                )
-            return True
         if status is None:
-            return False
-        if not access.changes or not self.needs_protection(real, status):
+            return not os.path.lexists(real) and not (access.changes and _may_be_created(real))
+        if not access.changes or is_special(status) or is_exempt(real):
             return True
-        if access is FileAccess.UPDATE and status.st_size > MAX_FETCHED_BYTES:
-            self.note_unprotected(real, status)
-            return True
-        return is_directory and access in (FileAccess.UPDATE, FileAccess.REPLACE)
-
-    def _is_only_in_mirror(self, directory: str) -> bool:
-        """Whether the program has moved, replaced or removed this directory outside."""
-        mirrored = self.view.mirrored(directory)
-        if os.path.lexists(mirrored):
-            return not (os.path.isdir(mirrored) and os.path.isdir(directory))
-        return os.path.lexists(directory) and not self._status_of_original(directory, True)
-
-    def needs_protection(self, real: str, status: os.stat_result) -> bool:
-        """Whether this file outside the repository is the user's, and not the simulation's."""
-        if is_special(status) or is_exempt(real):
-            return False
-        return all(
-            self.view.detail_of(kind, path) is None
-            for path in with_parents(real)
-            for kind in (RecordKind.CREATED, RecordKind.CREATED_BY_JOB)
-        )
-
-    def note_unprotected(self, real: str, status: os.stat_result) -> None:
-        if self.view.detail_of(RecordKind.UNPROTECTED, real) is None:
-            self.view.record(RecordKind.UNPROTECTED, real, stamp_as_numbers(status))
+        if is_directory:  # only an empty one can be replaced, and the real one says so
+            return access is FileAccess.REPLACE and any(self._uncopied_names(real))
+        return access is FileAccess.UPDATE and status.st_size > MAX_FETCHED_BYTES
 
     def _fetch_parent(self, real: str, is_outside: bool) -> None:
         parent = os.path.dirname(real)
@@ -289,28 +262,6 @@ class Redirector:
             if status.st_mtime_ns == _PLACEHOLDER_TIME and is_within(resolved, self.view.mirror):
                 os.unlink(path)
                 self.view.forget(RecordKind.REMOVED, self.view.real(resolved))
-
-    def created_by_move(self, source: str, target: str) -> Iterator[str]:
-        """Yield the real paths outside that a master creates by moving the directory *source*.
-
-        Both paths come from :meth:`place`.  Entries that may be somebody else's are left out.
-        """
-        view = self.view
-        if self._is_job or not (view.protects_outside and target and os.path.isdir(source)):
-            return
-        old, new = (
-            self._resolve(str(Path(path).absolute()), follows_link=False)
-            for path in (source, target)
-        )
-        own = view.mirror, view.scratch
-        if _is_link(old) or is_exempt(new) or any(is_within(new, top) for top in own):
-            return
-        is_own = any(is_within(old, top) for top in own)
-        for parent, directories, files in os.walk(old):
-            for name in directories + files:
-                path = os.path.join(parent, name)
-                if is_own or view.detail_of(RecordKind.CREATED, path) is not None:
-                    yield new + path.removeprefix(old)
 
     def _hide_original(self, real: str, status: os.stat_result, access: FileAccess) -> None:
         if stat.S_ISDIR(status.st_mode):
@@ -377,9 +328,17 @@ class Redirector:
         real = self._resolve(path, follows_link=False)
         mirrored = view.mirrored(real)
         is_removed = self._has_removals() and view.detail_of(RecordKind.REMOVED, real) is not None
-        if view.is_complete(real) or os.path.isfile(mirrored) or is_removed or self.gather(real):
+        is_changed = is_removed or os.path.isfile(mirrored) or self.is_in_new_directory(real)
+        if view.is_complete(real) or is_changed or self.gather(real):
             return os.path.join(mirrored, "") if path.endswith("/") else mirrored
         return path
+
+    def is_in_new_directory(self, real: str) -> bool:
+        """Whether *real* is, or is in, a directory that the program has made in the mirror."""
+        return any(
+            os.path.isdir(self.view.mirrored(path)) and not os.path.isdir(self.view.original(path))
+            for path in (real, os.path.dirname(real))
+        )
 
     def gather(self, real: str) -> bool:
         """Complete the mirror's part of a directory outside in which the program has changed files.
@@ -392,8 +351,8 @@ class Redirector:
             return False
         if any(is_within(path, real) for path in (*view.trees, view.scratch)):
             return False
-        changed = *view.recorded(RecordKind.FETCHED), *view.recorded(RecordKind.REMOVED)
-        if not any(is_within(path, real) for path in changed):
+        removed = view.recorded(RecordKind.REMOVED)
+        if not (os.listdir(mirrored) or any(is_within(path, real) for path in removed)):
             return False
         missing = list(islice(self._uncopied_below(real), MAX_GATHERED_FILES + 1))
         size = sum(status.st_size for _, status in missing)
@@ -422,6 +381,12 @@ def _is_worth_fetching(status: os.stat_result, access: FileAccess) -> bool:
         return True
     is_small = stat.S_ISREG(status.st_mode) and status.st_size <= MAX_FETCHED_BYTES
     return access is FileAccess.READ and is_small
+
+
+def _may_be_created(real: str) -> bool:
+    """Whether the mirror takes this new file, instead of letting the program fail as it would."""
+    parent = os.path.dirname(real)
+    return not is_exempt(real) and (os.access(parent, os.W_OK) or not os.path.isdir(parent))
 
 
 def is_exempt(real: str) -> bool:

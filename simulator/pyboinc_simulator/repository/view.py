@@ -49,21 +49,14 @@ class RecordKind(StrEnum):
 
     REMOVED = "removed"
     """The program has removed this file, which is not in the mirror and so still exists."""
-    CREATED = "created"
-    """The master has really created this file outside the repository."""
-    CREATED_BY_JOB = "created-by-job"
     WRITTEN_BY_JOB = "written-by-job"
     """A job has changed this file in the mirror."""
     FETCHED = "fetched"
     """The program has used this file, which the mirror did not have from the start."""
-    UNPROTECTED = "unprotected"
-    """The program has opened this original for writing."""
     REFUSED = "refused"
     """The program was kept from changing this original."""
     NOT_GATHERED = "not-gathered"
     """A subprocess has got this real directory, which lacks what the program has changed there."""
-    NOT_MOUNTED = "not-mounted"
-    """The kernel has not protected this tree in some process."""
 
 
 class View:
@@ -71,7 +64,8 @@ class View:
 
     *trees* are the real paths that the mirror holds, except for the entries that are *left_out* for
     their size, and the *installed* directories, which are used in place.  If the view *has_mounts*,
-    each process mounts the mirror's trees over the originals.
+    each process mounts the mirror's trees over the originals.  If it *protects_outside*, only the
+    *caches* are really changed.
     """
 
     def __init__(
@@ -83,6 +77,7 @@ class View:
         installed: Iterable[str] = (),
         has_mounts: bool = False,
         protects_outside: bool = True,
+        caches: Iterable[str] = (),
     ) -> None:
         self.directory = directory
         self.scratch = scratch
@@ -92,6 +87,7 @@ class View:
         self.installed = frozenset(installed)
         self.has_mounts = has_mounts
         self.protects_outside = protects_outside
+        self.caches = list(caches)
         self.mirror = f"{directory}/run"
         self.aliases = f"{directory}/originals"
         """Has an entry for each tree, which leads to the original even if that is mounted over."""
@@ -108,6 +104,7 @@ class View:
             "installed": sorted(self.installed),
             "has_mounts": self.has_mounts,
             "protects_outside": self.protects_outside,
+            "caches": self.caches,
         }
         Path(self.directory, VIEW_FILE).write_text(json.dumps(fields), "ascii")
         for is_job in (False, True):
@@ -147,6 +144,9 @@ class View:
         if not f"{real}/".startswith(self._tree_prefixes) or is_within(real, self.scratch):
             return False
         return not self.installed or self.installed.isdisjoint(with_parents(real))
+
+    def is_in_cache(self, real: str) -> bool:
+        return any(is_within(real, cache) for cache in self.caches)
 
     def is_copied(self, real: str) -> bool:
         """Whether the mirror alone says what is at *real*."""

@@ -7,16 +7,15 @@ import shutil
 import stat
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import chain
 from pathlib import Path
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.file_events import is_within
-from pyboinc.slave.stamps import Stamp, stamp_as_numbers
+from pyboinc.slave.stamps import stamp_as_numbers
 from pyboinc.system import overlays
 from pyboinc.utils.filesystem import rmtree
 from pyboinc.utils.introspection.user_code import is_users_file
-from pyboinc_simulator.repository import mounts, trees
+from pyboinc_simulator.repository import caches, mounts, trees
 from pyboinc_simulator.repository.survey import Survey, byproducts_in, size_of, survey
 from pyboinc_simulator.repository.trees import CopiedTrees, OverlaidTree
 from pyboinc_simulator.repository.view import RecordKind, View, is_special, with_parents
@@ -59,9 +58,7 @@ class Workspace:
         self._program_directory = program_directory
         self._parts: list[CopiedTrees | OverlaidTree] = []
         self._shows_baseline = False
-        self._has_created = False
         self._fetched: set[str] = set()
-        self._created: dict[str, Stamp | None] = {}
         self._files_of_jobs = directory / "written-by-jobs"
         directory.mkdir(parents=True, exist_ok=True)
         self._survey = contents = survey(roots, program_directory, str(scratch))
@@ -106,13 +103,12 @@ class Workspace:
             self._survey = survey(self.roots, directory, scratch, is_whole=True)
         contents = self._survey
         # C code could not read a partial copy, but it can follow the link to the original.
-        self.large_links = [
+        large_links = [
             tree
             for tree in contents.trees
             if tree not in (*self.roots, *overlaid) and contents.lacks_part_of(tree)
         ]
-        """The targets of links that are too large to copy, and so count as outside."""
-        own_trees = [tree for tree in contents.trees if tree not in self.large_links]
+        own_trees = [tree for tree in contents.trees if tree not in large_links]
         own_trees += [tree for tree in overlaid if tree not in own_trees]
 
         def is_copied(path: str) -> bool:
@@ -131,6 +127,7 @@ class Workspace:
             installed,
             has_mounts,
             protects_outside=self._is_simulated,
+            caches=caches.cache_directories(own_trees) if self._is_simulated else (),
         )
         view.save()
         self._copies = CopiedTrees(view, contents, list(self._originals), overlaid)
@@ -157,13 +154,12 @@ class Workspace:
 
     @property
     def needs_own_runs(self) -> bool:
-        """Whether runs rely on files that another workspace would lack, or would share."""
-        return self._has_created or bool(self._fetched or self.written_by_jobs())
+        """Whether runs rely on files that another workspace would lack."""
+        return bool(self._fetched or self.written_by_jobs())
 
     def begin_run(self) -> None:
         """Undo what earlier runs have done, except for what their jobs have written."""
         self._reset()
-        self._remove_created()
         for stored, status in trees.walk(str(self._files_of_jobs)):
             target = self.view.mirrored(stored.removeprefix(str(self._files_of_jobs)))
             with suppress(OSError):
@@ -173,11 +169,6 @@ class Workspace:
 
     def end_run(self, is_baseline: bool) -> None:
         self._shows_baseline = is_baseline
-        self._created = {path: Stamp.of(path) for path in self.view.recorded(RecordKind.CREATED)}
-        self._has_created |= not all(map(self.is_hidden, self._created))
-        for real, stamp in self.view.recorded(RecordKind.REMOVED).items():
-            if os.path.isfile(real) and _stamp_of(real) != stamp:  # by C code or a subprocess
-                self.view.record(RecordKind.UNPROTECTED, real, stamp)
         # A job is computed only once, but later runs need its files as well.
         for real in self.view.recorded(RecordKind.WRITTEN_BY_JOB):
             stored = Path(f"{self._files_of_jobs}{real}")
@@ -199,22 +190,8 @@ class Workspace:
         self._shows_baseline = False
         trees.remove(self.view.records_of(RecordKind.REMOVED))
 
-    def _remove_created(self) -> None:
-        """Remove the new files outside, unless they are caches or somebody has changed them."""
-        for path in sorted(self.view.recorded(RecordKind.CREATED), reverse=True):
-            if self.is_hidden(path):
-                continue
-            with suppress(OSError):
-                if os.path.isdir(path) and not os.path.islink(path):
-                    os.rmdir(path)
-                elif Stamp.of(path) == self._created.get(path, Stamp.of(path)):
-                    os.unlink(path)
-            if not os.path.isdir(path):
-                self.view.forget(RecordKind.CREATED, path)
-        self._created = {}
-
     def is_hidden(self, real: str) -> bool:
-        """Whether *real* belongs to a tool, as Git's files and the caches outside do."""
+        """Whether *real* belongs to a tool, as Git's files and the hidden ones outside do."""
         if self.view.is_in_repository(real):
             return ".git" in real.split(os.sep)
         parts = os.path.relpath(real, self._program_directory).split(os.sep)
@@ -225,27 +202,17 @@ class Workspace:
         view = self.view
         paths = (path for part in self._parts for path in part.touched())
         touched = [view.real(path) for path in paths if not view.is_own_file(path)]
-        places = {
-            real: view.mirrored(real) for real in (*touched, *view.recorded(RecordKind.REMOVED))
-        }
-        for real in view.recorded(RecordKind.CREATED):
-            if os.path.lexists(real):
-                for path in (real, *dict(trees.walk(real))):
-                    if not os.path.isfile(places.get(path, "")):  # or a subprocess has got a copy
-                        places[path] = path
         of_jobs = view.recorded(RecordKind.WRITTEN_BY_JOB)
         return {
-            real: place
-            for real, place in sorted(places.items())
+            real: view.mirrored(real)
+            for real in sorted({*touched, *view.recorded(RecordKind.REMOVED)})
             if real not in of_jobs and not self.is_hidden(real)
         }
 
-    def has_original(self, real: str, place: str) -> bool:
-        """Whether a run begins with the file *real*, whose version is now at *place*."""
+    def has_original(self, real: str) -> bool:
+        """Whether a run begins with the file *real*."""
         is_byproduct = any(is_within(real, path) for path in self._survey.byproducts)
-        if place == real or is_byproduct or not os.path.lexists(real):
-            return False
-        return self.view.is_copied(real) or self.view.detail_of(RecordKind.CREATED, real) is None
+        return not is_byproduct and os.path.lexists(real)
 
     def undo(self, real: str, place: str) -> None:
         """Undo one of the :meth:`changes`."""
@@ -253,7 +220,7 @@ class Workspace:
             return  # the program has replaced a directory by a link, perhaps to real files
         trees.remove(place)
         self.view.forget(RecordKind.REMOVED, real)
-        if self.has_original(real, place) and (self.view.is_copied(real) or real in self._fetched):
+        if self.has_original(real) and (self.view.is_copied(real) or real in self._fetched):
             os.makedirs(os.path.dirname(place), exist_ok=True)
             trees.mirror_entry(self.view, real, place)
 
@@ -281,28 +248,9 @@ class Workspace:
         return True
 
     def written_by_jobs(self) -> list[str]:
-        view = self.view
-        created = filter(os.path.isfile, view.recorded(RecordKind.CREATED_BY_JOB))
-        written = view.recorded(RecordKind.WRITTEN_BY_JOB)
+        written = self.view.recorded(RecordKind.WRITTEN_BY_JOB)
         stored = (real for real in written if os.path.isfile(f"{self._files_of_jobs}{real}"))
-        return sorted(real for real in {*created, *stored} if not self.is_hidden(real))
-
-    def changed_outside(self) -> list[str]:
-        """Return the files outside the repository that the program has really changed."""
-        stamps = self.view.recorded(RecordKind.UNPROTECTED)
-        changed = [path for path, stamp in stamps.items() if _stamp_of(path) != stamp]
-        # What C code or a subprocess has put into a new directory might be somebody else's.
-        created = self.view.recorded(RecordKind.CREATED)
-        for path, status in chain.from_iterable(map(trees.walk, created)):
-            if stat.S_ISREG(status.st_mode) and path not in created:
-                changed.append(path)
-        return sorted({path for path in changed if not self.is_hidden(path)})
-
-    def changed_originals(self) -> list[str]:
-        """Return the changed files of the repository, unless mounts keep the program from it."""
-        if self.view.has_mounts and not self.view.recorded(RecordKind.NOT_MOUNTED):
-            return []
-        return [path for path in self._differences_from_start() if not self.is_hidden(path)]
+        return [real for real in stored if not self.is_hidden(real)]
 
     def is_outdated(self) -> bool:
         """Whether a run might now see other files than the earlier ones did."""
@@ -322,10 +270,8 @@ class Workspace:
                 changed += _new_entries(path, known)
         return changed
 
-    def close(self, keeps_new_files: bool = False) -> None:
-        """Remove the mirror, and unless it *keeps_new_files* what the last run has made outside."""
-        if not keeps_new_files:
-            self._remove_created()
+    def close(self) -> None:
+        """Remove the mirror."""
         for part in self._parts:
             part.close()
         self._parts = []

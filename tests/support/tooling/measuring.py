@@ -25,6 +25,7 @@ from types import CodeType
 
 import coverage
 import pyboinc_simulator
+from sweep.shared import memory
 
 import pyboinc
 from tooling import measured
@@ -110,8 +111,8 @@ def _callback(event: int):
 @contextmanager
 def shared_map() -> Iterator[EventMap]:
     """Have each Python that starts in this environment mark what it runs in a new map."""
-    # A job with a host's view of the files sees /var/tmp too.
-    directory = Path(tempfile.mkdtemp(prefix="measured-", dir="/var/tmp"))
+    # The processes that a simulated program starts may write in memory, but not on a disk.
+    directory = Path(tempfile.mkdtemp(prefix="measured-", dir=memory()))
     sources = [path for package in (PACKAGE, SIMULATOR) for path in package.rglob("*.py")]
     events = EventMap(directory, (path for path in sources if "templates" not in path.parts))
     hook = Path(sysconfig.get_path("purelib"), "a0_measured.pth")

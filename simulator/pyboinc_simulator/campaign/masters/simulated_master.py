@@ -129,6 +129,7 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     start = MasterStart(*request.start)
     view = View.load(request.view)
     guard.install(view, is_job=False)
+    guard.confine()
     arguments = [guard.translate(argument) for argument in request.arguments]
     observer = MasterObserver(request.directory)
     scratch = Path(view.directory).parent

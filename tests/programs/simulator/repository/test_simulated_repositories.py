@@ -191,14 +191,6 @@ def test_kernel_gives_a_subprocess_the_copy_at_the_originals_path(simulate, chec
     assert originals(checkout) == before
 
 
-def test_change_that_nothing_could_prevent_is_named(project, without_namespaces):
-    end = HIDDEN_WRITE.format("new", str(project / "results/sum").lstrip("/"))
-    program = write_master(project, "count = 3", f"print(count); {end}")
-    output = run_cli("simulate", program, "--select=order").stdout
-    assert f"{project}/results/sum: changed in your repository while the program ran" in output
-    assert output.splitlines()[-1].startswith("incomplete: ")
-
-
 def test_data_beyond_the_limit_is_read_on_demand(simulate, checkout, monkeypatch):
     write_tree(checkout, {f"data/{number}.csv": str(number) for number in range(200)})
     monkeypatch.setattr(survey, "MAX_FILES", 150)

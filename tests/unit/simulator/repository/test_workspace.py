@@ -21,11 +21,12 @@ import pytest
 from disks.file_trees import read_tree, write_tree
 from pyboinc_simulator.answers.files_written import REMOVED, contents_of
 from pyboinc_simulator.campaign.run_files import Leftover, RunFiles
-from pyboinc_simulator.repository import guard, mounts, redirection, survey
+from pyboinc_simulator.repository import caches, guard, mounts, survey
 from pyboinc_simulator.repository.view import RecordKind
 from pyboinc_simulator.repository.workspace import Workspace, require_space
 
 from pyboinc.errors import ConfigurationError
+from pyboinc.system import landlock
 
 DATA = {"a": "first", "b": "second", "d/a": "third", "d/e/": ""}
 DATA |= {f"filler{number}": "" for number in range(6)}
@@ -125,9 +126,8 @@ def test_any_operations_act_as_on_real_files_and_change_no_original(
                     outcomes(files.workspace.mirrored(real) if is_mirrored else real, steps)
                 )
             assert actual == expected, str(steps)
-            assert read_tree(real).items() >= original.items()  # as if it were killed now
-            next_run(files)
             assert read_tree(real) == original, steps
+            next_run(files)
 
 
 def test_answer_has_what_is_written_anywhere_but_not_what_is_only_read(study):
@@ -140,7 +140,7 @@ def test_answer_has_what_is_written_anywhere_but_not_what_is_only_read(study):
             (copy / "../disk/data/b").read_text()
             (disk / "data/a").write_text("replaced")
             (disk / "new").write_text("created")
-            (disk / ".cache").write_text("kept")
+            (disk / ".cache").write_text("hidden")
             with open(copy / "data/d/a", "r+"):
                 pass
         written = files.written(())
@@ -151,7 +151,7 @@ def test_answer_has_what_is_written_anywhere_but_not_what_is_only_read(study):
             str(disk / "new"): b"created",
         }
     assert read_tree(disk / "data") == read_tree(study.parent / "expected")
-    assert sorted(os.listdir(disk)) == [".cache", "data"]
+    assert os.listdir(disk) == ["data"]
 
 
 @pytest.mark.parametrize("source", ["disk/data/d", "study/data/d", "disk/new"])
@@ -167,17 +167,6 @@ def test_directory_that_is_moved_outside_is_undone_with_its_entries(study, sourc
             assert read_tree(top / target) == {"a": "third", "e/": ""}
         next_run(files)
         assert read_tree(top / "disk") == original
-
-
-def test_moved_directory_keeps_a_file_that_may_be_somebody_elses(study):
-    disk = study.parent / "disk"
-    with mirror_of(study) as files:
-        with running(files):
-            write_tree(disk / "new", {"own": ""})
-        (disk / "new/other").touch()
-        with running(files):
-            os.rename(disk / "new", disk / "moved")
-    assert os.listdir(disk / "moved") == ["other"]
 
 
 def test_write_that_keeps_the_size_and_the_time_is_found_and_undone(study):
@@ -306,14 +295,65 @@ def test_subprocess_sees_what_the_program_has_replaced_outside(study, command):
     assert read_tree(data) == read_tree(study.parent / "expected")
 
 
-def test_removed_file_outside_that_is_really_written_again_is_named(study):
-    file = study.parent / "disk/data/a"
+def test_subprocess_gets_the_files_and_directories_that_the_program_has_made_outside(study):
+    disk = study.parent / "disk"
     with mirror_of(study) as files:
         with running(files):
-            file.unlink()
-        append(file)
-        files.end(is_baseline=True)
-        assert files.workspace.changed_outside() == [str(file)]
+            write_tree(disk, {"input": "new", "out/": ""})
+            subprocess.run(["cp", disk / "input", disk / "out/first"], check=True)
+            subprocess.run(["cp", disk / "input", disk / "out"], check=True)
+        names = "input", "out/first", "out/input"
+        assert contents_of(files.written(())) == {str(disk / name): b"new" for name in names}
+        assert os.listdir(disk) == ["data"]
+
+
+def test_directory_outside_keeps_its_permissions(study):
+    data = study.parent / "disk/data"
+    mode = data.stat().st_mode
+    with mirror_of(study) as files, running(files):
+        data.chmod(0o700)
+    assert data.stat().st_mode == mode
+
+
+def test_cache_in_the_home_is_really_written(study, monkeypatch):
+    home = write_tree(study.parent / "home", {".keras/": "", ".ssh/": ""})
+    monkeypatch.setenv("HOME", str(home))
+    monkeypatch.delenv("XDG_CACHE_HOME", raising=False)
+    with mirror_of(study) as files:
+        with running(files):
+            write_tree(home, {".cache/fonts": "", ".keras/model": "", ".ssh/config": ""})
+        assert not files.written(())
+    assert sorted(path.name for path in home.glob("*/*")) == ["fonts", "model"]
+
+
+@pytest.mark.parametrize("cache", ["study/.cache", "."])
+def test_cache_that_overlaps_the_repository_is_protected(study, monkeypatch, cache):
+    monkeypatch.setenv("HOME", "/nowhere")
+    monkeypatch.setenv("XDG_CACHE_HOME", str(study.parent / cache))
+    assert caches.cache_directories([str(study)]) == []
+    assert not (study / ".cache").exists()
+
+
+@pytest.mark.parametrize(
+    ("line", "name"),
+    [
+        ("cp: cannot create regular file '{}/data/a b': Permission denied", "data/a b"),
+        ("(name = '{}/data/a', errno = 13, error message = 'Permission denied')", "data/a"),
+        ("/bin/sh: 1: cannot create {}/new/a: Read-only file system", "new/a"),
+        ("Cannot open file '{}/made/a': No such file or directory", "made/a"),
+        ("Cannot open file '{}/data/c': No such file or directory", None),
+        ("reading {}/data/a", None),
+        ("Permission denied", None),
+    ],
+)
+def test_refused_write_is_recognized_by_its_message(study, monkeypatch, line, name):
+    monkeypatch.setattr(landlock, "is_available", lambda: True)
+    disk = study.parent / "disk"
+    with mirror_of(study) as files:
+        with running(files):
+            (disk / "made").mkdir()
+        refused = list(files.writes_refused_in(line.format(disk)))
+    assert refused == ([str(disk / name)] if name else [])
 
 
 def test_second_missed_file_brings_its_whole_directory(study, monkeypatch):
@@ -327,36 +367,20 @@ def test_second_missed_file_brings_its_whole_directory(study, monkeypatch):
         assert not files.fetch_files_named_in("data/b app/fit.py nothing")
 
 
-def test_write_that_cannot_be_redirected_is_refused_inside_and_named_outside(study):
-    outside = study.parent / "disk/data/a"
+def test_write_to_the_repository_that_cannot_be_redirected_is_refused(study):
     with mirror_of(study) as files:
-        with running(files):
-            io.FileIO(outside, "w").close()
-            with pytest.raises(ConfigurationError, match="cannot redirect"):
-                io.FileIO(study / "data/a", "w")
-        assert files.workspace.changed_outside() == [str(outside)]
+        with running(files), pytest.raises(ConfigurationError, match="cannot redirect"):
+            io.FileIO(study / "data/a", "w")
         assert list(files.workspace.view.recorded(RecordKind.REFUSED)) == [str(study / "data/a")]
     assert (study / "data/a").read_text() == "first"
 
 
-def test_large_file_outside_is_updated_in_place_and_named(study, monkeypatch):
-    monkeypatch.setattr(redirection, "MAX_FETCHED_BYTES", 1)
-    data = study.parent / "disk/data"
+@pytest.mark.parametrize("name", ["data/a", "app/new.py"])
+def test_changes_to_the_originals_are_noticed(study, name):
     with mirror_of(study) as files:
-        with running(files):
-            append(data / "a")
-            open(data / "b", "r+").close()
-            (data / "d/a").write_text("replaced")
-        assert files.workspace.changed_outside() == [str(data / "a")]
-    assert (data / "d/a").read_text() == "third"
-
-
-def test_changes_to_the_originals_are_noticed(study):
-    with mirror_of(study) as files:
+        write_tree(study, {"app/__pycache__/": ""})
         assert not files.workspace.is_outdated()
-        write_tree(study, {"data/a": "edited", "app/new.py": "", "app/__pycache__/": ""})
-        changed = [str(study / "app/new.py"), str(study / "data/a")]
-        assert sorted(files.workspace.changed_originals()) == changed
+        write_tree(study, {name: "edited"})
         assert files.workspace.is_outdated()
 
 
