@@ -186,7 +186,8 @@ class Settings:
     color: bool
     #: Whether ``workers`` was given other than as a pool's size.
     asks_for_workers: bool
-    _runs_in_ci: bool
+    #: Whether the variable CI is set, as it is by GitHub, GitLab and other such services.
+    runs_in_ci: bool
     _origins: Mapping[str, str]
 
     def origin(self, name: str) -> str:
@@ -209,7 +210,7 @@ class Settings:
     @property
     def live(self) -> bool:
         """Whether progress may be redrawn in place, if stderr is a terminal."""
-        return self.progress and not self._runs_in_ci
+        return self.progress and not self.runs_in_ci
 
     def given(self, names: Iterable[str]) -> dict[str, Any]:
         """Return the values of those settings in *names* that were set explicitly."""
@@ -296,7 +297,7 @@ def load(
         notes=(*notes_on_flags, *_notes_on_variables(environ), *notes_on_files),
         color=not environ.get("NO_COLOR") and environ.get("TERM") != "dumb",
         asks_for_workers=bool(origins_of_workers - {_POOL_SIZE_ORIGIN}),
-        _runs_in_ci=environ.get("CI", "").lower() not in ("", "0", "false"),
+        runs_in_ci=environ.get("CI", "").lower() not in ("", "0", "false"),
         _origins=origins,
     )
 

@@ -39,6 +39,7 @@ _NAMES_IN_SIMULATE = (
     "strict",
     "time_budget",
     "timeout",
+    "unguarded",
     "tolerance",
     "absolute_tolerance",
     "same_answer",

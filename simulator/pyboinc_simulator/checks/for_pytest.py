@@ -32,6 +32,7 @@ from pyboinc_simulator.checks.running.options import SIMULATION_SETTINGS, Option
 from pyboinc_simulator.checks.running.read_options import read_options
 from pyboinc_simulator.checks.session import CheckReport, run_checks, selected_checks
 from pyboinc_simulator.probes.probe import SlaveStep
+from pyboinc_simulator.repository.consent import require_guard_or_consent
 from pyboinc_simulator.volunteers.availability import DAY
 
 DEFAULT_HOSTS = 50
@@ -213,6 +214,7 @@ class Simulations:
         is_known = key == self._campaign_key
         if self._campaign is None or not is_known or self._campaign.files.workspace.is_outdated():
             self.close()
+            require_guard_or_consent(options.may_be_unguarded)
             self._campaign = make_campaign(options)
             self._campaign_key = key
         return self._campaign

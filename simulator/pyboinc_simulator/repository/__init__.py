@@ -14,6 +14,7 @@ The simulator prepares the mirror:
 * ``survey.py`` finds the repository, and lists what a copy of it needs.
 * ``trees.py`` puts a directory tree into the mirror, as a copy or as an overlay.
 * ``workspace.py`` owns the mirror.  It finds what a run has changed, and undoes that.
+* ``consent.py`` asks the user if the kernel cannot guard the originals.
 
 Each process that runs the user's code gets a ``View`` (``view.py``), and installs ``guard.py``:
 

@@ -10,6 +10,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from pyboinc_simulator.repository import consent
+
 VARIES = [
     (r"seed(=|:? )\d+", "seed N"),
     (r"\bresume: \d+ of", "resume: N of"),
@@ -89,7 +91,8 @@ def run_session(session: str, directory: Path, environment: dict[str, str]) -> s
         check=False,
         timeout=300,
     )
-    return run.stdout
+    # The manual shows the sessions of a kernel that guards a simulation.
+    return run.stdout.replace(f"pyboinc: {consent.WARNING}\n", "")
 
 
 def run_cells(

@@ -111,7 +111,7 @@ def write_settings_file(directory: Path, text: str) -> Path:
 
 
 def test_every_setting_is_typed_attribute() -> None:
-    extra = {"notes", "color", "asks_for_workers", "_runs_in_ci", "_origins"}
+    extra = {"notes", "color", "asks_for_workers", "runs_in_ci", "_origins"}
 
     assert list(VALUES) == [setting.name for setting in SETTINGS]
     assert set(typing.get_type_hints(Settings)) == set(BY_NAME) | extra

@@ -67,6 +67,7 @@ class Options:
     debugger: tuple[int, int] | None = None
     sameness: Sameness = field(default_factory=Sameness)
     sample: int | None = None
+    unguarded: bool = False
 
     def __post_init__(self) -> None:
         read_source(self.program.path)  # raises if the program can't be read
@@ -86,6 +87,11 @@ class Options:
         flags = tuple(config.as_argv(self.settings.given(names)))
         path, module, console_script = self.program
         return MasterProgram(path.absolute(), self.arguments, flags, module, console_script)
+
+    @property
+    def may_be_unguarded(self) -> bool:
+        """Whether nobody need be asked if the kernel cannot protect the user's files."""
+        return self.unguarded or self.settings.runs_in_ci
 
     @property
     def may_debug(self) -> bool:

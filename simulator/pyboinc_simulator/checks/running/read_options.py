@@ -49,11 +49,12 @@ _READERS: dict[str, Callable[[object], Any]] = {
     "strict": readers.boolean,
     "time_budget": readers.positive_number(TEN_YEARS, SECONDS),
     "timeout": readers.positive_number(TEN_YEARS, SECONDS),
+    "unguarded": readers.boolean,
     "tolerance": _read_relative_tolerance,
     "absolute_tolerance": _read_tolerance,
     "same_answer": str,
 }
-"""The keys of ``[simulate]``.  All but the last three are also flags."""
+"""The keys of ``[simulate]``.  Those before ``unguarded`` are also flags."""
 
 
 def read_options(
