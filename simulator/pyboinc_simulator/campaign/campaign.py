@@ -101,6 +101,7 @@ class Campaign:
         self._working_directories = program.working_directories(is_command)
         self._scratch_directory = ScratchDirectory(_size_of(program, self._working_directories[0]))
         self.scratch = self._scratch_directory.path
+        self.watchdog.check_room = self._scratch_directory.check_room
         self._directory = self.scratch  # in_a_fork() gives each fork its own.
         self._short_path = ShortPath(MAX_TEMPORARY_PATH_BYTES)
         preload: list[str] = []
@@ -290,6 +291,7 @@ class Campaign:
                     self.program, server, self.files, self._directory, start, self.slaves.debugger
                 )
                 exits.append(_run_master(master, project))
+                self.watchdog.check_room()
                 self._digests.update(exits[-1].report.digests)
             if project.last_error is not None:
                 raise project.last_error

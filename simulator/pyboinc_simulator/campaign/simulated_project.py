@@ -50,6 +50,7 @@ from pyboinc_simulator.campaign.delivery_order import DeliveryOrder
 from pyboinc_simulator.campaign.instance_ends import InstanceSimulator
 from pyboinc_simulator.campaign.masters.master_report import MasterReport
 from pyboinc_simulator.campaign.masters.simulated_master import (
+    CALLS_MESSAGE,
     LAST_MESSAGE,
     SLOW_TRIAL_MESSAGE,
     TRIAL_RUN_MESSAGE,
@@ -214,8 +215,13 @@ class SimulatedProject:
         """Wait for the master's next message, and let the watchdog know how long that takes."""
         silent_since = active_at = time.monotonic()
         spool_size = None
-        while not master.wait(POLL_SECONDS):
-            # A master sends nothing until make_calls has returned, but its spool grows meanwhile.
+        while True:
+            if master.wait(POLL_SECONDS):
+                message = master.wait_for_message()
+                if message is None or message[0] != CALLS_MESSAGE:
+                    return message
+                self._slaves.watchdog.calls_were_made(message[1])
+            # A master submits nothing until make_calls has returned, but its spool grows meanwhile.
             previous_size = spool_size
             spool_size = self._spool_size()
             if spool_size != previous_size:
@@ -223,7 +229,6 @@ class SimulatedProject:
             seconds = time.monotonic() - silent_since
             is_calling = time.monotonic() - active_at < NOTICE_SECONDS - 2 * POLL_SECONDS
             self._slaves.watchdog.master_is_silent(seconds, locate, is_calling)
-        return master.wait_for_message()
 
     def _spool_size(self) -> int:
         with suppress(OSError):

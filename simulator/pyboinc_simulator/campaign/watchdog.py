@@ -9,7 +9,8 @@ restarts whenever a job reports progress.
 
 A timeout that the user has set is for the whole job, and a job whose reports predict ten times as
 long is stopped at once.  A program that still submits jobs after five timeouts counts as endless.
-A run that can stop at a ``breakpoint()`` has no default timeout.
+So does one that makes more than :data:`MAX_CALLS` calls.  A run that can stop at a ``breakpoint()``
+has no default timeout.
 """
 
 from __future__ import annotations
@@ -26,7 +27,9 @@ from pyboinc_simulator.campaign.estimate import JobProgress
 DEFAULT_TIMEOUT = 3600.0
 NOTICE_SECONDS = 5.0
 POLL_SECONDS = 0.5
+MAX_CALLS = 1_000_000
 
+_CALLS_BEFORE_NOTICE = 50_000
 _STILL_SUBMITTING_SECONDS = 30.0
 _LONG_BATCH_SECONDS = 60.0
 
@@ -39,6 +42,10 @@ _LONG_RUN_TIMEOUTS = 5
 _TRY_SMALLER_ADVICE = (
     "A simulation runs every job for real, so test only a few with --sample 4, or try the program "
     "smaller: `pyboinc simulate PROGRAM -- ARGUMENTS`"
+)
+_FEWER_CALLS_ADVICE = (
+    "If it does not end, note that no result is handled before make_calls returns; otherwise try "
+    "the program smaller: `pyboinc simulate PROGRAM -- ARGUMENTS`"
 )
 _SAMPLE_ADVICE = "A sampled job runs to its end, unless it calls pyboinc_save_checkpoint"
 
@@ -57,7 +64,7 @@ class Watchdog:
     If ``limits_whole_job`` is set, a job's progress reports do not extend its time.  ``max_jobs``
     limits how many jobs the program may submit.  ``on_poll`` is called regularly during any wait,
     for example to show the ``activity``.  Through ``notify``, the user gets at most one notice
-    about the master, and one estimate for the jobs.
+    about the master, and one estimate for the jobs.  ``check_room`` raises if the disk fills up.
     """
 
     def __init__(self, timeout: float | None = DEFAULT_TIMEOUT) -> None:
@@ -65,6 +72,7 @@ class Watchdog:
         self.limits_whole_job = False
         self.max_jobs: int | None = None
         self.on_poll: Callable[[], object] = lambda: None
+        self.check_room: Callable[[], object] = lambda: None
         self.notify: Callable[[str], object] = say
         self.activity = ""
         self.is_sampling = False
@@ -94,6 +102,7 @@ class Watchdog:
         It is then not stuck, so there is no notice before the timeout.
         """
         self.on_poll()
+        self.check_room()
         if self.timeout is None:
             return
         is_late = seconds >= self.timeout
@@ -130,6 +139,7 @@ class Watchdog:
         """Give an estimate as soon as one job is slow, or all of them together will be."""
         self.activity = progress.describe()
         self.on_poll()
+        self.check_room()
         is_slow = progress.running_seconds >= NOTICE_SECONDS
         # The first job alone may seem slow, because of what it imports.
         is_timed = progress.finished_seconds >= NOTICE_SECONDS
@@ -140,12 +150,23 @@ class Watchdog:
             slow_job = f"a {progress.unit} has run for {seconds}. " if is_slow else ""
             self.notify(f"pyboinc: {slow_job}{self.activity}. {self._job_advice}")
 
+    def calls_were_made(self, total: int) -> None:
+        """Handle a master that has made *total* calls, and has not submitted the latest yet."""
+        _require_few_calls(total)
+        if total >= _CALLS_BEFORE_NOTICE:
+            self._notify_once(
+                f"the program is still making calls after {total:,} of them. A simulation stops "
+                f"at {MAX_CALLS:,}"
+            )
+
     def jobs_were_submitted(self, total: int, is_late: bool) -> None:
         """Handle a program that has submitted *total* jobs so far.
 
         *is_late* is true if it has already received results.  It then submits jobs in response to
         results, and may never stop.
         """
+        self.check_room()
+        _require_few_calls(total)
         elapsed = time.monotonic() - self._run_began
         cause = f"the program is still submitting jobs after {total:,} of them"
         if self.max_jobs is not None and total > self.max_jobs:
@@ -162,3 +183,9 @@ class Watchdog:
         if not self._has_notified:
             self._has_notified = True
             self.notify(f"pyboinc: {text}")
+
+
+def _require_few_calls(total: int) -> None:
+    if total > MAX_CALLS:
+        cause = f"the program has made more than {MAX_CALLS:,} calls, the limit of a simulation"
+        raise NoEnd(cause, _FEWER_CALLS_ADVICE)

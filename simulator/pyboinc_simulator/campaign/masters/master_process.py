@@ -76,8 +76,12 @@ class ForkServer:
 
     def start_master(self, request: StartRequest, descriptors: Sequence[int]) -> int:
         """Start a master with the *descriptors* that ``fork_server.py`` lists; return its PID."""
-        self.connect().send(tuple(request), descriptors=descriptors)
-        return self.receive_number()
+        try:
+            self.connect().send(tuple(request), descriptors=descriptors)
+            return self.receive_number()
+        except BaseException:
+            self.kill()  # or it would still start that master
+            raise
 
     def receive_number(self) -> int:
         """Wait for the server's next answer: a new master's PID, and later its exit code."""
@@ -98,13 +102,17 @@ class ForkServer:
             # The server is not a child of this fork, so Popen must not wait for it.
             process.returncode = 0
 
-    def close(self) -> None:
-        """Stop the server.  A master exits too, once the simulated project stops answering."""
+    def kill(self) -> None:
+        """End the server and its master, whatever they are doing.  It restarts on demand."""
         if self._running is not None:
             process, channel = self._running
+            processes.signal_group(process.pid, signal.SIGKILL)
             self._running = None
             channel.end()
             process.wait()
+
+    def close(self) -> None:
+        self.kill()
 
 
 class MasterProcess:
@@ -191,11 +199,8 @@ class MasterProcess:
     def kill(self) -> None:
         """Kill the process, unless :meth:`wait` has already reaped it."""
         if not self._has_ended:
-            with suppress(ProcessLookupError):
-                os.kill(self._process_id, signal.SIGKILL)
+            self._server.kill()
             self.channel.end()
-            with suppress(BackendError):
-                self._server.receive_number()
         for file in self._files:
             file.close()
 

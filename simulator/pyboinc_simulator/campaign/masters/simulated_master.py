@@ -12,6 +12,7 @@ as plain tuples.
 
 from __future__ import annotations
 
+import itertools
 import os
 import re
 import signal
@@ -67,6 +68,11 @@ _RETURNED_FILE_STEP = "unpack output"
 
 LAST_MESSAGE = "last message"
 """The kind of request with which a master sends its ``MasterReport``."""
+
+CALLS_MESSAGE = "calls"
+"""The kind of message that says how many calls the master has made.  It gets no reply."""
+
+_CALLS_PER_MESSAGE = 1_000
 
 SLOW_TRIAL_MESSAGE = "slow trial"
 """The kind of message that has the arguments of ``on_slow_trial``.  It gets no reply."""
@@ -181,7 +187,7 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
         observer.record_own_output()
     else:
         disk.before_step = steps.count
-        _count_calls_as_steps()
+        _count_calls_as_steps(channel)
         timeouts.install()
         share_import_probes(scratch / "import-probes")
         simulation_hooks.kept_trials = scratch / "kept-trials"
@@ -245,12 +251,15 @@ def share_import_probes(directory: Path) -> None:
     process_hooks.wrap(slave_reports, "variables_in_slave", probe_once)
 
 
-def _count_calls_as_steps() -> None:
+def _count_calls_as_steps(channel: Channel) -> None:
     """Make each call of ``pyboinc_call`` a step, so that a kill can come between two of them."""
     record_call = CallRegistrar.record_call
+    numbers = itertools.count(1)
 
     def call_as_step(self: CallRegistrar, *arguments: Any) -> int:
         disk.crash_point("call", str(self.position))
+        if (total := next(numbers)) % _CALLS_PER_MESSAGE == 0:
+            channel.send([CALLS_MESSAGE, total])
         return record_call(self, *arguments)
 
     # The patch affects only this process.

@@ -13,11 +13,13 @@ import sys
 import tempfile
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from pyboinc_simulator.campaign import scratch
 from pyboinc_simulator.campaign.scratch import ScratchDirectory
 
+from pyboinc.errors import ConfigurationError
 from pyboinc.system import storage
 
 KILLED_COMMAND = """
@@ -121,3 +123,17 @@ def test_scratch_is_in_memory_if_it_fits(
         assert directory.path.parent == expected.resolve()
         directory.close()
         monkeypatch.setenv("TMPDIR", str(workdir))
+
+
+def test_simulation_stops_before_it_fills_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    usage = SimpleNamespace(free=10**9)
+    monkeypatch.setattr(scratch.shutil, "disk_usage", lambda path: usage)
+    with closing(ScratchDirectory(0)) as directory:
+        usage.free = 10**8
+        directory.check_room()
+        usage.free = 9 * 10**7
+        with pytest.raises(ConfigurationError, match="90 MB of 1 GB are still free; set TMPDIR"):
+            directory.check_room()
+    usage.free = 10**4
+    with pytest.raises(ConfigurationError, match="nearly full"):
+        ScratchDirectory(0)
