@@ -22,6 +22,9 @@ from pyboinc.utils.filesystem.walking import walk_entries
 from pyboinc_simulator.repository.survey import Survey
 from pyboinc_simulator.repository.view import View, is_special, with_parents
 
+_GIT_SETTINGS_OF_A_COPY = "\n[core]\n\tcheckStat = minimal\n\ttrustctime = false\n"
+"""Without these, ``git diff-index`` takes a file with another inode or status time as modified."""
+
 
 def walk(top: str, skipped: frozenset[str] = frozenset()) -> Iterator[tuple[str, os.stat_result]]:
     """Yield the path and the status of everything below *top*, a directory before its entries."""
@@ -53,6 +56,8 @@ def mirror_entry(view: View, real: str, target: str) -> None:
     """Like :func:`copy_entry`, but a link stays a link, and a pipe or a socket gets one."""
     if os.path.islink(real):
         os.symlink(_link_target(view, real), target)
+        status = os.lstat(real)
+        os.utime(target, ns=(status.st_atime_ns, status.st_mtime_ns), follow_symlinks=False)
     elif is_special(os.lstat(real)):
         os.symlink(view.original(real), target)
     else:
@@ -135,9 +140,16 @@ class CopiedTrees:
             alternates = Path(target, "info", "alternates")
             alternates.parent.mkdir(exist_ok=True)
             alternates.write_bytes(os.fsencode(f"{view.original(real)}\n"))
+        elif os.path.basename(real) == "config" and self._is_beside_git_objects(real):
+            with open(target, "a", encoding="ascii") as file:
+                file.write(_GIT_SETTINGS_OF_A_COPY)
         elif os.path.basename(real) == ".git" and os.path.isfile(target):
             text = Path(target).read_bytes()
             Path(target).write_bytes(text.replace(b" /", os.fsencode(f" {view.mirror}/"), 1))
+
+    def _is_beside_git_objects(self, real: str) -> bool:
+        objects = os.path.join(os.path.dirname(real), "objects")
+        return objects in self._survey.git_stores and not os.path.islink(real)
 
     def _read_signatures(self) -> dict[str, tuple[int, ...]]:
         return {

@@ -88,13 +88,15 @@ assert not os.system("echo fonts > ~/.cache/list && echo new > $SCRATCH/results 
 def test_installed_package_stays_as_it_is_and_is_compiled_only_once(study, monkeypatch):
     site = write_tree(study.parents[1] / "site-packages", {"tides.py": ""})
     monkeypatch.setenv("PYTHONPATH", str(site))
-    monkeypatch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
+    monkeypatch.setenv("PACKAGE", "tides")  # so that it is not imported before the master starts
     master = """
 import importlib, sys
 sys.dont_write_bytecode = False
 sys.addaudithook(lambda event, details: event == "compile" and print("compiled", details[1]))
-importlib.reload(importlib.import_module("tid" + "es"))
+importlib.reload(importlib.import_module(os.environ["PACKAGE"]))
 """
-    answer = json.loads(simulate(study, master).stdout)["answer"]
+    result = simulate(study, master)
+    assert result.exit_code == 0, result.output
+    answer = json.loads(result.stdout)["answer"]
     assert answer.count(f"compiled {site}/tides.py") == 1
     assert read_tree(site) == {"tides.py": ""}

@@ -179,6 +179,16 @@ print(Path.cwd().name, subprocess.check_output(["git", "describe", "--tags", "--
     assert originals(checkout) == before
 
 
+def test_clean_checkout_is_clean_in_the_copy(simulate, checkout):
+    files = [path for path in checkout.rglob("*") if ".git" not in path.parts]
+    for path in files:
+        os.utime(path, (10**9, 10**9))  # Git reads a file that is as new as its index
+    subprocess.run(["git", "update-index", "--refresh"], cwd=checkout, check=True)
+    changed = "print(subprocess.getoutput('git diff-index --name-only HEAD').split())"
+    end = f"{changed}; Path('run.log').write_text('of a WEEK'); {changed}"
+    assert baseline_of(simulate("count = 3", end))[0] == ["[]", "['run.log']"]
+
+
 # No wrapper sees this path, which the shell puts together.
 HIDDEN_WRITE = "os.system('top=/; echo {} > ${{top}}' + {!r})"
 
