@@ -47,6 +47,8 @@ CI = os.environ.get("CI", "").lower() not in ("", "0", "false")
 for name in list(os.environ):
     if name.startswith(("PYBOINC_", "BOINC_")) and not name.startswith("PYBOINC_TEST_"):
         del os.environ[name]
+# Nor does it add the bugs that it plants to the annotations and the summary of this run.
+os.environ.pop("GITHUB_ACTIONS", None)
 
 # Importing the master starts recording every file that the process opens, which would only slow
 # pytest down.  Turn that off; `scripted.install` turns it on for tests that need it.
@@ -60,6 +62,10 @@ _reserved_socket.bind(("127.0.0.1", 0))
 os.environ["UV_PYTHON_INSTALL_MIRROR"] = f"http://127.0.0.1:{_reserved_socket.getsockname()[1]}"
 # Keep the port bound until the process exits.
 _reserved_socket.detach()
+
+# Without the kernel's guard, a simulation goes on unasked only in CI.
+if not landlock.is_available():
+    os.environ["CI"] = "true"
 
 starter.ENVIRONMENT = dict(os.environ)
 quick_keys.install()

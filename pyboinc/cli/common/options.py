@@ -13,7 +13,7 @@ import click
 from pyboinc.config.readers import file_names
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
-from pyboinc.utils.messages.formatting import printable
+from pyboinc.utils.messages.formatting import for_log
 
 INTERRUPTED_EXIT_CODE = 130
 """The exit code after the user presses Ctrl-C or declines a confirmation."""
@@ -100,12 +100,13 @@ def _can_ask() -> bool:
 
 def echo(text: str = "", err: bool = False) -> None:
     """Print *text* to stdout or stderr, escaping characters that could harm a terminal."""
-    click.echo(printable(text), err=err)
+    click.echo(for_log(text), err=err)
 
 
 def echo_json(value: object, indent: int | None = 1) -> None:
     """Print *value* as JSON, whose escapes keep a volunteer's text from harming the terminal."""
-    click.echo(json.dumps(value, indent=indent))
+    text = json.dumps(value, indent=indent)
+    click.echo(text.replace("##[", "##\\u005b"))  # GitHub's runner would obey that
 
 
 def write_for_flag(flag: str, path: Path, text: str) -> None:

@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
-from signal import SIG_DFL, SIGHUP, SIGINT, SIGTERM, default_int_handler
+from signal import ITIMER_REAL, SIG_DFL, SIGALRM, SIGHUP, SIGINT, SIGTERM, default_int_handler
 from statistics import fmean
 from typing import Any
 
@@ -20,9 +20,11 @@ from pyboinc_simulator.checks.reports.report_text import TextReport
 from pyboinc_simulator.checks.running.options import SIMULATION_SETTINGS, Options, make_campaign
 from pyboinc_simulator.checks.running.read_options import read_options
 from pyboinc_simulator.checks.session import CheckReport, run_checks, selected_checks
+from pyboinc_simulator.repository import consent
+from pyboinc_simulator.testing.measurement import CoverageMeasurement
 
 from pyboinc import config
-from pyboinc.cli.common.options import echo, echo_json
+from pyboinc.cli.common.options import confirm, echo, echo_json
 from pyboinc.cli.simulate.progress import CheckProgress
 from pyboinc.cli.simulate.report_files import ReportFiles
 from pyboinc.config.table import count_cores
@@ -32,6 +34,9 @@ from pyboinc.utils.messages.formatting import shell_quote
 
 _REPEATED_SIGNAL_SECONDS = 2.0
 """``timeout`` signals both the process and its group.  The repeat must not cut the reports off."""
+
+_REMINDER_SECONDS = 5.0
+"""An interrupt is repeated this often, since a finalizer or the user's code may swallow it."""
 
 _FLAGS_FOR_CHECKS = (
     "hosts",
@@ -57,12 +62,22 @@ def check_program(program: Program, arguments: Sequence[str], flags: dict[str, A
     files = ReportFiles(str(program), flags)
     files.begin()
     try:
-        with _debugger_descriptors() as debugger, _exit_on_termination():
+        with _debugger_descriptors() as debugger:
             options = _read_flags(program, arguments, flags, debugger)
-            return _run(options, _ReportWriter(options, files, flags))
+            consent.require_guard_or_consent(options.may_be_unguarded, _ask_for_consent)
+            with _exit_on_termination():
+                return _run(options, _ReportWriter(options, files, flags))
     except PyboincError as error:
         files.write_error(str(error))
         raise
+
+
+def _ask_for_consent() -> None:
+    confirm(
+        "Simulate anyway, now and in the future?",
+        message_after_no="Nothing was run.",
+        advice_for_scripts=consent.ADVICE,
+    )
 
 
 def _read_flags(
@@ -110,6 +125,8 @@ def _run(options: Options, writer: _ReportWriter) -> bool:
     # The reports come before the cleanup, for which a CI service may not wait.
     with ExitStack() as cleanup:
         try:
+            measurement = cleanup.enter_context(closing(CoverageMeasurement()))
+            cleanup.enter_context(measurement.of(options.program.path))
             campaign = cleanup.enter_context(closing(make_campaign(options, is_command=True)))
 
             def show(done: float, check: str) -> None:
@@ -154,6 +171,8 @@ def _exit_on_termination() -> Iterator[None]:
         if time.monotonic() >= ignored_until:
             ignored_until = time.monotonic() + _REPEATED_SIGNAL_SECONDS
             received = number
+            handlers.setdefault(SIGALRM, signal.signal(SIGALRM, default_int_handler))
+            signal.setitimer(ITIMER_REAL, _REMINDER_SECONDS, _REMINDER_SECONDS)
             raise KeyboardInterrupt
 
     for number in signals:
@@ -163,6 +182,9 @@ def _exit_on_termination() -> Iterator[None]:
     except KeyboardInterrupt:
         sys.exit(128 + received)  # the shell's convention
     finally:
+        if SIGALRM in handlers:
+            signal.setitimer(ITIMER_REAL, 0)
+            signals.append(SIGALRM)
         for number in signals:
             signal.signal(number, handlers[number])
 

@@ -1,21 +1,25 @@
 """Writes the report files of ``pyboinc simulate PROGRAM``.
 
-The user asks for them with the flags ``--junit-xml``, ``--report`` and ``--trace``.
+The user asks for them with the flags ``--junit-xml``, ``--report`` and ``--trace``.  On GitHub
+Actions, the run also gets annotations and a summary.
 """
 
 from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from pyboinc_simulator.checks.reports import report_junit, report_page
+import click
+from pyboinc_simulator.checks.reports import report_github, report_junit, report_page
 from pyboinc_simulator.checks.session import STOPPED, CheckReport
 
 from pyboinc.cli.common.options import write_for_flag
 from pyboinc.errors import ConfigurationError
-from pyboinc.utils.messages.formatting import printable_line, shell_quote
+from pyboinc.utils.messages.formatting import printable_line, runs_on_github, shell_quote
+from pyboinc.utils.messages.log import say
 
 _FLAG_NAMES = ("junit_xml", "report", "trace")
 
@@ -62,12 +66,17 @@ class ReportFiles:
         for flag, path in self._paths.items():
             if is_final or not _is_stream(path):
                 write_for_flag(flag, path, renderers[flag]())
+        if is_final and runs_on_github():
+            _tell_github(report_github.annotations(report), report_github.render(report))
 
     def write_error(self, message: str) -> None:
         """Record why the program could not be simulated."""
         texts = self._error_texts(message)
         for flag, path in self._paths.items():
             write_for_flag(flag, path, texts[flag])
+        if runs_on_github():
+            annotation = report_github.error_annotation(self._program, message)
+            _tell_github([annotation], report_github.render_error(self._program, message))
 
     def _error_texts(self, message: str) -> dict[str, str]:
         return {
@@ -83,6 +92,17 @@ class ReportFiles:
             end = words.index("--") if "--" in words else len(words)
             words[end:end] = "--seed", str(seed)
         return shell_quote(*words)
+
+
+def _tell_github(annotations: Iterable[str], summary: str) -> None:
+    for annotation in annotations:
+        click.echo(annotation, err=True)  # stdout may hold JSON, or lead to a file
+    if path := os.environ.get("GITHUB_STEP_SUMMARY"):
+        try:
+            with open(path, "a", encoding="utf-8") as file:
+                file.write(summary)
+        except OSError as error:  # for example, a container lacks the runner's directory
+            say(f"pyboinc: the run has no summary, as {path} cannot be written: {error.strerror}")
 
 
 def _is_stream(path: Path) -> bool:

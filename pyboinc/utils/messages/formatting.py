@@ -82,6 +82,21 @@ def _escape_if_unsafe(match: re.Match[str]) -> str:
     return character.encode("unicode_escape").decode()
 
 
+def runs_on_github() -> bool:
+    return os.environ.get("GITHUB_ACTIONS") == "true"
+
+
+def for_log(text: str) -> str:
+    """Return *text* as :func:`printable` does, and on GitHub without any workflow command.
+
+    Its runner obeys a line that starts with ``::`` after any blanks, or that contains ``##[``.
+    """
+    text = printable(text)
+    if not runs_on_github():
+        return text
+    return re.sub(r"(?m)^([^\S\n]*)::", r"\1| ::", text).replace("##[", "##\\[")
+
+
 def printable_line(text: str) -> str:
     """Return *text* as :func:`printable` does, on one line: newlines are shown as ``\\n``."""
     return printable(text.replace("\n", "\\n"))

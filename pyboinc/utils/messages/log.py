@@ -16,7 +16,7 @@ import sys
 from pathlib import Path
 
 from pyboinc.utils.credentials import redact
-from pyboinc.utils.messages.formatting import printable
+from pyboinc.utils.messages.formatting import for_log, printable
 
 MAX_LOG_BYTES = 1 << 20
 """Above this size the log is renamed to ``log.1``, and a new log is started."""
@@ -44,7 +44,7 @@ def _print(text: str) -> None:
     """Print *text* on stderr with unsafe characters escaped, and ignore any failure to do so."""
     if sys.stderr is None:
         return  # stderr was closed at startup (2>&-); print() would fall back to stdout
-    text = printable(text)
+    text = for_log(text)
     try:
         print(text, file=sys.stderr, flush=True)
     except RuntimeError:

@@ -1,4 +1,4 @@
-"""Adds the lines that masters and slaves have run to the coverage.py data of a pytest process.
+"""Adds the lines that masters and slaves have run to the coverage.py data of this process.
 
 coverage.py's own measurement of subprocesses does not work for masters and slaves.  They are
 killed, get few environment variables, and run copies of the user's files that are deleted before
@@ -22,8 +22,10 @@ from types import FrameType
 from typing import Any
 from unittest.mock import patch
 
+from pyboinc.system.short_paths import random_name
+from pyboinc.utils.introspection.user_code import is_shared_folder, is_users_file
+from pyboinc_simulator.repository.survey import checkout_of, survey
 from pyboinc_simulator.testing import tracer
-from pyboinc_simulator.testing.project_files import files_in
 
 _SUBPROCESS_VARIABLES = "COVERAGE_PROCESS_START", "COVERAGE_PROCESS_CONFIG", "COV_CORE_DATAFILE"
 """With these, coverage.py or pytest-cov starts in each subprocess."""
@@ -49,7 +51,7 @@ class CoverageMeasurement:
 
     @contextmanager
     def of(self, program: Path) -> Iterator[None]:
-        """Measure the files beside *program*, in all processes that the ``with`` block uses."""
+        """Measure the project of *program*, in all processes that the ``with`` block uses."""
         module = sys.modules.get("coverage")
         coverage = module.Coverage.current() if module else None
         sources = _measured_files(coverage, program) if coverage else []
@@ -73,7 +75,7 @@ class CoverageMeasurement:
     def _directory_for(self, sources: list[str]) -> Path:
         listing = "\0".join(f"{os.path.getsize(path)}\0{path}" for path in sources)
         if listing not in self._directories:
-            directory = self._directories[listing] = Path(tempfile.mkdtemp(prefix="pyboinc-cov-"))
+            directory = self._directories[listing] = _new_directory()
             shutil.copyfile(tracer.__file__, directory / "sitecustomize.py")
             (directory / tracer.SOURCES).write_bytes(os.fsencode(listing))
             (directory / tracer.ARCS).touch()
@@ -84,11 +86,29 @@ class CoverageMeasurement:
             shutil.rmtree(directory, ignore_errors=True)
 
 
+def _new_directory() -> Path:
+    """Return one whose place and name let the subprocesses of a simulated program write there."""
+    parents = "/dev/shm", "/tmp", tempfile.gettempdir()
+    directory = Path(next(path for path in parents if os.access(path, os.W_OK)), random_name())
+    directory.mkdir(mode=0o700)
+    return directory
+
+
+def _project_of(directory: Path) -> Path:
+    """Return the checkout of *directory*, or else the current directory if that holds it."""
+    current = Path.cwd()
+    is_in_current = directory.is_relative_to(current) and not is_shared_folder(str(current))
+    return checkout_of(directory) or (current if is_in_current else directory)
+
+
 def _measured_files(coverage: Any, program: Path) -> list[str]:
-    """Return the files beside *program* that the user's coverage.py settings select."""
+    """Return the files of the project of *program* that the user's coverage.py settings select."""
     if not program.is_file():
         return []
-    paths = (os.path.realpath(path) for path in files_in(program.parent) if path.endswith(".py"))
+    directory = program.parent.resolve()
+    entries = survey([str(_project_of(directory))], str(directory), is_whole=True).entries
+    modules = (os.path.realpath(path) for path in entries if path.endswith(".py"))
+    paths = filter(os.path.isfile, filter(is_users_file, modules))
     # coverage.py has no public method that says whether it measures a file.
     return sorted({path for path in paths if coverage._should_trace(path, None).trace})
 

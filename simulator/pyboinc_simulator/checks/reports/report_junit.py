@@ -13,6 +13,7 @@ from xml.etree.ElementTree import Element, SubElement, indent, tostring
 from pyboinc.utils.messages.formatting import printable
 from pyboinc_simulator.checks.findings import CheckResult, CheckStatus, Finding
 from pyboinc_simulator.checks.reports.report_text import finding_lines, heading_of, remarks_of
+from pyboinc_simulator.checks.reports.source_lines import attributes_of
 from pyboinc_simulator.checks.session import STOPPED, CheckReport
 
 _COUNTED_TAGS = {"failures": "failure", "errors": "error", "skipped": "skipped"}
@@ -49,6 +50,8 @@ def _case_of(report: CheckReport, result: CheckResult) -> Element:
     failing = list(filter(report.is_failing, result.findings))
     # The case also fails if this check saw a difference that another check's finding explains.
     failing += [finding for finding in result.explained_by if report.is_failing(finding)]
+    if findings := failing or result.findings:
+        case.attrib |= attributes_of(report, findings[0])
     if failing:
         failure = SubElement(case, "failure", message=heading_of(failing[0]), type=result.status)
         failure.text = "\n\n".join(_texts(report, failing))

@@ -7,13 +7,17 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from xml.etree import ElementTree
 
 import pytest
+from pyboinc_simulator.campaign import watchdog
 from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.checks import checkpoint
 from runs.cli_apps import run_cli
 from simulations.planted_bugs import make_program, write_program
+
+from pyboinc.cli.simulate import checking
 
 HANGS_WHEN_RESUMED = """\
 import signal
@@ -68,3 +72,43 @@ def test_json_has_the_findings_before_ctrl_c(tmp_path, monkeypatch, owner, name,
     assert (report["stopped"], report["passed"], report["complete"]) == (True, False, False)
     assert [finding["check"] for finding in report["findings"]] == checks
     assert report["checks"][-1]["status"] == "incomplete"
+
+
+def test_signal_ends_the_command_while_a_library_is_imported(tmp_path):
+    os.mkfifo(tmp_path / "importing")
+    library = tmp_path / "site-packages/slow.py"
+    library.parent.mkdir()
+    library.write_text(f"open({str(tmp_path / 'importing')!r}).read()")
+    master = write_program(tmp_path, make_program(before="import slow"))
+    command = [sys.executable, "-m", "pyboinc", "simulate", master]
+    environment = os.environ | {"PYTHONPATH": str(library.parent)}
+    with (
+        subprocess.Popen(command, env=environment, stdout=subprocess.PIPE) as simulation,
+        open(tmp_path / "importing", "w"),
+    ):
+        simulation.terminate()
+        assert simulation.wait(60) == 128 + signal.SIGTERM
+
+
+def swallow_a_signal_and_hang():
+    with suppress(KeyboardInterrupt):
+        signal.raise_signal(signal.SIGTERM)
+    while True:
+        signal.pause()
+
+
+def test_interrupt_that_is_swallowed_is_repeated(monkeypatch):
+    monkeypatch.setattr(checking, "_REMINDER_SECONDS", 0.2)
+    with pytest.raises(SystemExit, match="143"), checking._exit_on_termination():
+        swallow_a_signal_and_hang()
+    assert signal.getitimer(signal.ITIMER_REAL) == (0, 0)
+
+
+def test_program_that_makes_calls_without_end_is_stopped(tmp_path, monkeypatch):
+    monkeypatch.setattr(watchdog, "_CALLS_BEFORE_NOTICE", 1_000)
+    monkeypatch.setattr(watchdog, "MAX_CALLS", 1_500)
+    monkeypatch.setattr(watchdog, "NOTICE_SECONDS", 3600)
+    result = run_cli("simulate", write_program(tmp_path, make_program(jobs=10**12)))
+    assert result.exit_code == 2
+    assert "still making calls after 1,000 of them" in result.stderr
+    assert "more than 1,500 calls, the limit of a simulation" in result.stderr

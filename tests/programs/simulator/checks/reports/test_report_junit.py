@@ -1,8 +1,9 @@
-"""The JUnit XML and the HTML page that ``pyboinc simulate PROGRAM`` writes about its checks."""
+"""The reports of ``pyboinc simulate PROGRAM`` for CI: JUnit XML, an HTML page, and for GitHub."""
 
 from __future__ import annotations
 
 import json
+import re
 from dataclasses import replace
 from html.parser import HTMLParser
 from pathlib import Path
@@ -16,11 +17,12 @@ from pyboinc_simulator.campaign.scenario import Scenario
 from pyboinc_simulator.campaign.simulated_run import MasterExit, SimulatedRun
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.registry import NAMES
-from pyboinc_simulator.checks.reports import report_junit, report_page
+from pyboinc_simulator.checks.reports import report_github, report_junit, report_page
 from pyboinc_simulator.checks.running.options import Options
 from pyboinc_simulator.checks.session import CheckReport
 from runs.cli_apps import run_cli
 from runs.masters import Workdir
+from simulations.planted_bugs import make_program, write_program
 
 from pyboinc import config
 from pyboinc.cli.simulate import checking
@@ -249,3 +251,41 @@ def test_bad_path_fails_before_the_checks(
     assert f"{flag} {name} " in result.stderr
     assert message in result.stderr
     assert (workdir / "app_slave.py").read_text() == slave
+
+
+def test_finding_has_its_file_and_line_in_the_checkout(report: CheckReport, tmp_path: Path) -> None:
+    program = write_program(tmp_path, make_program())
+    (tmp_path / ".git").mkdir()
+    report = replace(report, options=replace(report.options, program=Program(program)))
+    case = find_element(report_junit.render(report), ".//testcase[@name='checkpoint']")
+    assert (case.get("file"), case.get("line")) == ("app/app_slave.py", "8")
+    error, warning, _ = report_github.annotations(report)
+    assert error.startswith(
+        "::error file=app/app_slave.py,line=8,title=checkpoint%3A another output::app_slave.py:8: "
+    )
+    assert "%0A  fix:     Save the next step%0A" in error
+    assert warning.startswith("::warning file=app/app_master.py,title=limits%3A close to")
+
+
+def test_text_of_a_program_stays_in_its_annotation_and_the_summary(report: CheckReport) -> None:
+    report = fill_with_text(report, "a,line=1::%0A\r\n::error::</pre><a href=x>\0")
+    for annotation in report_github.annotations(report):
+        assert re.fullmatch(r"::\w+ (file=[^,:]+,)?title=[^,:]+::.*%250A[^\r\n]*", annotation)
+    assert Page(report_github.render(report)).tags == ["h3", "pre"]
+
+
+@pytest.mark.parametrize("before", ["", "raise SystemExit('::error::bad input')"])
+def test_on_github_only_annotations_are_workflow_commands(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, before: str
+) -> None:
+    monkeypatch.setenv("GITHUB_ACTIONS", "true")
+    monkeypatch.setenv("GITHUB_STEP_SUMMARY", str(tmp_path / "summary"))
+    (tmp_path / "summary").write_text("of another command\n")
+    slave = "print('::stop-commands::x\\n ::error::bad input ##[group]'); raise ValueError"
+    program = write_program(tmp_path, make_program(slave, before=before))
+    lines = run_cli("simulate", program, "--select=baseline").output.splitlines()
+    (command,) = (line for line in lines if line.lstrip().startswith("::") or "##[" in line)
+    assert re.match("::error (file=.*)?title=.*bad input", command)
+    assert any("| ::error::bad input" in line for line in lines)
+    summary = (tmp_path / "summary").read_text()
+    assert summary.startswith("of another command\n<h3>") and "bad input" in summary
