@@ -21,7 +21,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -130,17 +130,19 @@ class EmulatedProject:
     def add(self, program: str | os.PathLike[str]) -> Path:
         """Copy the directory of *program* into this project; return the program's new path.
 
-        *program* is looked up in the directory of the test, then in the directory where pytest was
-        started, and then in pytest's ``rootdir``.
+        *program* is looked up in the directory of the test, where pytest was started, in pytest's
+        ``rootdir``, and then in the directories of the checkout above the test.
         """
+        __tracebackhide__ = True
+        with _running(self._request):
+            return self._add(_find_file(self._request, program))
+
+    def _add(self, path: Path) -> Path:
         from pyboinc_simulator.testing.project_runs import CopiedScript
 
         from pyboinc.master.program_runner import read_source
 
-        __tracebackhide__ = True
-        path = _find_file(self._request, program)
-        with _errors_as_failures():
-            read_source(path)  # raises for an unusable program, before we copy its directory
+        read_source(path)  # raises for an unusable program, before we copy its directory
         place = self._place = CopiedScript(self.path, self._new_scratch())
         place.add(path)
         self._original = path
@@ -155,7 +157,7 @@ class EmulatedProject:
 
         if program.is_script:
             if not (self.path / program.path.name).exists():
-                self.add(program.path)
+                self._add(program.path)
             self._place = self._place or CopiedScript(self.path, self._new_scratch())
         elif not isinstance(self._place, MirroredProgram):
             self._place = MirroredProgram(program, self._new_scratch())
@@ -169,11 +171,13 @@ class EmulatedProject:
         A script is added first if necessary.  A console script, or ``"-m"`` and a module, runs in a
         copy of its repository, to which ``path`` then moves.  Running it again resumes its jobs.
         """
+        __tracebackhide__ = True
+        with _running(self._request):
+            return self._run(*_find_program(self._request, program, arguments, self.path))
+
+    def _run(self, found: Program, arguments: tuple[object, ...]) -> ProgramRun:
         from pyboinc_simulator.probes import debugger
 
-        __tracebackhide__ = True
-        with _errors_as_failures():
-            found, arguments = _find_program(self._request, program, arguments, self.path)
         place = self._place_for(found)
         words = [found.path.name] if found.is_script else [*found.words, "--"]
         command = [sys.executable, "-m", "pyboinc", "run", f"--seed={self.seed}", *words]
@@ -198,9 +202,7 @@ class EmulatedProject:
 
 
 @pytest.fixture
-def pyboinc_project(
-    tmp_path: Path, pyboinc_seed: int, request: pytest.FixtureRequest
-) -> EmulatedProject:
+def pyboinc_project(pyboinc_seed: int, request: pytest.FixtureRequest) -> EmulatedProject:
     """Provide an :class:`EmulatedProject` in a fresh job directory.
 
     Its method ``run`` runs a program there, and returns its ``exit_code``, ``stdout``, ``stderr``
@@ -209,7 +211,9 @@ def pyboinc_project(
         first = pyboinc_project.run("app_master.py")
         assert pyboinc_project.run("app_master.py").stdout == first.stdout
     """
-    return EmulatedProject(tmp_path / "project", pyboinc_seed, request)
+    with _real_files():
+        path = Path(request.getfixturevalue("tmp_path"), "project")
+        return EmulatedProject(path, pyboinc_seed, request)
 
 
 @pytest.fixture(scope="session")
@@ -277,22 +281,23 @@ def pyboinc_simulate(
     ``not_compared`` has the printed lines and files that were left out of the comparison with the
     run without faults.  ``incomplete`` has the checks that could not test all that they should.
     """
-    from pyboinc_simulator.checks.reports.report_text import heading_of
 
     def keep_files(path: Path) -> Path:
         directory = tmp_path_factory.mktemp("pyboinc")
-        with _pyboinc_measurement.of(path):
+        with _with_pythonpath(request.config), _pyboinc_measurement.of(path):
             _simulations.keep_files(directory)
         return directory
 
     def simulate(program: str | os.PathLike[str], *arguments: object, **flags: Any) -> Simulated:
         __tracebackhide__ = True
         seed = flags.pop("seed", pyboinc_seed)
-        with _errors_as_failures():
+        with _running(request):
+            from pyboinc_simulator.checks.reports.report_text import heading_of
+
             found, arguments = _find_program(request, program, arguments)
-        request.node.stash[_KEEP_FILES] = lambda: keep_files(found.path)
-        with _errors_as_failures(), _pyboinc_measurement.of(found.path):
-            simulated = _simulations(found, seed, *arguments, **flags)
+            request.node.stash[_KEEP_FILES] = lambda: keep_files(found.path)
+            with _pyboinc_measurement.of(found.path):
+                simulated = _simulations(found, seed, *arguments, **flags)
         _add_failure_line(request, f"simulated:  {simulated.repeat}")
         _add_notes(request, simulated.notes)
         lines = [heading_of(finding) for finding in simulated.findings if flags.get("check", True)]
@@ -334,16 +339,22 @@ def pyboinc_slave(
     The keyword arguments are ``include``, ``call_files``, ``outputs``, ``cores``, ``gpus``,
     ``timeout``, and ``check=False`` for a slave that is expected to fail.
     """
-    from pyboinc_simulator.testing.slave_runs import SlaveRunner
+
+    @contextmanager
+    def around(path: Path) -> Iterator[None]:
+        with _real_files(), _with_pythonpath(request.config), _pyboinc_measurement.of(path):
+            yield
 
     def run(slave: str | os.PathLike[str], input: Any = None, **keywords: Any) -> SlaveRun:
         __tracebackhide__ = True
-        path = _find_file(request, slave)
-        scratch = tmp_path_factory.mktemp("pyboinc")
-        _add_failure_line(request, f"files:  {scratch}")
-        keywords |= {"terminal": _pyboinc_terminal, "around": lambda: _pyboinc_measurement.of(path)}
-        keywords["large_files"] = _pyboinc_large_files
-        with _errors_as_failures():
+        with _running(request):
+            from pyboinc_simulator.testing.slave_runs import SlaveRunner
+
+            path = _find_file(request, slave)
+            scratch = tmp_path_factory.mktemp("pyboinc")
+            _add_failure_line(request, f"files:  {scratch}")
+            keywords |= {"terminal": _pyboinc_terminal, "around": lambda: around(path)}
+            keywords["large_files"] = _pyboinc_large_files
             runner = SlaveRunner(path, input, scratch, **keywords)
             _add_notes(request, runner.notes)
             return runner.run()
@@ -352,19 +363,44 @@ def pyboinc_slave(
 
 
 @contextmanager
-def _errors_as_failures() -> Iterator[None]:
-    """Turn a PyBOINC error into a test failure that shows only the message.
+def _running(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Prepare for running the user's code, and turn a PyBOINC error into a test failure.
 
-    The traceback is left out, because it shows PyBOINC's code rather than the user's.
+    That shows only the message, because the traceback has PyBOINC's code rather than the user's.
     """
-    from pyboinc_simulator.checks.for_pytest import SimulationMismatch
+    with _real_files(), _with_pythonpath(request.config):
+        from pyboinc_simulator.checks.for_pytest import SimulationMismatch
 
-    from pyboinc.errors import PyboincError
+        from pyboinc.errors import PyboincError
+        from pyboinc.utils.messages.formatting import for_log
 
-    try:
+        try:
+            yield
+        except (SimulationMismatch, PyboincError) as error:
+            raise pytest.fail.Exception(for_log(str(error)), pytrace=False) from None
+
+
+@contextmanager
+def _real_files() -> Iterator[None]:
+    """Pause pyfakefs, whose files no other process can see."""
+    module = sys.modules.get("pyfakefs.fake_filesystem_unittest")
+    patcher = module.Patcher.PATCHER if module else None
+    with ExitStack() as stack:
+        if patcher is not None and patcher.is_patching:
+            patcher.pause()
+            stack.callback(patcher.resume)
         yield
-    except (SimulationMismatch, PyboincError) as error:
-        raise pytest.fail.Exception(str(error), pytrace=False) from None
+
+
+@contextmanager
+def _with_pythonpath(config: pytest.Config) -> Iterator[None]:
+    """Let other processes import from the directories of pytest's option ``pythonpath`` too."""
+    given = list(filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep)))
+    missing = [path for path in map(str, config.getini("pythonpath")) if path not in given]
+    with pytest.MonkeyPatch.context() as patch:
+        if missing:
+            patch.setenv("PYTHONPATH", os.pathsep.join([*missing, *given]))
+        yield
 
 
 def _add_failure_line(request: pytest.FixtureRequest, line: str) -> None:
@@ -397,10 +433,15 @@ def _find_program(
 
 
 def _find_file(request: pytest.FixtureRequest, name: str | os.PathLike[str]) -> Path:
-    """Find the file *name* next to the test, in pytest's start directory or in its rootdir."""
+    """Find the file *name* next to the test, where pytest started, in its rootdir, or above."""
+    from pyboinc_simulator.repository.survey import checkout_of
+
     config = request.config
-    directories = (request.path.parent, config.invocation_params.dir, config.rootpath)
-    paths = [directory / name for directory in directories]
+    beside = request.path.parent
+    top = checkout_of(beside) or beside.parent
+    above = (directory for directory in beside.parents if directory.is_relative_to(top))
+    directories = (beside, config.invocation_params.dir, config.rootpath, *above)
+    paths = [Path(directory, os.fspath(name)) for directory in directories]
     return next(filter(Path.exists, paths), paths[0])
 
 
@@ -416,7 +457,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     if report.when == "call" and _KEEP_FILES in item.stash:
         from pyboinc.errors import PyboincError
 
-        with suppress(PyboincError, OSError):  # the test's own failure is what matters
+        # The test's own failure is what matters.
+        with _real_files(), suppress(PyboincError, OSError):
             lines += [f"files:  {path}" for path in sorted(item.stash[_KEEP_FILES]().iterdir())]
     if lines:
         report.sections.append(("PyBOINC", "\n".join(lines)))
@@ -445,7 +487,9 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
             if _WARNINGS_SECTION in title:
                 tests |= {line: tests.get(line, report.nodeid) for line in text.splitlines()}
     if tests:
+        from pyboinc.utils.messages.formatting import for_log
+
         terminalreporter.section(_WARNINGS_SECTION, yellow=True)
         for line, test in tests.items():
-            terminalreporter.line(f"{test}: {line}")
+            terminalreporter.line(for_log(f"{test}: {line}"))
         terminalreporter.line("With strict=True a warning fails its test, and is explained.")

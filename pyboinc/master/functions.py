@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import atexit
 import os
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing
 from pathlib import Path, PurePath
@@ -132,6 +133,11 @@ def pyboinc_master(
             raise ConfigurationError(
                 "pyboinc_master was called inside make_calls or a handler of another one; call it "
                 "after that has returned, as the next phase"
+            )
+        if type(sys.modules["os"]).__module__.startswith("pyfakefs."):
+            raise ConfigurationError(
+                "pyboinc_master cannot run on the files of pyfakefs, which its jobs do not see; "
+                "call fs.pause() first, or use the fixture pyboinc_project"
             )
         check_functions(make_calls, handle_result, handle_error)
         caller = find_caller()

@@ -254,7 +254,8 @@ def _find_modules_of_package(directory: str) -> Iterator[tuple[str, ModuleSpec]]
 def _library_directories(directory: str) -> list[str]:
     """Return the subdirectories of *directory* from which the slave also imports modules."""
     names = _lines_of(directory, SEARCH_PATH_FILE)
-    return [os.path.join(directory, *name.rstrip("/").split("/")) for name in names]
+    paths = (os.path.join(directory, *name.rstrip("/").split("/")) for name in names)
+    return list(filter(os.path.isdir, paths))  # one from which it imports nothing is not sent
 
 
 def _lines_of(directory: str, member: str) -> list[str]:

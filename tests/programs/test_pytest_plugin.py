@@ -17,13 +17,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from disks.file_trees import write_tree
 from pyboinc_simulator.checks import for_pytest
 from pyboinc_simulator.testing.slave_runs import SlaveFailed
 from runs.cli_apps import run_cli
 from runs.doc_sessions import section
 from source import ROOT
 
-from pyboinc import Job
+from pyboinc import Job, pyboinc_master
 from pyboinc.cli import init
 from pyboinc.errors import ConfigurationError
 from pyboinc.shipping.analysis.job_files import MAX_ARCHIVE_BYTES
@@ -420,3 +421,64 @@ def test_breakpoint_stops_once(call: str, program: str, tmp_path: Path) -> None:
     run = run_pytest(tmp_path, stdin="p secret\ncontinue\n")
     assert "1 passed" in run.stdout, run.stdout
     assert (run.stdout.count("(Pdb) 42"), run.stdout.count("(Pdb)")) == (1, 2)
+
+
+USUAL_LAYOUT = {
+    ".git/": "",
+    "pyproject.toml": '[tool.pytest.ini_options]\npythonpath = ["src"]\n',
+    "src/tides/__init__.py": "def height(hour):\n    return hour * hour\n",
+    "study/app_slave.py": """\
+from pyboinc import pyboinc_get_input, pyboinc_return_output, pyboinc_save_checkpoint
+from tides import height
+pyboinc_save_checkpoint(0)
+pyboinc_return_output(height(pyboinc_get_input()))
+""",
+    "study/app_master.py": """\
+from pyboinc import pyboinc_call, pyboinc_master
+pyboinc_master(lambda: pyboinc_call("app_slave.py", 3), print)
+""",
+    "study/tests/test_beside_a_fake_disk.py": """
+from pathlib import Path
+
+def test_it(fs, pyboinc_slave, pyboinc_simulate, pyboinc_project):
+    fs.create_file("/settings/hour", contents="3")
+    run = pyboinc_slave(Path("app_slave.py"), 3)
+    assert run.output == run.resume(after=1).output == 9
+    assert pyboinc_simulate("app_master.py", select="baseline").stdout == "9\\n"
+    assert pyboinc_project.run("app_master.py").stdout == "9\\n"
+    assert Path("/settings/hour").read_text() == "3"
+""",
+}
+
+
+def test_fixtures_work_in_a_usual_layout_from_anywhere_with_xdist_and_pyfakefs(
+    tmp_path: Path,
+) -> None:
+    checkout = write_tree(tmp_path / "checkout", USUAL_LAYOUT)
+    plugins = "-p", "xdist", "-p", "fakefs", "-p", "pytest_cov"
+    run = run_pytest(tmp_path, str(checkout), *plugins, "-n1", "--cov=checkout/src")
+    assert run.returncode == 0, run.stdout + run.stderr
+    assert coverage_by_file(run.stdout)["checkout/src/tides/__init__.py"] == 100
+
+
+def test_coverage_run_measures_the_jobs_of_the_command(tmp_path: Path) -> None:
+    checkout = write_tree(tmp_path, USUAL_LAYOUT)
+    environment = {name: value for name, value in os.environ.items() if "COVERAGE" not in name}
+    simulate = "-m", "pyboinc", "simulate", "study", "--select=baseline"
+    for words in ("run", "--source=.", "--omit=*/tests/*", *simulate), ("report",):
+        run = subprocess.run(
+            [sys.executable, "-m", "coverage", *words],
+            cwd=checkout,
+            env=environment | {"PYTHONPATH": "src"},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert run.returncode == 0, run.stdout + run.stderr
+    names = "src/tides/__init__.py", "study/app_master.py", "study/app_slave.py"
+    assert coverage_by_file(run.stdout).items() >= dict.fromkeys(names, 100).items()
+
+
+def test_master_on_a_fake_disk_says_what_to_do(fs: Any) -> None:
+    with pytest.raises(ConfigurationError, match=r"pyfakefs.*fs\.pause\(\)"):
+        pyboinc_master(lambda: None, print)

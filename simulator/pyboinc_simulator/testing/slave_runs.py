@@ -146,19 +146,23 @@ class SlaveRunner:
 
     def run(self, resumed_after: tuple[int, ...] = ()) -> SlaveRun:
         __tracebackhide__ = True
+        with self._around():
+            return self._run(resumed_after)
+
+    def _run(self, resumed_after: tuple[int, ...]) -> SlaveRun:
+        __tracebackhide__ = True
         probe = Probe(
             (), tuple(Interruption(SlaveStep.CHECKPOINT, number, True) for number in resumed_after)
         )
-        with self._around():
-            job = replace(
-                self._job, environment={**processes.slave_environment(), **self._job.environment}
-            )
+        job = replace(
+            self._job, environment={**processes.slave_environment(), **self._job.environment}
+        )
+        result, directory = self._run_probe(job, probe)
+        # A slave without a terminal passes a breakpoint(), and only leaves a note.  Run it again
+        # with the terminal, so that it stops there.
+        if debugger.take_notes(self._scratch) and self._terminal is not None:
+            job = replace(job, debugger=self._terminal, timeout=None)
             result, directory = self._run_probe(job, probe)
-            # A slave without a terminal passes a breakpoint(), and only leaves a note.  Run it
-            # again with the terminal, so that it stops there.
-            if debugger.take_notes(self._scratch) and self._terminal is not None:
-                job = replace(job, debugger=self._terminal, timeout=None)
-                result, directory = self._run_probe(job, probe)
         self._require_success(result, resumed_after, directory)
         return SlaveRun(
             output=None if result.output is None else self._classes.decode(result.output),
