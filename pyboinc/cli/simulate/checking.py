@@ -10,7 +10,7 @@ import signal
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, redirect_stdout, suppress
 from signal import ITIMER_REAL, SIG_DFL, SIGALRM, SIGHUP, SIGINT, SIGTERM, default_int_handler
 from statistics import fmean
 from typing import Any
@@ -73,11 +73,12 @@ def check_program(program: Program, arguments: Sequence[str], flags: dict[str, A
 
 
 def _ask_for_consent() -> None:
-    confirm(
-        "Simulate anyway, now and in the future?",
-        message_after_no="Nothing was run.",
-        advice_for_scripts=consent.ADVICE,
-    )
+    with redirect_stdout(sys.stderr):  # the report may go to a file
+        confirm(
+            "Simulate anyway, now and in the future?",
+            message_after_no="Nothing was run.",
+            advice_for_scripts=consent.ADVICE,
+        )
 
 
 def _read_flags(

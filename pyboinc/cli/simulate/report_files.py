@@ -67,7 +67,7 @@ class ReportFiles:
             if is_final or not _is_stream(path):
                 write_for_flag(flag, path, renderers[flag]())
         if is_final and runs_on_github():
-            _tell_github(report_github.annotations(report), report_github.render(report))
+            _tell_github(report_github.annotation_lines(report), report_github.render(report))
 
     def write_error(self, message: str) -> None:
         """Record why the program could not be simulated."""

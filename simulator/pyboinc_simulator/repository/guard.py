@@ -109,13 +109,17 @@ def confine() -> None:
     Threads that are running already stay free.  Nothing can be mounted afterwards.
     """
     view = _GUARD.redirector.view if _GUARD.redirector else None
-    if view is None or not (view.protects_outside and landlock.is_available()):
+    if view is None or not _is_confining(view):
         return
     # The way up from a tree that is mounted over its original does not pass the scratch directory.
     copies = view.scratch, *map(view.mirrored, view.trees)
     with UNOBSERVED:
         landlock.allow_changes_only_in([*copies, *view.caches, *_KERNEL_INTERFACES])
-    caches.keep_bytecode_in(f"{view.scratch}/bytecode")
+    caches.keep_bytecode_in(view.bytecode)
+
+
+def _is_confining(view: View) -> bool:
+    return view.protects_outside and landlock.is_available()
 
 
 def _redirect(view: View, is_job: bool) -> MirrorFinder:
@@ -148,7 +152,10 @@ def start_up(namespace: dict[str, Any], is_job: bool) -> None:
     # Without its file, a pool does not take that module for one of the user's.
     directory = Path(namespace.pop("__file__")).parent
     sys.path[:] = [entry for entry in sys.path if entry != str(directory)]
-    _redirect(View.load(str(directory.parent)), is_job)
+    view = View.load(str(directory.parent))
+    _redirect(view, is_job)
+    if _is_confining(view):  # as its parent is
+        caches.keep_bytecode_in(view.bytecode)
     if (spec := PathFinder.find_spec("sitecustomize")) and spec.loader:
         module = sys.modules[spec.name] = module_from_spec(spec)
         spec.loader.exec_module(module)

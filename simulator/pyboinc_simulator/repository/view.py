@@ -89,6 +89,7 @@ class View:
         self.protects_outside = protects_outside
         self.caches = list(caches)
         self.mirror = f"{directory}/run"
+        self.bytecode = f"{scratch}/bytecode"
         self.aliases = f"{directory}/originals"
         """Has an entry for each tree, which leads to the original even if that is mounted over."""
 

@@ -532,11 +532,11 @@ def test_terminated_simulation_leaves_nothing_behind(
     scratch = tmp_path / "scratch"
     scratch.mkdir()
     os.mkfifo(tmp_path / "at work")
-    write_master(workdir, handler=f"    open({str(tmp_path / 'at work')!r}, 'w').close()\n")
+    write_master(workdir, handler=f"    open({str(tmp_path / 'at work')!r}).close()\n")
     command = [sys.executable, "-m", "pyboinc", "simulate", "app_master.py"]
     environment = {**os.environ, "TMPDIR": str(scratch)}
     with subprocess.Popen(command, cwd=workdir.path, env=environment) as simulation:
-        open(tmp_path / "at work").close()
+        open(tmp_path / "at work", "w").close()
         assert len(os.listdir(scratch)) == 1
         simulation.send_signal(number)
     assert simulation.returncode == 128 + number

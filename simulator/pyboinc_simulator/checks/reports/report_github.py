@@ -18,7 +18,7 @@ _ESCAPES_IN_MESSAGE = str.maketrans({"%": "%25", "\n": "%0A"})
 _ESCAPES_IN_PROPERTY = _ESCAPES_IN_MESSAGE | str.maketrans({":": "%3A", ",": "%2C"})
 
 
-def annotations(report: CheckReport) -> Iterator[str]:
+def annotation_lines(report: CheckReport) -> Iterator[str]:
     """Yield one annotation for each finding, and one for each incomplete check."""
     for finding in report.findings:
         level = "error" if report.is_failing(finding) else "warning"

@@ -259,7 +259,7 @@ def test_finding_has_its_file_and_line_in_the_checkout(report: CheckReport, tmp_
     report = replace(report, options=replace(report.options, program=Program(program)))
     case = find_element(report_junit.render(report), ".//testcase[@name='checkpoint']")
     assert (case.get("file"), case.get("line")) == ("app/app_slave.py", "8")
-    error, warning, _ = report_github.annotations(report)
+    error, warning, _ = report_github.annotation_lines(report)
     assert error.startswith(
         "::error file=app/app_slave.py,line=8,title=checkpoint%3A another output::app_slave.py:8: "
     )
@@ -269,7 +269,7 @@ def test_finding_has_its_file_and_line_in_the_checkout(report: CheckReport, tmp_
 
 def test_text_of_a_program_stays_in_its_annotation_and_the_summary(report: CheckReport) -> None:
     report = fill_with_text(report, "a,line=1::%0A\r\n::error::</pre><a href=x>\0")
-    for annotation in report_github.annotations(report):
+    for annotation in report_github.annotation_lines(report):
         assert re.fullmatch(r"::\w+ (file=[^,:]+,)?title=[^,:]+::.*%250A[^\r\n]*", annotation)
     assert Page(report_github.render(report)).tags == ["h3", "pre"]
 
