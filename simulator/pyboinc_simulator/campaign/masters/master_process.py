@@ -106,7 +106,8 @@ class ForkServer:
         """End the server and its master, whatever they are doing.  It restarts on demand."""
         if self._running is not None:
             process, channel = self._running
-            processes.signal_group(process.pid, signal.SIGKILL)
+            if process.returncode is None:  # or its PID may be that of another process by now
+                processes.signal_group(process.pid, signal.SIGKILL)
             self._running = None
             channel.end()
             process.wait()
