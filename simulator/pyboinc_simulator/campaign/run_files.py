@@ -97,7 +97,10 @@ class RunFiles:
         A pool does not rewrite a *returned* file that is the same already, but that counts too.
         """
         places = self._changed_files(self.workspace.changes())
-        places |= {self.workspace.as_original(path): path for path in returned}
+        for path in returned:
+            real = self.workspace.as_original(path)
+            copy = str(self.workspace.mirrored(real))
+            places[real] = copy if _is_file(copy) else path
         return {
             self.name_of(real): files_written.read_file(Path(place)) if _is_file(place) else REMOVED
             for real, place in places.items()
@@ -181,8 +184,8 @@ class RunFiles:
     def writes_refused_in(self, error: str) -> Iterator[str]:
         """Yield the real paths of which *error* says that they cannot be written, if the user can.
 
-        The kernel does not tell what it has refused.  Nor does C code find a directory outside that
-        Python code has made, since that is in the mirror.
+        The kernel does not tell what it has refused.  Nor does C code find what Python code has
+        made outside, since that is in the mirror.
         """
         view = self.workspace.view
         for line in error[-_MAX_ERROR_CHARACTERS:].splitlines():
@@ -191,7 +194,7 @@ class RunFiles:
                 continue
             is_inside = view.is_in_repository(real)
             if _ABSENCE_PATTERN.search(line):
-                if not is_inside and Redirector(view).is_in_new_directory(real):
+                if not is_inside and Redirector(view).is_only_in_mirror(real):
                     yield real
             elif _REFUSAL_PATTERN.search(line) and not (is_inside and view.has_mounts):
                 existing = next(filter(os.path.exists, with_parents(real)))

@@ -213,7 +213,7 @@ def refusal_of(view: View, real: str) -> str:
             "redirect to its copy; let the program find it from the working directory or __file__"
         )
     return (
-        f"{real} is outside the repository, where a simulation lets no C code or subprocess "
-        "write; for the test, give the program a path inside the repository, or a link there "
-        f"that leads to {os.path.dirname(real)}"
+        f"{real} is outside the repository, where only Python code can write in a simulation, and "
+        "only to a copy; for the test, give the program a path inside the repository, or a link "
+        f"there that leads to {os.path.dirname(real)}"
     )

@@ -328,15 +328,16 @@ class Redirector:
         real = self._resolve(path, follows_link=False)
         mirrored = view.mirrored(real)
         is_removed = self._has_removals() and view.detail_of(RecordKind.REMOVED, real) is not None
-        is_changed = is_removed or os.path.isfile(mirrored) or self.is_in_new_directory(real)
+        is_changed = is_removed or os.path.isfile(mirrored) or self.is_only_in_mirror(real)
         if view.is_complete(real) or is_changed or self.gather(real):
             return os.path.join(mirrored, "") if path.endswith("/") else mirrored
         return path
 
-    def is_in_new_directory(self, real: str) -> bool:
-        """Whether *real* is, or is in, a directory that the program has made in the mirror."""
+    def is_only_in_mirror(self, real: str) -> bool:
+        """Whether the program has made *real*, or its directory, where no original is."""
+        view = self.view
         return any(
-            os.path.isdir(self.view.mirrored(path)) and not os.path.isdir(self.view.original(path))
+            os.path.lexists(view.mirrored(path)) and not os.path.lexists(view.original(path))
             for path in (real, os.path.dirname(real))
         )
 

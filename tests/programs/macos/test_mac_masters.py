@@ -118,8 +118,9 @@ def test_simulated_slave_cannot_change_the_users_files(tmp_path: Path) -> None:
     original = tmp_path.resolve() / "job/data.txt"
     slave = f"open({str(original)!r}, 'w').close()\n"
     workdir = MacWorkdir(tmp_path, {"app_slave.py": slave, "data.txt": "mine"}, calls=1)
-    run = workdir.python("-m", "pyboinc", "simulate", "--select=order")
-    assert run.code != 0
+    run = workdir.python("-m", "pyboinc", "simulate", "--select=order", CI="1")
+    assert "lacks Linux's Landlock" in run.stderr
+    assert run.code == 1, run
     assert original.read_text() == "mine"
 
 
@@ -134,5 +135,5 @@ def test_tests_of_a_new_program_pass(tmp_path: Path) -> None:
     workdir = MacWorkdir(tmp_path / "job")
     assert workdir.python("-m", "pyboinc", "init", "mine").code == 0
     options = "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path / 'temp'}"
-    run = workdir.python("-m", "pytest", *options, "mine")
+    run = workdir.python("-m", "pytest", *options, "mine", CI="1")
     assert "3 passed" in run.stdout, run

@@ -356,7 +356,9 @@ if __name__ == "__main__":
 def test_pool_runs_in_a_simulation(tmp_path: Path) -> None:
     script = NEEDS.replace(', open("out/last.txt", "w")', "")
     workdir = MacWorkdir(tmp_path, {**FILES, "fit.py": script})
-    run = workdir.python("-m", "pyboinc", "simulate", "fit.py", "--select=order", RATE="100")
+    run = workdir.python(
+        "-m", "pyboinc", "simulate", "fit.py", "--select=order", RATE="100", CI="1"
+    )
     assert run.code == 0, run.stdout + run.stderr
     assert "115 125" in run.stdout + run.stderr
 

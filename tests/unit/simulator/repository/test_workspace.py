@@ -307,6 +307,14 @@ def test_subprocess_gets_the_files_and_directories_that_the_program_has_made_out
         assert os.listdir(disk) == ["data"]
 
 
+def test_returned_file_outside_is_read_from_its_copy(study):
+    file = study.parent / "disk/new"
+    with mirror_of(study) as files:
+        with running(files):
+            file.write_text("returned")
+        assert contents_of(files.written([str(file)])) == {str(file): b"returned"}
+
+
 def test_directory_outside_keeps_its_permissions(study):
     data = study.parent / "disk/data"
     mode = data.stat().st_mode
@@ -341,6 +349,7 @@ def test_cache_that_overlaps_the_repository_is_protected(study, monkeypatch, cac
         ("(name = '{}/data/a', errno = 13, error message = 'Permission denied')", "data/a"),
         ("/bin/sh: 1: cannot create {}/new/a: Read-only file system", "new/a"),
         ("Cannot open file '{}/made/a': No such file or directory", "made/a"),
+        ("Cannot open file '{}/input': No such file or directory", "input"),
         ("Cannot open file '{}/data/c': No such file or directory", None),
         ("reading {}/data/a", None),
         ("Permission denied", None),
@@ -351,7 +360,7 @@ def test_refused_write_is_recognized_by_its_message(study, monkeypatch, line, na
     disk = study.parent / "disk"
     with mirror_of(study) as files:
         with running(files):
-            (disk / "made").mkdir()
+            write_tree(disk, {"made/": "", "input": ""})
         refused = list(files.writes_refused_in(line.format(disk)))
     assert refused == ([str(disk / name)] if name else [])
 
