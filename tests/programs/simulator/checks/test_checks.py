@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 from pyboinc_simulator.campaign.watchdog import Watchdog
 from pyboinc_simulator.checks.running import experiments
+from pyboinc_simulator.repository import consent
 from runs.cli_apps import run_cli, run_process
 from runs.masters import TIMEOUT
 from simulations.planted_bugs import (
@@ -347,7 +348,7 @@ def test_program_that_cannot_be_simulated_gets_one_message(
 ) -> None:
     result = run_cli("simulate", write_program(tmp_path, files), f"--timeout={timeout}")
     assert (result.exit_code, result.stdout) == (2, "")
-    (message,) = result.stderr.splitlines()
+    (message,) = result.stderr.removeprefix(f"pyboinc: {consent.WARNING}\n").splitlines()
     assert hint in message
 
 
