@@ -147,7 +147,7 @@ class Watchdog:
         if (is_slow or is_long) and not self._has_estimated:
             self._has_estimated = True
             seconds = span_text(progress.running_seconds)
-            slow_job = f"a {progress.unit} has run for {seconds}. " if is_slow else ""
+            slow_job = f"a job has run for {seconds}. " if is_slow else ""
             self.notify(f"pyboinc: {slow_job}{self.activity}. {self._job_advice}")
 
     def calls_were_made(self, total: int) -> None:
