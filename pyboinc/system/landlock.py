@@ -17,6 +17,9 @@ from functools import cache
 
 from pyboinc import system
 
+INTERFACES = "/dev", "/proc"
+"""GPU drivers write to both, and ``multiprocessing`` keeps its semaphores in ``/dev/shm``."""
+
 # From Linux's unistd.h, landlock.h and prctl.h.
 _CREATE_RULESET = 444
 _ADD_RULE = 445

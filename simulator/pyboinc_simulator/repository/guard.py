@@ -43,9 +43,6 @@ _CHANGING_OPERATIONS = (
     file_events.REMOVE,
     file_events.RENAME,
 )
-_KERNEL_INTERFACES = "/dev", "/proc"
-"""GPU drivers write to both, and ``multiprocessing`` keeps its semaphores in ``/dev/shm``."""
-
 _OWN_DIRECTORIES = (
     os.path.join(os.path.dirname(pyboinc.__file__), ""),
     os.path.join(os.path.dirname(os.path.dirname(__file__)), ""),
@@ -114,7 +111,7 @@ def confine() -> None:
     # The way up from a tree that is mounted over its original does not pass the scratch directory.
     copies = view.scratch, *map(view.mirrored, view.trees)
     with UNOBSERVED:
-        landlock.allow_changes_only_in([*copies, *view.caches, *_KERNEL_INTERFACES])
+        landlock.allow_changes_only_in([*copies, *view.caches, *landlock.INTERFACES])
     caches.keep_bytecode_in(view.bytecode)
 
 
