@@ -165,12 +165,12 @@ def test_simulation_protects_the_original_under_another_spelling(mac: FakeFilesy
     assert redirector.place("/ADA/Study/fit.csv", FileAccess.REMOVE) == COPY
 
 
-def test_simulation_may_write_to_a_directory_that_only_resembles_the_original(
+def test_directory_that_only_resembles_the_original_gets_a_copy_of_its_own(
     linux: FakeFilesystem,
 ) -> None:
     redirector = redirector_of_study(linux)
     linux.create_dir("/ada/study")
-    assert redirector.place("/ada/study/fit.csv", FileAccess.REPLACE) == "/ada/study/fit.csv"
+    assert redirector.place("/ada/study/fit.csv", FileAccess.REPLACE) == COPY.lower()
 
 
 # A lab
