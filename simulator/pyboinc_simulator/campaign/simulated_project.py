@@ -50,6 +50,7 @@ from pyboinc_simulator.campaign.delivery_order import DeliveryOrder
 from pyboinc_simulator.campaign.instance_ends import InstanceSimulator
 from pyboinc_simulator.campaign.masters.master_report import MasterReport
 from pyboinc_simulator.campaign.masters.simulated_master import (
+    CALLS_MESSAGE,
     LAST_MESSAGE,
 )
 from pyboinc_simulator.campaign.program_job import (
@@ -62,6 +63,7 @@ from pyboinc_simulator.campaign.scenario import Kind, Scenario
 from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
 from pyboinc_simulator.campaign.volunteers import Volunteers
 from pyboinc_simulator.campaign.watchdog import NOTICE_SECONDS, POLL_SECONDS, NoEnd
+from pyboinc_simulator.repository import guard
 from pyboinc_simulator.volunteers.population import Population
 from pyboinc_simulator.world.jobs_and_tasks import HostTask, TaskFate
 from pyboinc_simulator.world.policies import DAY, JobTemplate
@@ -206,8 +208,13 @@ class SimulatedProject:
         """Wait for the master's next message, and let the watchdog know how long that takes."""
         silent_since = active_at = time.monotonic()
         spool_size = None
-        while not master.wait(POLL_SECONDS):
-            # A master sends nothing until make_calls has returned, but its spool grows meanwhile.
+        while True:
+            if master.wait(POLL_SECONDS):
+                message = master.wait_for_message()
+                if message is None or message[0] != CALLS_MESSAGE:
+                    return message
+                self._slaves.watchdog.calls_were_made(message[1])
+            # A master submits nothing until make_calls has returned, but its spool grows meanwhile.
             previous_size = spool_size
             spool_size = self._spool_size()
             if spool_size != previous_size:
@@ -215,7 +222,6 @@ class SimulatedProject:
             seconds = time.monotonic() - silent_since
             is_calling = time.monotonic() - active_at < NOTICE_SECONDS - 2 * POLL_SECONDS
             self._slaves.watchdog.master_is_silent(seconds, locate, is_calling)
-        return master.wait_for_message()
 
     def _spool_size(self) -> int:
         with suppress(OSError):
@@ -228,7 +234,9 @@ class SimulatedProject:
         self._max_output = self._slaves.max_output = max_output  # the program may set it itself
         if not self.was_contacted:
             self.classes = UserClasses(self._directory)
-            validator = IsolatedValidator(self._directory, self.classes, self._max_output)
+            validator = IsolatedValidator(
+                self._directory, self.classes, self._max_output, prepare_fork=guard.confine
+            )
             self._runner = InstanceSimulator(self._slaves, self._faults, validator, self._scenario)
             self.was_contacted = True
 

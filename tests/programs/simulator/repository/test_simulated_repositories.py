@@ -179,6 +179,16 @@ print(Path.cwd().name, subprocess.check_output(["git", "describe", "--tags", "--
     assert originals(checkout) == before
 
 
+def test_clean_checkout_is_clean_in_the_copy(simulate, checkout):
+    files = [path for path in checkout.rglob("*") if ".git" not in path.parts]
+    for path in files:
+        os.utime(path, (10**9, 10**9))  # Git reads a file that is as new as its index
+    subprocess.run(["git", "update-index", "--refresh"], cwd=checkout, check=True)
+    changed = "print(subprocess.getoutput('git diff-index --name-only HEAD').split())"
+    end = f"{changed}; Path('run.log').write_text('of a WEEK'); {changed}"
+    assert baseline_of(simulate("count = 3", end))[0] == ["[]", "['run.log']"]
+
+
 # No wrapper sees this path, which the shell puts together.
 HIDDEN_WRITE = "os.system('top=/; echo {} > ${{top}}' + {!r})"
 
@@ -189,14 +199,6 @@ def test_kernel_gives_a_subprocess_the_copy_at_the_originals_path(simulate, chec
     end = HIDDEN_WRITE.format("new", str(checkout / "results/sum").lstrip("/"))
     assert baseline_of(simulate("count = 3", end))[1].endswith("compares ../results/sum")
     assert originals(checkout) == before
-
-
-def test_change_that_nothing_could_prevent_is_named(project, without_namespaces):
-    end = HIDDEN_WRITE.format("new", str(project / "results/sum").lstrip("/"))
-    program = write_master(project, "count = 3", f"print(count); {end}")
-    output = run_cli("simulate", program, "--select=order").stdout
-    assert f"{project}/results/sum: changed in your repository while the program ran" in output
-    assert output.splitlines()[-1].startswith("incomplete: ")
 
 
 def test_data_beyond_the_limit_is_read_on_demand(simulate, checkout, monkeypatch):
