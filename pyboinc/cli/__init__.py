@@ -48,7 +48,7 @@ Exit codes:
   0    all jobs are handled, or the command did what was asked
   1    a job, a handler or a check failed
   2    wrong usage or configuration
-  3    not finished yet, or another process holds the directory
+  3    not finished yet, not fully tested, or another process holds the directory
   4    the stored results do not match the program, or the job directory was copied
   130  interrupted with ^C"""
 

@@ -42,6 +42,7 @@ _NAMES_IN_SIMULATE = (
     "tolerance",
     "absolute_tolerance",
     "same_answer",
+    "accept",
 )
 
 

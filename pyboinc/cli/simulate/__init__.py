@@ -79,7 +79,7 @@ def command(
     It runs in a copy of its repository, once without faults, and then on hosts that reorder
     results, fail, interrupt jobs and differ from your computer.  Time is simulated: weeks pass in
     seconds.  Each finding comes with its evidence and a command that repeats it.  The exit code is
-    1 if there is an error.
+    1 if there is an error, and 3 if something could not be tested.
 
     PROGRAM is a script, the name of a console script, or with -m a module.  By default it is
     app_master.py.  ARGUMENTS after `--` are passed on to it.
@@ -99,4 +99,4 @@ def command(
         program = Path("app_master.py")
     elif os.path.isfile(program / "app_master.py"):
         program /= "app_master.py"
-    sys.exit(0 if check_program(find_program(program, is_module), arguments, flags) else 1)
+    sys.exit(check_program(find_program(program, is_module), arguments, flags))

@@ -52,8 +52,8 @@ _FLAGS_FOR_CHECKS = (
 )
 
 
-def check_program(program: Program, arguments: Sequence[str], flags: dict[str, Any]) -> bool:
-    """Run the checks that *flags* select; return whether the program has passed."""
+def check_program(program: Program, arguments: Sequence[str], flags: dict[str, Any]) -> int:
+    """Run the checks that *flags* select; return the exit code."""
     files = ReportFiles(str(program), flags)
     files.begin()
     try:
@@ -106,7 +106,7 @@ class _ReportWriter:
             _print_plan_command(report)
 
 
-def _run(options: Options, writer: _ReportWriter) -> bool:
+def _run(options: Options, writer: _ReportWriter) -> int:
     # The reports come before the cleanup, for which a CI service may not wait.
     with ExitStack() as cleanup:
         try:
@@ -122,7 +122,7 @@ def _run(options: Options, writer: _ReportWriter) -> bool:
                 writer.finish(writer.report.as_stopped())
             raise
         writer.finish(report)
-    return report.has_passed
+    return report.exit_code
 
 
 @contextmanager

@@ -235,6 +235,15 @@ def final_lines(answer: Answer) -> list[str]:
     return final or progress
 
 
+def compared_lines(answer: Answer) -> list[str]:
+    """Return the final lines, and those of the files that are compared."""
+    lines = final_lines(answer)
+    for name, file in sorted(answer.files.items()):
+        if is_compared(name):
+            lines = [*lines, *(lines_of_file(file.content or b"") or ())]
+    return lines
+
+
 def _progress_shapes(answers: Iterable[Answer]) -> set[object]:
     return {
         shape_of(line) for answer in answers for line in answer.printed[: answer.progress_lines]

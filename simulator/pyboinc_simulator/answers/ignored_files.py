@@ -14,10 +14,14 @@ def is_compared(path: str) -> bool:
     return why_it_may_differ(path) is None
 
 
+def is_picture(path: str) -> bool:
+    return (guess_type(path)[0] or "").startswith(_PICTURE_TYPES)
+
+
 def why_it_may_differ(path: str) -> str | None:
     """Return why a difference in the file at *path* is ignored, or None if it is not."""
     if is_log_file(path):
         return "a log records what happened, which differs from run to run"
-    if (guess_type(path)[0] or "").startswith(_PICTURE_TYPES):
+    if is_picture(path):
         return "the picture's bytes differ; check whether it looks the same"
     return None

@@ -30,7 +30,7 @@ EQUAL_TOLERANCE = 1e-12
 ROUNDING_TOLERANCE = 1e-6
 """Up to this relative difference, two floats are assumed to differ only by rounding errors."""
 
-_SMALL_DIFFERENCE = 1e-4
+SMALL_TOLERANCE = 1e-4
 """Up to this relative difference, which float32 can reach by rounding, a tolerance is suggested."""
 
 _RESIDUAL_RANGE = 1e-18, 1e-9
@@ -412,7 +412,7 @@ def is_small(difference: LineDifference) -> bool:
     old, new = (sorted(FLOAT_PATTERN.findall("\n".join(lines))) for lines in (missing, added))
     return (
         old != new
-        and not compare_lines(missing, added, tolerance=Tolerance(_SMALL_DIFFERENCE)).change
+        and not compare_lines(missing, added, tolerance=Tolerance(SMALL_TOLERANCE)).change
     )
 
 

@@ -4,24 +4,28 @@ The check reports jobs that always fail and a master that crashes.  For a progra
 it also compares the simulated answer (the one *on volunteers*) with that of a real, *local* run on
 the emulator.
 
-After all other checks, :func:`check_answer_was_compared` reports if too much of the answer was
-*masked*, that is, left out of comparisons because it varies even without faults.
+After all other checks, :func:`check_answer_was_compared` reports if nothing that they have compared
+depends on the results.  That part of the answer may have been *masked*, that is, left out of
+comparisons because it varies even without faults.
 """
 
 from __future__ import annotations
 
 import os
+import re
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import chain
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.files_left import warning_in
 from pyboinc.utils.messages.formatting import pluralize, printable_line, shorten_list
 from pyboinc_simulator.answers.as_lines import lines_of_output
-from pyboinc_simulator.answers.compare import compare
-from pyboinc_simulator.answers.ignored_files import is_compared
+from pyboinc_simulator.answers.compare import compare, compared_lines
+from pyboinc_simulator.answers.ignored_files import is_compared, is_picture
+from pyboinc_simulator.answers.lines import words_of
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
 from pyboinc_simulator.checks import portability, protection
@@ -45,7 +49,21 @@ _NOT_COMPARED = "the answer could not be compared"
 UNSTEADY_TITLES = (_NOT_COMPARED,)
 """The titles of the findings about an answer that varies even without faults."""
 
-NO_ANSWER = "the program prints and writes nothing, so no check can compare its answer"
+_NO_ANSWER = "the program prints and writes nothing, so no check can compare its answer"
+
+_NO_RESULTS = (
+    "nothing that was compared depends on the jobs' results; print or write them, as stderr and "
+    "logs are never compared"
+)
+
+_PICTURES = (
+    "what the program draws from its results; those are compared as they reach it, but a wrong "
+    "order shows only if it also prints or writes them"
+)
+
+_MAX_JOBS_ZEROED = 100
+
+_STRING_PATTERN = re.compile(r"'[^'\n]*'")
 
 _ERROR_ABOVE = "the error above, which occurs without any fault"
 
@@ -109,8 +127,6 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     elif parts:
         names = shorten_list(parts, _MAX_NAMES_SHOWN)
         result.not_checked.append(f"{names}: logs and pictures may differ between runs")
-    else:
-        result.add(Finding(NAME, Severity.WARNING, NO_ANSWER))
     if baseline.last_exit.report.reads_stdin:
         result.not_checked.append(_STDIN_ADVICE)
     if baseline.uses_executor:
@@ -261,29 +277,64 @@ def _has_results_in_files(experiments: Experiments) -> bool:
     return any(map(is_compared, [*baseline.answer.returned_names, *of_pools]))
 
 
+def has_only_pictures(experiments: Experiments) -> bool:
+    """Whether the program draws a picture, and nothing else shows its results."""
+    has_picture = any(map(is_picture, experiments.baseline.answer.files))
+    return has_picture and not _depends_on_results(experiments)
+
+
+def _depends_on_results(experiments: Experiments) -> bool:
+    """Whether the part of the answer that is compared changes if jobs return other numbers.
+
+    Outputs without numbers can't be changed, and get the benefit of the doubt.
+    """
+    if _has_results_in_files(experiments):
+        return True
+    # If all numbers grow alike, their ratios and their order stay the same.  Zeros change those.
+    jobs = range(min(len(experiments.baseline.calls), _MAX_JOBS_ZEROED))
+    zeros = Scenario.of(*(Event(Kind.ZEROS, job) for job in jobs))
+    with experiments.budget.suspended():
+        wrong = experiments.attempt(Scenario.of(Event(Kind.ALL_WRONG)))
+        if wrong.change or wrong.run is None or not wrong.run.wrong:
+            return True
+        return bool(experiments.attempt(zeros).change) or _shows_text_of_outputs(experiments)
+
+
+def _shows_text_of_outputs(experiments: Experiments) -> bool:
+    """Whether the answer has a word from a string that a job has returned, and was not given."""
+    jobs = JobExperiments(experiments)
+    shown = {
+        word for line in compared_lines(experiments.baseline.answer) for word in words_of(line)
+    }
+    for job in chain.from_iterable(jobs.sample()):
+        returned = _words_in_strings(jobs.output_of(job))
+        if shown & (returned - _words_in_strings(jobs.calls[job].job.input)):
+            return True
+    return False
+
+
+def _words_in_strings(encoded: bytes) -> set[str]:
+    strings = _STRING_PATTERN.findall("\n".join(lines_of_output(encoded)))
+    return set(words_of(" ".join(strings)))
+
+
 def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> None:
-    """Report what the other checks could not compare, and warn if that is the whole answer."""
+    """Report what the other checks could not compare.  If that is all results, none is tested."""
     if not result.exercised:  # the check was not selected, but the baseline has run anyway
         result.exercised.append(_describe_run(experiments.baseline))
     for name, why in experiments.not_compared.items():
         reasons = result.incomplete if name in experiments.masked_files else result.not_checked
         reasons.append(f"{name}: {why}")
-    if not experiments.masked:
-        return
     masked = tuple(experiments.masked)[:_MAX_NAMES_SHOWN]
-    with experiments.budget.suspended():
-        # Change the numbers in every output.  If the unmasked part of the answer stays the same, it
-        # does not depend on the results, so comparing it has proved nothing.  If this run did not
-        # end, or no output could be changed, give the program the benefit of the doubt.
-        with_wrong_outputs = experiments.attempt(Scenario.of(Event(Kind.ALL_WRONG)))
-        depends_on_results = (
-            bool(with_wrong_outputs.change)
-            or with_wrong_outputs.run is None
-            or not with_wrong_outputs.run.wrong
-            or _has_results_in_files(experiments)
-        )
-        if not depends_on_results:
-            result.add(_uncompared_answer(experiments, masked))
+    if experiments.compares_results:
+        result.not_checked.append(_PICTURES)
+    elif not parts_of_answer(experiments.baseline):
+        result.incomplete.append(_NO_ANSWER)
+    elif not _depends_on_results(experiments):
+        result.incomplete.append(_NO_RESULTS)
+        if masked:
+            with experiments.budget.suspended():
+                result.add(_uncompared_answer(experiments, masked))
 
 
 def _uncompared_answer(experiments: Experiments, masked: tuple[str, ...]) -> Finding:

@@ -92,8 +92,9 @@ def run(experiments: Experiments, result: CheckResult) -> None:
             if finding is None:
                 continue
             if finding.severity is Severity.ERROR:
-                result.add(finding)
-                return
+                if result.add(finding):
+                    return
+                continue
             # A later point may still show an error, but one warning about a job is enough.
             if (job, finding.is_advisory) not in warnings:
                 warnings.add((job, finding.is_advisory))
@@ -256,6 +257,16 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     )
 
 
+def _may_be_cache(jobs: JobExperiments, scenario: Scenario, compared: ComparedProbe) -> bool:
+    """Whether the output may differ only in something like a count of cache hits."""
+    steps = {event.name for event in scenario}
+    # A job that is killed just before its output has written its files completely.
+    is_complete = SlaveStep.OUTPUT in steps
+    return not _CACHE_STEPS.isdisjoint(steps) or (
+        is_complete and not _accumulates(jobs, scenario, compared)
+    )
+
+
 def _accumulates(jobs: JobExperiments, scenario: Scenario, compared: ComparedProbe) -> bool:
     """Whether a second kill changes the output further.
 
@@ -291,8 +302,6 @@ def _starts_again(experiments: Experiments, result: ProbeResult) -> bool:
 
 
 def _judge(experiments: Experiments, scenario: Scenario, compared: ComparedProbe) -> Finding | None:
-    steps = {event.name for event in scenario}
-    may_be_cache = not _CACHE_STEPS.isdisjoint(steps)
     jobs = JobExperiments(experiments)
     if compared.has_failed:
         if jobs.traceback_of(jobs.job_of(scenario)):  # its call raises without a kill too
@@ -302,36 +311,24 @@ def _judge(experiments: Experiments, scenario: Scenario, compared: ComparedProbe
             return Finding(
                 NAME, Severity.WARNING, title, scenario, compared.evidence, is_advisory=True
             )
-        # Few jobs are killed in the moment just before they return their output.
-        is_rare = may_be_cache or SlaveStep.OUTPUT in steps
-        severity = Severity.WARNING if is_rare else Severity.ERROR
-        return Finding(
-            NAME, severity, "a job fails when it is resumed", scenario, compared.evidence
-        )
+        title = "a job fails when it is resumed"
+        return Finding(NAME, Severity.ERROR, title, scenario, compared.evidence)
     is_declared = experiments.options.sameness.is_declared
     if is_declared and not experiments.check_values_differ(
         effect_on_answer(jobs, scenario, compared)
     ):
         return None
-    # A job that is killed just before its output has written its files completely.  They may be a
-    # cache too, and the answer may differ only in something like a count of cache hits.
-    is_cache = may_be_cache or (
-        SlaveStep.OUTPUT in steps and not _accumulates(jobs, scenario, compared)
-    )
     title = "a job returns another output when it is resumed"
     if jobs.was_stopped_early(jobs.job_of(scenario)):
         title = "a job saves another checkpoint when it is resumed"
     if experiments.options.sample:
+        is_cache = _may_be_cache(jobs, scenario, compared)
         severity = Severity.WARNING if is_cache else Severity.ERROR
         return Finding(NAME, severity, title, scenario, compared.evidence)
     answer = effect_on_answer(jobs, scenario, compared)
     no_effect = "the program's answer is the same this time"
     if answer.comparison.masked:
         no_effect += ", apart from what varies even without a kill"
-    return Finding(
-        NAME,
-        Severity.WARNING if is_cache else answer.severity,
-        title,
-        scenario,
-        (*compared.evidence, *(answer.evidence or [no_effect])),
-    )
+    experiments.check_is_decided(answer)
+    evidence = (*compared.evidence, *(answer.evidence or [no_effect]))
+    return Finding(NAME, answer.severity, title, scenario, evidence)

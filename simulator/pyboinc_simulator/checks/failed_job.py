@@ -2,13 +2,14 @@
 
 A program may stop, compute the result in another way, or continue without it and report that.  All
 of these pass, unless the answer shows that the program has handled the missing result wrongly
-(``miscounted_failures.py``).  That is an error if the results of other jobs change.
+(``miscounted_failures.py``).
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from contextlib import suppress
+from dataclasses import replace
 
 from pyboinc.executor.simulation_hooks import JOBS_OF_A_POOL
 from pyboinc_simulator.answers.as_lines import lines_of_file
@@ -43,11 +44,11 @@ def run(experiments: Experiments, result: CheckResult) -> None:
         scenario = Scenario.of(Event(Kind.FAILS, job))
         finding = examine(experiments, scenario)
         result.exercised.append(f"job {job} fails for good")
-        if finding is not None and finding.severity is Severity.ERROR:
-            result.findings[:] = [finding]
+        if finding is not None and finding.severity is Severity.WARNING and result.findings:
             return
-        if not result.findings:
-            result.add(finding)
+        if result.add(finding):
+            result.findings[:-1] = []  # a warning about the other job would add nothing
+            return
         # The early job moves more results, so try it if the program continues after a failure.
         run = experiments.finished_run(scenario)
         if run is None or not experiments.has_baseline_exit_code(run):
@@ -66,14 +67,14 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         elif _mentions_failure(experiments.baseline, run):
             return find_miscount(NAME, experiments, scenario, run)
         elif shifted := find_shifted_rows(NAME, experiments, scenario, run):
-            return shifted
+            return replace(shifted, severity=Severity.ERROR)
     compared = experiments.attempt(scenario)
     if not experiments.check_values_differ(compared):
         return None
     if compared.breakage:
         return Finding(
             NAME,
-            Severity.WARNING,
+            Severity.ERROR,
             "the run breaks when a job fails for good",
             scenario,
             compared.evidence,
@@ -81,7 +82,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         )
     return Finding(
         NAME,
-        Severity.WARNING,
+        Severity.ERROR,
         "a job that fails for good changes the answer silently",
         scenario,
         compared.evidence,

@@ -240,8 +240,13 @@ def _only_omits_failed_jobs(experiments: Experiments, run: SimulatedRun) -> bool
         with experiments.budget.suspended(), suppress(NotObserved, NoEnd):
             if failed and _has_answer_of(experiments, scenario, run):
                 is_ignored = failed_job.NAME in experiments.options.ignore
-                return is_ignored or failed_job.examine(experiments, scenario) is None
+                finding = None if is_ignored else failed_job.examine(experiments, scenario)
+                return finding is None or _is_intended(experiments, finding)
     return False
+
+
+def _is_intended(experiments: Experiments, finding: Finding) -> bool:
+    return finding.severity is Severity.WARNING or experiments.options.acceptance.covers(finding)
 
 
 def _has_answer_of(experiments: Experiments, scenario: Scenario, run: SimulatedRun) -> bool:

@@ -10,15 +10,16 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from pyboinc_simulator.campaign.scenario import Scenario
+from pyboinc_simulator.checks.acceptance import Acceptance
 
 
 class Severity(StrEnum):
     """How serious a finding is.  By default, only errors make the command fail."""
 
     ERROR = "error"
-    """The answer changes or the run crashes, in a situation that is certain to occur."""
+    """The answer changes or is wrong, or the program or a job hangs or crashes."""
     WARNING = "warning"
-    """The behaviour may be intended, or occurs only on some hosts."""
+    """No answer has changed."""
 
 
 @dataclass(frozen=True)
@@ -120,7 +121,7 @@ class CheckResult:
     ``exercised`` describes what the check has tested.  ``not_checked`` lists what it has left out,
     which does not affect its status.  ``incomplete`` lists the reasons why it has not tested
     something that it should have.  ``explained_by`` holds the findings of other checks that account
-    for a difference that this check has seen.
+    for a difference that this check has seen.  ``accepted`` holds those that the user intends.
     """
 
     name: str
@@ -132,19 +133,29 @@ class CheckResult:
     explained_by: list[Finding] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     """What only the user can judge.  Unlike ``not_checked``, this is always shown."""
+    acceptance: Acceptance = field(default_factory=Acceptance)
+    accepted: list[Finding] = field(default_factory=list)
 
     def note_not_checked(self, text: str) -> None:
         if text not in self.not_checked:
             self.not_checked.append(text)
 
     def add(self, finding: Finding | None) -> bool:
-        """Record *finding* unless it is None or a duplicate; return whether it is an error."""
+        """Record *finding* unless it is None or a duplicate; return whether it fails the check."""
         if finding is None:
+            return False
+        if self.acceptance.covers(finding):
+            self.accepted.append(finding)
             return False
         known = {(other.severity, other.title, other.location) for other in self.findings}
         if (finding.severity, finding.title, finding.location) not in known:
             self.findings.append(finding)
         return finding.severity is Severity.ERROR
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is nothing to tell the user."""
+        return not (self.findings or self.accepted or self.incomplete or self.not_checked)
 
     @property
     def has_error(self) -> bool:

@@ -24,7 +24,7 @@ from pyboinc_simulator.campaign.run_files import RunFiles
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
 from pyboinc_simulator.checks import faults
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
-from pyboinc_simulator.checks.reports.report_text import finding_lines
+from pyboinc_simulator.checks.reports.report_text import failure_text
 from pyboinc_simulator.checks.running import repeat
 from pyboinc_simulator.checks.running.experiments import Experiments
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments
@@ -94,7 +94,7 @@ class Simulated:
 
 
 class SimulationMismatch(AssertionError):
-    """A check has found an error, or has found a warning while ``strict`` is set."""
+    """A check has found an error, is incomplete, or has a warning while ``strict`` is set."""
 
 
 class Simulations:
@@ -162,9 +162,8 @@ class Simulations:
             self.close()
             raise
         self.report = report
-        if check and report.failing:
-            texts = ("\n".join(finding_lines(report, finding)) for finding in report.failing)
-            raise SimulationMismatch("\n\n".join(texts))
+        if check and not report.has_passed:
+            raise SimulationMismatch(failure_text(report))
         return simulated
 
     def keep_files(self, directory: Path) -> None:
@@ -185,7 +184,13 @@ class Simulations:
             raise ConfigurationError("every selected check is also ignored; select another")
         results: list[CheckResult] = []
         if seedless := tuple(name for name in names if name != faults.NAME):
-            key = seedless, options.ignore, tuple(options.hosts), options.time_budget
+            key = (
+                seedless,
+                options.ignore,
+                options.acceptance,
+                tuple(options.hosts),
+                options.time_budget,
+            )
             if key not in self._seedless_reports:
                 self._seedless_reports[key] = run_checks(
                     replace(options, select=seedless), campaign
@@ -236,10 +241,11 @@ def _merge(results: Iterable[CheckResult]) -> dict[str, CheckResult]:
         total.exercised += result.exercised
         total.not_checked += result.not_checked
         total.notes += result.notes
-        total.incomplete += result.incomplete
+        total.incomplete += [text for text in result.incomplete if text not in total.incomplete]
         if not total.has_error:
             for finding in result.findings:
                 total.add(finding)
+        total.accepted += result.accepted
         total.explained_by += result.explained_by
     return merged
 
@@ -247,7 +253,7 @@ def _merge(results: Iterable[CheckResult]) -> dict[str, CheckResult]:
 def _require_faults(report: CheckReport) -> CheckResult:
     """Warn if the test has asked for faults but none occurred, so that nothing was tested."""
     options = report.options
-    result = CheckResult(faults.NAME)
+    result = CheckResult(faults.NAME, acceptance=options.acceptance)
     is_requested = not options.settings.fault_plan(options.seed).is_fault_free
     runs = [verdict.run for verdict in report.verdicts]
     if is_requested and runs and not any(run.faults or run.kill_steps for run in runs):

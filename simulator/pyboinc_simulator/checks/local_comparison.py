@@ -126,13 +126,13 @@ def _examine_difference(
         local.answer, replace(baseline, printed_earlier=local.answer.printed), [second_local_answer]
     )
     is_repeatable = comparison.change is ChangeKind.VALUE
-    finding = Finding(result.name, Severity.WARNING, _TITLE)
+    finding = Finding(result.name, Severity.ERROR, _TITLE)
     # Local calls finish in any order, so such a difference is left to the check "order".
     if experiments.attempt(Scenario.of(Event(Kind.REVERSED))).change is ChangeKind.VALUE:
         doubt = ", and also depends on the order of results; see the check order"
     elif is_repeatable:
         legend = "locally (-) and on volunteers (+), of which either may be wrong:"
-        error = replace(finding, severity=Severity.ERROR, evidence=(legend, *comparison.lines))
+        error = replace(finding, evidence=(legend, *comparison.lines))
         with experiments.explaining():
             if explained := _explain_by_files(experiments, error, full_local_run):
                 return explained
@@ -144,10 +144,11 @@ def _examine_difference(
     else:
         doubt = f"; {_SHARED_VARIABLE_ADVICE}"
     change = " ".join(line.strip() for line in first.lines[1:3] or first.lines)
+    finding = _explain_by_workers(experiments, replace(finding, evidence=(f"locally: {change}",)))
+    if finding.cause:
+        return finding
     result.incomplete.append(f"{_LOCAL_DIFFERS} (locally: {change}){doubt}")
-    # The difference may be intended, such as in the hits of each worker's cache.
-    finding = _explain_by_workers(experiments, finding)
-    return finding if finding.cause else None
+    return None
 
 
 def _varying_jobs(jobs: JobExperiments) -> list[int]:

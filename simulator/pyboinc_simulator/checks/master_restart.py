@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import replace
 
 from pyboinc.utils.messages.formatting import pluralize
 from pyboinc_simulator.answers.lines import ChangeKind
@@ -94,6 +93,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     if not compared.change:
         require_observed(scenario, compared.run)
         return None
+    experiments.check_is_decided(compared)
     location = compared.location
     cause = ""
     fix = ""
@@ -125,10 +125,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     severity = (
         Severity.WARNING if _only_changes_event_logs(experiments, compared) else compared.severity
     )
-    finding = Finding(NAME, severity, title, scenario, compared.evidence, location, cause, fix)
-    if scenario.find(*WRITE_KILL_KINDS) and compared.run is not None:
-        return weigh_kill_at_write(finding, writes_of(compared.run), bool(compared.breakage))
-    return finding
+    return Finding(NAME, severity, title, scenario, compared.evidence, location, cause, fix)
 
 
 def _deliberate_stop(compared: ComparedRun) -> str:
@@ -148,19 +145,6 @@ def _deliberate_stop(compared: ComparedRun) -> str:
         return ""
     has_said_why = bool(last.stderr.strip() or last.stdout.strip())
     return last.report.deliberate_stop if last.exit_code > 0 and has_said_why else ""
-
-
-def weigh_kill_at_write(finding: Finding, writes: Sequence[MasterWrite], breaks: bool) -> Finding:
-    """Lower the severity of a *finding* whose master was killed at the last of *writes*.
-
-    Only a loop is likely to last long enough to meet a kill.  And a run that *breaks* this early
-    has neither given a wrong answer nor lost a result.
-    """
-    lines = [write.location for write in writes]
-    is_in_loop = bool(lines) and lines[-1] in lines[:-1]
-    if is_in_loop and not breaks:
-        return finding
-    return replace(finding, severity=Severity.WARNING, is_advisory=breaks)
 
 
 def _only_draws_other_numbers(experiments: Experiments, scenario: Scenario) -> bool:

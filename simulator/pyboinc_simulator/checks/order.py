@@ -107,6 +107,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     compared = experiments.attempt(scenario)
     if not compared.change:
         return _report_other_jobs(experiments, scenario, compared)
+    experiments.check_is_decided(compared)
     with experiments.explaining():
         simplest = _simplest(experiments, scenario, compared)
         if (simpler := experiments.attempt(simplest)).change == compared.change:

@@ -27,7 +27,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from pyboinc.utils.messages.formatting import pluralize
-from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.checks.causes import (
     missed_files,
@@ -44,8 +43,8 @@ from pyboinc_simulator.checks.running.job_experiments import (
 from pyboinc_simulator.checks.running.varying_outputs import (
     ComparedProbe,
     compare_probe,
-    effect_on_answer,
     find_changed_answer,
+    weigh_change,
 )
 from pyboinc_simulator.probes.probe import FOREIGN_TRAITS, ROUNDING_TRAITS, Probe, SlaveStep, Trait
 
@@ -57,11 +56,11 @@ TRAITS = *FOREIGN_TRAITS, Trait.CORES, *ROUNDING_TRAITS, Trait.ALL_FILES, Trait.
 _TRAITS_WITHOUT_CONTACTS = Trait.TIME_ZONE, Trait.HASH_SEED
 """The traits whose use by a job can't be observed."""
 
+_TRAITS_WITH_VALID_CHANGES = Trait.HASH_SEED, Trait.CORES
+"""With these, another output may be equally valid, so it is reported only if the answer changes."""
+
 _REFUSING_TRAITS = Trait.NO_PROGRAMS, Trait.WINDOWS
 """The traits that can keep a job from starting a program or from counting the cores."""
-
-_MAX_JOBS_RECOMPUTED = 100
-_MAX_SECONDS_RECOMPUTED = 300.0
 
 
 def run(experiments: Experiments, result: CheckResult) -> None:
@@ -204,28 +203,20 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     # If the job had no contact with the trait, any difference is due to chance.
     if not compared.evidence or not (contacts or trait in _TRAITS_WITHOUT_CONTACTS):
         return None
-    severity = _severity_of(jobs, job, trait, compared)
-    if severity is None:
+    if trait == Trait.CORES and other_cores.is_harmless(jobs, job, compared):
         return None
     evidence = compared.evidence
-    if not compared.has_failed and (compared.is_random or trait in (Trait.HASH_SEED, Trait.CORES)):
-        # A different output may be equally valid here, so the program's answer decides.
+    if trait in ROUNDING_TRAITS:
+        severity = Severity.ERROR
+    elif not compared.has_failed and (compared.is_random or trait in _TRAITS_WITH_VALID_CHANGES):
         changed = find_changed_answer(jobs, scenario, compared)
         if changed is None:
             return None
         scenario, answer = changed
-        # The event ALIKE gives many jobs the trait.  If it took that to change the answer, the
-        # effect of a single job is within the user's tolerance.
-        if scenario.find(Kind.ALIKE):
-            severity = Severity.WARNING
-        elif trait == Trait.HASH_SEED:
-            is_wrong = _needs_one_hash_seed(experiments, scenario, job)
-            severity = Severity.ERROR if is_wrong else Severity.WARNING
+        severity = Severity.ERROR
         evidence += answer.evidence
-    elif not compared.has_failed and severity is Severity.ERROR:
-        answer = effect_on_answer(jobs, scenario, compared)
-        if answer.change is not ChangeKind.VALUE:
-            severity = Severity.WARNING
+    else:
+        severity = weigh_change(jobs, scenario, compared)
     effect = "fails" if compared.has_failed else "returns another output"
     if trait in ROUNDING_TRAITS:
         effect = "misses its quorum"
@@ -235,33 +226,6 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     with experiments.explaining():  # this suppresses errors; the finding then has no cause
         return portability_causes.explain(jobs, job, probe, trait, finding)
     return finding
-
-
-def _severity_of(
-    jobs: JobExperiments, job: int, trait: str, compared: ComparedProbe
-) -> Severity | None:
-    """Return how serious the change in *compared* is if it reaches the answer; None if harmless."""
-    if trait == Trait.CORES:
-        return other_cores.severity_of(jobs, job, compared)
-    if compared.has_failed and jobs.experiments.baseline.uses_executor:
-        return Severity.WARNING  # the hosts of a pool may share the user's disk
-    # No volunteer has the user's files, whereas only some hosts have the other traits.
-    return Severity.ERROR if trait == Trait.NO_FILES else Severity.WARNING
-
-
-def _needs_one_hash_seed(experiments: Experiments, scenario: Scenario, job: int) -> bool:
-    """Whether the answer is right again if all jobs get the same other hash seed as *job*.
-
-    The program then relies on all jobs having one seed.  That is an error, because volunteers never
-    have the same seed.  If the answer differs even so, the hash may only seed random numbers, and
-    each answer may be valid.  Return False without trying if recomputing all jobs would take too
-    long.
-    """
-    count = len(experiments.baseline.calls)
-    if count > _MAX_JOBS_RECOMPUTED or experiments.baseline.seconds > _MAX_SECONDS_RECOMPUTED:
-        return False
-    compared = experiments.attempt(Scenario.of(*scenario, Event(Kind.ALIKE, job, count)))
-    return compared.change is not ChangeKind.VALUE
 
 
 def _disagreement(jobs: JobExperiments, job: int, probe: Probe, trait: str) -> ComparedProbe:

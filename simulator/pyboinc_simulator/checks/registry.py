@@ -89,6 +89,9 @@ It is not listed here, because it injects random faults instead of choosing scen
 
 NAMES = (*CHECKS, faults.NAME)
 
+SCENARIO = "scenario"
+"""The name under which a scenario is reported if no check is selected to judge it."""
+
 COMPARED_DATA = dict.fromkeys(NAMES, ComparedData.ANSWER) | {
     baseline.NAME: ComparedData.STATES,
     limits.NAME: ComparedData.OUTPUTS,

@@ -26,7 +26,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     result.exercised.append(f"{pluralize(len(sample), 'job')} without faults ({numbers})")
     if stopped := sum(map(jobs.was_stopped_early, sample)):
         result.exercised.append(f"{stopped} up to checkpoint {LAST_CHECKPOINT}")
-    result.incomplete.append("--sample stops the program when it first waits for a result")
+    result.not_checked.append("--sample stops the program when it first waits for a result")
     result.add(_failed_job(jobs))
     baseline.report_warnings(experiments, result)
 

@@ -20,7 +20,9 @@ from functools import partial
 from typing import Any
 
 from pyboinc.errors import ConfigurationError, PyboincError
+from pyboinc.executor.remote.needed_settings import toml_line
 from pyboinc_simulator.answers.compare import final_lines
+from pyboinc_simulator.answers.lines import SMALL_TOLERANCE
 from pyboinc_simulator.answers.sameness import UsersFunction
 from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.scenario import SHARING_KINDS, Scenario
@@ -32,13 +34,16 @@ from pyboinc_simulator.checks.registry import (
     CHECKS_OF_A_SAMPLE,
     COMPARED_DATA,
     NAMES,
+    SCENARIO,
     Check,
     ComparedData,
 )
 from pyboinc_simulator.checks.running.budget import OutOfTime
 from pyboinc_simulator.checks.running.experiments import (
     NEEDS_ANSWER,
+    TOLERANCE_HINT,
     Experiments,
+    LeftOut,
     NotObserved,
     require_observed,
 )
@@ -48,10 +53,10 @@ from pyboinc_simulator.probes.launcher import InternalError
 from pyboinc_simulator.probes.local_device import NO_GPU_NOTE
 from pyboinc_simulator.probes.observer import describe_error
 
-SCENARIO = "scenario"
-"""The name under which a scenario is reported if no check is selected to judge it."""
-
 STOPPED = "the simulation was stopped before it had finished"
+
+FAILED_EXIT_CODE = 1
+INCOMPLETE_EXIT_CODE = 3
 
 _NEED_STEADY_ANSWER = order.NAME, master_restart.NAME
 """The checks whose causes rest on equal answers, which an unsteady program gives by chance."""
@@ -101,13 +106,24 @@ class CheckReport:
 
     @property
     def has_passed(self) -> bool:
-        return not (self.failing or self.is_stopped)
+        return not self.exit_code
+
+    @property
+    def exit_code(self) -> int:
+        if self.failing:
+            return FAILED_EXIT_CODE
+        return INCOMPLETE_EXIT_CODE if self.incomplete or self.is_stopped else 0
+
+    def result_of(self, check: str) -> CheckResult:
+        """Return the result of *check*, which is added if there is none yet."""
+        new = CheckResult(check, acceptance=self.options.acceptance)
+        return self.results.setdefault(check, new)
 
     def as_stopped(self) -> CheckReport:
         """Return a copy for a simulation that ends now; its unfinished checks are incomplete."""
         stopped = replace(self, results=deepcopy(self.results), is_stopped=True)
         for name in self.unfinished:
-            stopped.results.setdefault(name, CheckResult(name)).incomplete.append(STOPPED)
+            stopped.result_of(name).incomplete.append(STOPPED)
         if self.may_be_unsteady:
             _withhold_causes(stopped)
         return stopped
@@ -151,6 +167,44 @@ class CheckReport:
         return [result for result in self.results.values() if result.incomplete]
 
     @property
+    def accepted(self) -> list[str]:
+        """The entries of ``accept`` that have covered a finding."""
+        findings = (finding for result in self.results.values() for finding in result.accepted)
+        return list(dict.fromkeys(map(self.options.acceptance.entry_for, findings)))
+
+    def accepting_line(self, finding: Finding) -> str:
+        """Return the line for ``[simulate]`` that makes *finding* pass; "" if it does already."""
+        if not self.is_failing(finding) or finding.is_internal or not self.baseline.has_worked:
+            return ""
+        findings = finding, *finding.consequences
+        is_small = all(TOLERANCE_HINT in each.evidence for each in findings)
+        if is_small and not self.options.sameness.is_declared:
+            return f"tolerance = {SMALL_TOLERANCE}"
+        acceptance = self.options.acceptance
+        entries = *acceptance.entries, *map(acceptance.entry_for, findings)
+        return toml_line("accept", dict.fromkeys(entries))
+
+    @property
+    def ignoring_line(self) -> str:
+        """The line for ``[simulate]`` that leaves out the incomplete checks, if that is enough."""
+        names = [result.name for result in self.incomplete]
+        if not names or self.is_stopped or {baseline.NAME, SCENARIO}.intersection(names):
+            return ""
+        return toml_line("ignore", dict.fromkeys([*self.options.ignore, *names]))
+
+    def _unused_entries(self) -> list[str]:
+        """Return the entries of ``accept`` whose check has run to its end without meeting them."""
+        if self.options.scenario is not None or self.options.sample:
+            return []
+        return [
+            entry
+            for result in self.results.values()
+            if result.name in selected_checks(self.options) and not result.has_error
+            for entry in self.options.acceptance.entries_of(result.name)
+            if entry not in self.accepted and not result.incomplete
+        ]
+
+    @property
     def answer(self) -> list[str]:
         """What the baseline has printed, without its reports of progress."""
         return final_lines(self.baseline.answer) if self.has_answer else []
@@ -162,6 +216,10 @@ class CheckReport:
         lacks_gpu = any(call.limits.gpus and not call.job.gpu for call in calls)
         notes = [note for result in self.results.values() for note in result.notes]
         notes += self.file_notes
+        notes += (
+            f'no finding matches "{entry}" in accept; remove that entry if its bug is gone'
+            for entry in self._unused_entries()
+        )
         return [NO_GPU_NOTE, *notes] if lacks_gpu else notes
 
     @property
@@ -215,6 +273,7 @@ class CheckReport:
                 for result in results
             ],
             "findings": list(map(self._finding_as_dict, self.findings)),
+            **({"accepted": self.accepted} if self.accepted else {}),
             "runs": [
                 verdict.as_dict(self.options) for verdict in self.verdicts if not verdict.is_extra
             ],
@@ -234,6 +293,7 @@ class CheckReport:
             "cause": finding.cause,
             "fix": finding.fix,
             "repeat": self.repeat_command(finding),
+            "accept": self.accepting_line(finding),
             "consequences": list(map(self._finding_as_dict, finding.consequences)),
         }
 
@@ -278,6 +338,7 @@ def run_checks(
         return _without_other_checks(report, "the program fails without faults")
     if not options.sample:
         options.sameness.require_reflexive(experiments.baseline.answer)
+        experiments.compares_results = has_worked and baseline.has_only_pictures(experiments)
     for done, name in enumerate(names):
         campaign.watchdog.on_poll = partial(on_poll, done, name)
         on_poll(done, name)
@@ -291,15 +352,13 @@ def run_checks(
                 _run_faults(experiments, result, report, partial(_on_share_done, on_progress, done))
         report.unfinished.remove(name)
     report.has_uncompared_differences = bool(experiments.not_compared)
-    if baseline.NAME not in options.ignore and (experiments.not_compared or experiments.masked):
+    if baseline.NAME not in options.ignore and report.has_answer and has_worked:
         with _checking(report, baseline.NAME, experiments) as result:
             baseline.check_answer_was_compared(experiments, result)
             if any(finding.title in baseline.UNSTEADY_TITLES for finding in result.findings):
                 _withhold_causes(report)
-    is_unselected = baseline.NAME not in (*names, *options.ignore)
-    if is_unselected and report.has_answer and not baseline.parts_of_answer(experiments.baseline):
-        with _checking(report, baseline.NAME, experiments) as result:
-            result.incomplete.append(baseline.NO_ANSWER)
+        if baseline.NAME not in names and result.is_empty:
+            del report.results[baseline.NAME]
     _report_protection(report, campaign)
     return report
 
@@ -308,7 +367,7 @@ def _report_protection(report: CheckReport, campaign: Campaign) -> None:
     """Name the files that were not protected or compared, even if ``baseline`` is ignored."""
     report.file_notes = protection.notes(campaign)
     if gaps := protection.gaps(campaign):
-        report.results.setdefault(baseline.NAME, CheckResult(baseline.NAME)).incomplete += gaps
+        report.result_of(baseline.NAME).incomplete += gaps
 
 
 def _without_other_checks(report: CheckReport, reason: str) -> CheckReport:
@@ -322,12 +381,12 @@ def _checks_for(options: Options) -> dict[str, Check]:
 
 
 def _require_compared_data(experiments: Experiments, name: str) -> None:
-    """Raise :class:`NotObserved` if a sample lacks what the check *name* judges."""
+    """Raise :class:`LeftOut` if a sample lacks what the check *name* judges."""
     compared = COMPARED_DATA.get(name, ComparedData.ANSWER)
     if compared is ComparedData.ANSWER and experiments.options.sample:
-        raise NotObserved(NEEDS_ANSWER)
+        raise LeftOut(NEEDS_ANSWER)
     if compared is ComparedData.OUTPUTS and JobExperiments(experiments).lacks_outputs():
-        raise NotObserved(NEEDS_OUTPUTS)
+        raise LeftOut(NEEDS_OUTPUTS)
 
 
 def _withhold_causes(report: CheckReport) -> None:
@@ -342,11 +401,13 @@ def _withhold_causes(report: CheckReport) -> None:
 @contextmanager
 def _checking(report: CheckReport, name: str, experiments: Experiments) -> Iterator[CheckResult]:
     """Yield the result for the check *name*, and record why it is incomplete if it ends early."""
-    result = report.results.setdefault(name, CheckResult(name))
+    result = report.result_of(name)
     began = time.monotonic()
     experiments.budget.begin_check()
     try:
         yield result
+    except LeftOut as error:
+        result.note_not_checked(str(error))
     except (OutOfTime, NotObserved) as error:
         result.incomplete.append(str(error))
     except InternalError as error:
@@ -413,11 +474,11 @@ def _run_faults(
         result.findings.remove(finding)
         remark = f"the check {finding.check} explains the difference"
         if finding.check in report.options.ignore:
-            result.incomplete.append(f"{remark}, and is ignored; it may hide others")
+            result.note_not_checked(f"{remark}, and is ignored; it may hide others")
             continue
         result.exercised.append(remark)
         result.explained_by.append(finding)
-        owner = report.results.setdefault(finding.check, CheckResult(finding.check))
+        owner = report.result_of(finding.check)
         if not owner.has_error:
             owner.add(finding)
 

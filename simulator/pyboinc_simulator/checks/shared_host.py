@@ -19,7 +19,7 @@ from pyboinc_simulator.checks.running.experiments import Experiments, NotObserve
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments
 from pyboinc_simulator.checks.running.varying_outputs import compare_probe, effect_on_answer
 from pyboinc_simulator.probes.launcher import ProbeResult
-from pyboinc_simulator.probes.probe import MAX_PAUSES, Probe, ProbeObservation, Sharing, SlaveStep
+from pyboinc_simulator.probes.probe import MAX_PAUSES, Probe, ProbeObservation, SlaveStep
 
 NAME = "shared-host"
 
@@ -105,7 +105,6 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     compared = compare_probe(jobs, job, probe)
     if not compared.evidence or probe.other_job is None:
         return None
-    severity = Severity.WARNING
     effect = "fails"
     evidence = compared.evidence
     if not compared.has_failed:
@@ -126,10 +125,6 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
             return None
         effect = "returns another output"
         evidence = (*evidence, *answer.evidence)
-        # A finished job may leave a cache on purpose, and the answer may count its hits, so that
-        # gets only a warning.  The files of a killed or running job are not meant for others.
-        if _needs_unfinished_job(jobs, job, scenario):
-            severity = Severity.ERROR
     writes = _shared_writes(jobs.observe(probe.other_job.job))
     if not writes:
         raise NotObserved(
@@ -141,7 +136,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     names = _names_of(writes)
     return Finding(
         NAME,
-        severity,
+        Severity.ERROR,
         f"a job {effect} on a host that it shares with another job",
         scenario,
         evidence,
@@ -160,12 +155,3 @@ def _shared_writes(result: ProbeResult) -> list[ProbeObservation]:
 
 def _names_of(writes: list[ProbeObservation]) -> str:
     return shorten_list(list(dict.fromkeys(write.subject for write in writes)), _MAX_FILES_SHOWN)
-
-
-def _needs_unfinished_job(jobs: JobExperiments, job: int, scenario: Scenario) -> bool:
-    """Whether *job* goes wrong only with a killed or running job, and not after a finished one."""
-    probe = scenario.probe_of(job) or Probe()
-    if probe.other_job is None or probe.other_job.sharing is Sharing.FINISHED:
-        return False
-    finished = probe._replace(other_job=probe.other_job._replace(sharing=Sharing.FINISHED))
-    return not compare_probe(jobs, job, finished).evidence

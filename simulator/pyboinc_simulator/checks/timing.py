@@ -24,6 +24,7 @@ from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.running.experiments import Experiments, NotObserved, require_observed
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments
 from pyboinc_simulator.checks.running.varying_outputs import (
+    attempt_with_changed_job,
     confirm_difference,
     effect_of_randomness,
     lines_without_timestamps,
@@ -98,7 +99,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         return None
     result = jobs.probe(job, _FAST)
     if not jobs.failure_of(job, result):
-        answer = experiments.attempt(scenario)
+        answer = attempt_with_changed_job(experiments, scenario, evidence)
         if not experiments.check_values_differ(answer):
             return None
         evidence += answer.evidence
@@ -106,7 +107,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     if reading is None:
         return None
     cause = cause.format(reading.subject)
-    return Finding(NAME, Severity.WARNING, title, scenario, evidence, reading.location, cause)
+    return Finding(NAME, Severity.ERROR, title, scenario, evidence, reading.location, cause)
 
 
 def _expired_timeout(experiments: Experiments, scenario: Scenario) -> Finding | None:
@@ -123,7 +124,7 @@ def _expired_timeout(experiments: Experiments, scenario: Scenario) -> Finding | 
         location = compared.location
     return Finding(
         NAME,
-        Severity.WARNING,
+        Severity.ERROR,
         f"{compared.effect} when results take a day, as they may on volunteers",
         scenario,
         compared.evidence,
@@ -155,7 +156,7 @@ def _changed_date(experiments: Experiments, scenario: Scenario) -> Finding | Non
         return None
     return Finding(
         NAME,
-        Severity.WARNING,
+        Severity.ERROR,
         f"{compared.effect} when the date changes during the batch",
         scenario,
         compared.evidence,

@@ -11,6 +11,7 @@ A program without rules relies on the quorum alone, so the check is skipped.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from itertools import chain, islice
 from typing import Any
@@ -150,7 +151,7 @@ def _replace_number(new: float, number: Any) -> Any:
 def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     compared = experiments.attempt(scenario)
     if finding := _one_sided_compare(experiments, scenario):
-        return finding
+        return replace(finding, severity=compared.severity)
     if not experiments.check_values_differ(compared):
         require_observed(scenario, compared.run)
         return None
@@ -165,7 +166,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     with experiments.explaining():
         if events := scenario.find(Kind.NAN, Kind.FAR_OFF):
             cause = _explain(experiments, rule, events[0])
-    return Finding(NAME, Severity.WARNING, title, scenario, compared.evidence, location, cause)
+    return Finding(NAME, Severity.ERROR, title, scenario, compared.evidence, location, cause)
 
 
 def _location_of(experiments: Experiments, rule: str) -> str:

@@ -18,9 +18,8 @@ from decimal import Decimal
 
 import numpy as np
 
-from pyboinc_simulator.answers.as_lines import lines_of_file, lines_of_output
-from pyboinc_simulator.answers.compare import Answer, final_lines
-from pyboinc_simulator.answers.ignored_files import is_compared
+from pyboinc_simulator.answers.as_lines import lines_of_output
+from pyboinc_simulator.answers.compare import Answer, compared_lines, final_lines
 from pyboinc_simulator.answers.lines import FLOAT_PATTERN, Shape, shape_of, words_of
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
@@ -65,7 +64,7 @@ def find_miscount(
         cause = "the answer has the same numbers as when that job returns zeros"
     else:
         return None
-    finding = Finding(check, Severity.WARNING, title, scenario, cause=cause)
+    finding = Finding(check, Severity.ERROR, title, scenario, cause=cause)
     return _with_evidence(experiments, run, finding)
 
 
@@ -127,11 +126,7 @@ def without_remarks(answer: Answer, baseline: Answer) -> Answer:
 
 
 def _lines(answer: Answer) -> list[str]:
-    lines = final_lines(answer)
-    for name, file in sorted(answer.files.items()):
-        if is_compared(name):
-            lines = [*lines, *(lines_of_file(file.content or b"") or ())]
-    return lines[:_MAX_LINES]
+    return compared_lines(answer)[:_MAX_LINES]
 
 
 def _has_stopped_submitting(baseline: SimulatedRun, run: SimulatedRun) -> bool:

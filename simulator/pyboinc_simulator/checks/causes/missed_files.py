@@ -19,6 +19,7 @@ from pyboinc_simulator.checks.running.varying_outputs import (
     compare_probe,
     find_changed_answer,
     has_same_effect,
+    weigh_change,
 )
 from pyboinc_simulator.probes.launcher import ProbeResult
 from pyboinc_simulator.probes.probe import Probe, ProbeObservation, SlaveStep, Trait
@@ -68,17 +69,17 @@ def _compare(jobs: JobExperiments, scenario: Scenario, probe: Probe, check: str)
             f"whether the programs that job {job} starts miss a file: it fails with all of yours"
         )
         return None
-    severity = Severity.WARNING
     if compared.is_random or not has_lookups:
         changed = find_changed_answer(jobs, scenario, compared)
         if changed is None:
             return None
         scenario, answer = changed
-        # A correct job may also pick up files that are not meant for it, as with `cat *.out`.
+        severity = Severity.ERROR
         if complaints := _complaints(jobs.probe(job, Probe()), result):
-            severity = Severity.ERROR
             evidence += (f"without your files it says: {excerpt_line(complaints[0])}",)
         evidence += answer.evidence
+    else:
+        severity = weigh_change(jobs, scenario, compared)
     effect = "fails" if compared.has_failed else "returns another output"
     title = f"a job {effect} on a host with {Trait.ALL_FILES}"
     return Finding(check, severity, title, scenario, evidence, _supplied(result)[0].location)

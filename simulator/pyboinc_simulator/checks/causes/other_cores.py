@@ -1,4 +1,4 @@
-"""Decides how serious it is that a job's output changes with the host's number of cores.
+"""Decides whether it matters that a job's output changes with the host's number of cores.
 
 A correct job may report that number, or draw one stream of random numbers for each core.  Such
 values differ for every number of cores.  An output is wrong if hosts with fewer and with
@@ -16,7 +16,6 @@ from pyboinc_simulator.answers.lines import (
     compare_lines,
     words_of,
 )
-from pyboinc_simulator.checks.findings import Severity
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments
 from pyboinc_simulator.checks.running.varying_outputs import ComparedProbe
 from pyboinc_simulator.probes.probe import OTHER_CORES, Probe, SlaveStep, Trait
@@ -29,23 +28,23 @@ _ROUNDING = Tolerance(1e-4)
 """Allows for sums of 32-bit floats that are added in other groups."""
 
 
-def severity_of(jobs: JobExperiments, job: int, compared: ComparedProbe) -> Severity | None:
-    """Return the severity of the change in *compared*; None if it should not be reported."""
+def is_harmless(jobs: JobExperiments, job: int, compared: ComparedProbe) -> bool:
+    """Whether the change in *compared* should not be reported, even if it reaches the answer."""
     if not compared.has_failed and not compared.is_random:
         probe = Probe((Trait.CORES,))
         actual = jobs.output_lines(job, probe)
         expected = jobs.output_lines(job, Probe())
         if only_reports_cores(expected, actual, _repeats(jobs, job, probe)):
-            return None
+            return True
         if _is_contradicted(jobs, job, actual):
-            return Severity.ERROR
+            return False
     if compared.result.observed(SlaveStep.PROCESS):
         # The change may be due to the imitation alone.
         jobs.experiments.mark_not_checked(
             f"job {job} with {Trait.CORES}, because the processes that it starts see the real one"
         )
-        return None
-    return Severity.WARNING
+        return True
+    return False
 
 
 def only_reports_cores(

@@ -28,7 +28,7 @@ _MAX_BYTES_COMPARED = 1 << 22
 
 
 def check_shared_seed(jobs: JobExperiments, result: CheckResult) -> None:
-    """Warn if jobs share a seed and repeat results.  If they only share it, add a note."""
+    """Report jobs that share a seed and repeat results.  If they only share it, add a note."""
     slaves = jobs.experiments.campaign.slaves
     slaves.finish_seed_records()
     if jobs.experiments.baseline.uses_executor or not note_on_seeds(slaves.seeds_file):
@@ -54,7 +54,7 @@ def check_shared_seed(jobs: JobExperiments, result: CheckResult) -> None:
         return
     finding = Finding(
         result.name,
-        Severity.WARNING,
+        Severity.ERROR,
         "jobs draw the same random numbers, and repeat one another's results",
         evidence=(
             "these return the same values, apart from their inputs, counters and times:",

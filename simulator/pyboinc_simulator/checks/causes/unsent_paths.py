@@ -15,10 +15,10 @@ from pyboinc.slave.calls import LIBRARY_DIRECTORY
 from pyboinc.utils.messages.formatting import shorten_list
 from pyboinc.worker.host_view import suspects_in
 from pyboinc_simulator.campaign.scenario import Scenario
-from pyboinc_simulator.checks.findings import Finding, Severity
+from pyboinc_simulator.checks.findings import Finding
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments
 from pyboinc_simulator.checks.running.shrink import shrink
-from pyboinc_simulator.checks.running.varying_outputs import compare_probe
+from pyboinc_simulator.checks.running.varying_outputs import compare_probe, weigh_change
 from pyboinc_simulator.probes.launcher import ProbeResult
 from pyboinc_simulator.probes.probe import Probe, Trait
 
@@ -58,7 +58,7 @@ def examine(jobs: JobExperiments, scenario: Scenario, check: str) -> Finding | N
     effect = "fails" if compared.has_failed else "returns another output"
     return Finding(
         check,
-        Severity.WARNING,  # hosts may share the disk
+        weigh_change(jobs, scenario, compared),
         f"a job {effect} on a host with {Trait.ONLY_SENT_FILES}",
         scenario,
         compared.evidence,

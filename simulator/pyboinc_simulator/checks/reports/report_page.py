@@ -30,7 +30,7 @@ _CSS_CLASSES_OF_DIFF_PREFIXES = {"- ": "missing", "+ ": "added"}
 def render(report: CheckReport, command: str) -> str:
     """Return the page for *report*; *command* is the command line that reproduces it."""
     verdict = summary(report).partition("\n")[0]
-    status = "error" if not report.has_passed else "incomplete" if report.incomplete else "ok"
+    status = "error" if report.failing else "ok" if report.has_passed else "incomplete"
     body = [
         f"<p>{_bold(status, verdict)}</p>",
         *(f"<p>Note: {escape(note)}.</p>" for note in report.notes),
@@ -92,6 +92,7 @@ def _finding(report: CheckReport, finding: Finding) -> str:
             fix=escape(finding.fix),
             also="<br>".join(escape(heading_of(other)) for other in finding.consequences),
             repeat=_code(report.repeat_command(finding)),
+            accept=_code(report.accepting_line(finding)),
         )
         + "</section>"
     )

@@ -1,7 +1,7 @@
 """Formats the results of the checks as text, for a terminal or a failing test.
 
-A check's *remarks* say what it has tested ("exercised") and what it has not.  Each finding ends
-with a line "repeat:", which gives the command that reproduces it.
+A check's *remarks* say what it has tested ("exercised") and what it has not.  Each finding has a
+line "repeat:", which gives the command that reproduces it.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ _MAX_REMARKS = 8  # for each check
 _MAX_JOINED_CHARACTERS = 80
 _DIFFERENCES_SHOWN = 2
 _MAX_ROW_CHARACTERS = 110  # `show_difference` puts a row's first change before this
+_WHERE_TO_PUT = "put this under [simulate] in pyboinc.toml"
 _STATUS_WIDTH = max(map(len, CheckStatus))
 
 
@@ -52,6 +53,8 @@ class TextReport:
             yield from self._check_lines(result)
         yield ""
         yield from _settings_lines(report)
+        yield from (f"Accepted: {printable_line(entry)}" for entry in report.accepted)
+        yield from _ignoring_lines(report)
         yield from (f"Note: {note}." for note in report.notes)
         results = report.results.values()
         if not self._is_verbose and any(each.exercised and each.not_checked for each in results):
@@ -82,6 +85,22 @@ class TextReport:
         label = f"{result.status:<{_STATUS_WIDTH}} {result.name:<{self._width}}"
         yield f"{label}  {first}"
         yield from (f"{'':<{len(label)}}  {remark}" for remark in others)
+
+
+def failure_text(report: CheckReport) -> str:
+    """Return why *report* has not passed: its failing findings, and its incomplete checks."""
+    texts = ["\n".join(finding_lines(report, finding)) for finding in report.failing]
+    reasons = [
+        printable_line(f"incomplete [{result.name}]: {reason}")
+        for result in report.incomplete
+        for reason in result.incomplete
+    ]
+    return "\n\n".join(filter(None, [*texts, "\n".join([*reasons, *_ignoring_lines(report)])]))
+
+
+def _ignoring_lines(report: CheckReport) -> Iterator[str]:
+    if line := report.ignoring_line:
+        yield f"To do without the incomplete checks, {_WHERE_TO_PUT}: {line}"
 
 
 def _settings_lines(report: CheckReport) -> Iterator[str]:
@@ -174,6 +193,9 @@ def finding_lines(report: CheckReport, finding: Finding) -> Iterator[str]:
             yield f"  {label + ':':<8} {printable_line(text)}"
     yield from map(_consequence_line, finding.consequences)
     yield f"  repeat:  {report.repeat_command(finding)}"
+    if line := report.accepting_line(finding):
+        yield f"  if this is intended, {_WHERE_TO_PUT}:"
+        yield f"    {line}"
 
 
 def _consequence_line(finding: Finding) -> str:
@@ -195,6 +217,8 @@ def summary(report: CheckReport) -> str:
         text += f"; not fully tested: {', '.join(result.name for result in report.incomplete)}"
     elif report.options.sample:
         text += "; only a sample of the jobs was computed"
+    elif report.accepted:
+        text += f"; {pluralize(len(report.accepted), 'finding')} accepted"
     # `verdicts` has the runs with random faults, each compared with the baseline.
     elif not report.findings and all(fault_run.is_same for fault_run in report.verdicts):
         text += "; every run gave the same answer as without faults"

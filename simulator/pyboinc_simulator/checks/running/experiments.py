@@ -11,8 +11,8 @@ the comparison.
 The *campaign* is the object that carries out the runs.  Its *watchdog* aborts those that don't end.
 
 A value that varies only in some runs can escape the repeats, and cause a false finding.  To see
-what depends on the results, all numbers in the outputs grow by half.  That cancels in a ratio, so
-an answer of ratios can seem independent of them, and a file of dated ratios can pass for a log.
+whether a file depends on the results, all numbers in the outputs grow by half.  That cancels in a
+ratio, so a file of dated ratios can pass for a log.
 """
 
 from __future__ import annotations
@@ -91,6 +91,10 @@ class NotObserved(PyboincError):
     """
 
 
+class LeftOut(NotObserved):
+    """An experiment needs what the user has left out with ``--sample``, so its check is skipped."""
+
+
 @dataclass(frozen=True)
 class ComparedRun:
     """A *run*, and how its answer compares with the baseline's.  *run* is None if it did not end.
@@ -109,7 +113,7 @@ class ComparedRun:
 
     @property
     def severity(self) -> Severity:
-        return Severity.ERROR if self.change is ChangeKind.VALUE else Severity.WARNING
+        return Severity.ERROR if self.change in _CHANGED_ANSWERS else Severity.WARNING
 
     @property
     def evidence(self) -> tuple[str, ...]:
@@ -139,6 +143,9 @@ class ComparedRun:
         candidates += [use.location for use in files if use is not None]
         return next(filter(None, candidates), master_exit.report.handler)
 
+
+_CHANGED_ANSWERS = ChangeKind.VALUE, ChangeKind.POSITION
+"""The other changes are within the tolerances, or leave the answer's values as they are."""
 
 _EFFECTS = {
     ChangeKind.NONE: "nothing changes",
@@ -184,6 +191,8 @@ class Experiments:
         """What the current check has left out of a job's output; reported in the same way."""
         self.has_tolerated_change = False
         """Whether the current check has seen a change that the user's tolerance accepts."""
+        self.compares_results = False
+        """Whether a job's changed output counts as a changed answer, because that is a picture."""
         seconds = options.time_budget or max(MIN_DEFAULT_SECONDS, self.baseline.seconds)
         self.budget = ExperimentBudget(
             seconds if options.scenario is None else math.inf, options.time_budget is not None
@@ -191,6 +200,7 @@ class Experiments:
         self._run_seconds = 0.0  # the time of the latest run, as an estimate for the next
         self._has_new_run = False  # whether the program has run since the latest repeat
         self._runs: dict[tuple[Scenario, frozenset[str]], SimulatedRun] = {}
+        self._endless: dict[tuple[Scenario, frozenset[str]], NoEnd] = {}
 
     def _compute_sample(self, size: int) -> list[int]:
         """Run a sample of the baseline's jobs, or those of the user's scenario, and return it."""
@@ -264,13 +274,17 @@ class Experiments:
                 is ChangeKind.VALUE
             ):
                 self.has_tolerated_change = True
+        self.check_is_decided(compared)
+        return compared.change is ChangeKind.VALUE
+
+    def check_is_decided(self, compared: ComparedRun) -> None:
+        """Make the check incomplete if a file has changed, but its data may be the same."""
         if compared.change is ChangeKind.LAYOUT:
             name = compared.comparison.worst[0].where
             self.mark_incomplete(
-                f"{name} has other bytes, which may or may not be other data; also save or print "
-                "its values as text"
+                f"{name} has other bytes, which may or may not be other data; save its values in "
+                "a format that is compared by content, or define `same_answer` under [simulate]"
             )
-        return compared.change is ChangeKind.VALUE
 
     def mark_not_checked(self, note: str) -> None:
         """Add a *note* to the current check, unless it is only explaining a finding."""
@@ -302,10 +316,10 @@ class Experiments:
 
         The files named in *undone* are restored to their original state before each restart.
         *may_repeat* is as for :meth:`judge`.
-        With a sample there is no answer, so nothing is seen to change, and the check is incomplete.
+        With a sample there is no answer, so nothing is seen to change.
         """
         if self.options.sample and not self.budget.is_explaining:
-            self.mark_incomplete(f'judging "{scenario}" {NEEDS_ANSWER}')
+            self.mark_not_checked(f'judging "{scenario}" {NEEDS_ANSWER}')
             return ComparedRun(None)
         try:
             return self.judge(self.run(scenario, undone), may_repeat=may_repeat)
@@ -315,15 +329,21 @@ class Experiments:
     def run(self, scenario: Scenario, undone: Collection[str] = ()) -> SimulatedRun:
         """Run *scenario* without comparing the answer, or return the cached run."""
         if self.options.sample:
-            raise NotObserved(NEEDS_ANSWER)
+            raise LeftOut(NEEDS_ANSWER)
         key = scenario, frozenset(undone)
+        if key in self._endless:
+            raise self._endless[key]
         if key not in self._runs:
             self.budget.spend(self._run_seconds)
             with (
                 self.limited_by_baseline(),
                 self.debugging(scenario == self.options.scenario and not undone),
             ):
-                self._runs[key] = self.campaign.run_scenario(scenario, undone)
+                try:
+                    self._runs[key] = self.campaign.run_scenario(scenario, undone)
+                except NoEnd as error:
+                    self._endless[key] = error
+                    raise
             self._run_seconds = self._runs[key].seconds
             self.after_runs(self._runs[key])
         return self._runs[key]

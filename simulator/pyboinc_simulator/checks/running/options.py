@@ -19,6 +19,7 @@ from pyboinc_simulator.answers.sameness import Sameness
 from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.master_program import MasterProgram
 from pyboinc_simulator.campaign.scenario import Scenario
+from pyboinc_simulator.checks.acceptance import Acceptance
 
 MASTER_SETTINGS = (*LIMIT_READERS, "max_output", "include", "outputs", "programs")
 """The settings that are passed on to the master."""
@@ -43,7 +44,8 @@ class Options:
 
     ``debugger`` is the pair of file descriptors on which a ``breakpoint()`` in the user's code
     talks to the user.  It stops only if the flags select a single run or scenario, as the command
-    that repeats a finding does.  ``sameness`` says which answers count as the same.
+    that repeats a finding does.  ``sameness`` says which answers count as the same, and
+    ``acceptance`` which findings are intended.
     """
 
     program: Program
@@ -66,6 +68,7 @@ class Options:
     keep: Path | None = None
     debugger: tuple[int, int] | None = None
     sameness: Sameness = field(default_factory=Sameness)
+    acceptance: Acceptance = field(default_factory=Acceptance)
     sample: int | None = None
 
     def __post_init__(self) -> None:

@@ -23,12 +23,23 @@ from pyboinc_simulator.answers.lines import Tolerance
 from pyboinc_simulator.answers.sameness import Sameness, UsersFunction
 from pyboinc_simulator.campaign.scenario import Scenario
 from pyboinc_simulator.campaign.volunteers import Volunteers
-from pyboinc_simulator.checks.registry import read_names
+from pyboinc_simulator.checks.acceptance import Acceptance, check_of
+from pyboinc_simulator.checks.registry import NAMES, SCENARIO, read_names
 from pyboinc_simulator.checks.running.options import Options
 
 
 def _read_checks(value: object) -> tuple[str, ...]:
     return read_names(map(str, value if isinstance(value, list | tuple) else [value]))
+
+
+def _read_accepted(value: object) -> tuple[str, ...]:
+    entries = value if isinstance(value, list) else [value]
+    for entry in entries:
+        if not (isinstance(entry, str) and ": " in entry and check_of(entry) in (*NAMES, SCENARIO)):
+            raise ConfigurationError(
+                f"{entry!r} names no finding; copy the line that `pyboinc simulate` prints with it"
+            )
+    return tuple(entries)
 
 
 def _read_tolerance(value: object) -> float:
@@ -52,8 +63,9 @@ _READERS: dict[str, Callable[[object], Any]] = {
     "tolerance": _read_relative_tolerance,
     "absolute_tolerance": _read_tolerance,
     "same_answer": str,
+    "accept": _read_accepted,
 }
-"""The keys of ``[simulate]``.  All but the last three are also flags."""
+"""The keys of ``[simulate]``.  All but the last four are also flags."""
 
 
 def read_options(
@@ -73,6 +85,7 @@ def read_options(
         for name, value in in_file.items()
     }
     values["sameness"] = _take_sameness(values, path)
+    values["acceptance"] = Acceptance(values.pop("accept", ()), directory.absolute())
     # A check that is selected explicitly runs even if the file ignores it.
     if "select" in overrides:
         values.pop("ignore", None)

@@ -24,12 +24,14 @@ from dataclasses import dataclass, replace
 from pyboinc.slave.files_left import is_log_file
 from pyboinc.utils.messages.formatting import excerpt_line, shorten_list
 from pyboinc_simulator.answers.as_lines import lines_of_output
+from pyboinc_simulator.answers.compare import AnswerDifference
 from pyboinc_simulator.answers.lines import ChangeKind, LineDifference, compare_lines, is_scaled
 from pyboinc_simulator.answers.returned_files import differing_files, returned_files
 from pyboinc_simulator.campaign.restarted_answer import abandoned_in_output
 from pyboinc_simulator.campaign.scenario import Kind, Scenario
+from pyboinc_simulator.checks.findings import Severity
 from pyboinc_simulator.checks.running.budget import OutOfTime
-from pyboinc_simulator.checks.running.experiments import ComparedRun
+from pyboinc_simulator.checks.running.experiments import ComparedRun, Experiments
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments, line_at_fault
 from pyboinc_simulator.probes.clocks import FASTER_CLOCK_RATIO, TIMESTAMP_PATTERN
 from pyboinc_simulator.probes.launcher import ProbeResult
@@ -43,6 +45,7 @@ _NEGLIGIBLE = ChangeKind.NONE, ChangeKind.ROUNDING
 _MAX_LINES_QUOTED = 3
 _MAX_CHARACTERS_QUOTED = 80
 _VARIES = "differs from run to run even without faults"
+_CHANGED_RESULT = "that result reaches the program, which shows its results only in a picture"
 
 TwoOutputs = tuple[list[str], list[str]]
 """The lines of a job's output in each of two runs."""
@@ -181,6 +184,17 @@ def _check_logs_are_unused(jobs: JobExperiments, job: int, probe: Probe, names: 
             )
 
 
+def attempt_with_changed_job(
+    experiments: Experiments, scenario: Scenario, evidence: Sequence[str]
+) -> ComparedRun:
+    """Run *scenario*.  If the answer is a picture, *evidence* of a changed output stands for it."""
+    answer = experiments.attempt(scenario)
+    if answer.change or not (evidence and experiments.compares_results):
+        return answer
+    difference = AnswerDifference("", ChangeKind.VALUE, (_CHANGED_RESULT,))
+    return replace(answer, comparison=replace(answer.comparison, differences=[difference]))
+
+
 def effect_on_answer(
     jobs: JobExperiments, scenario: Scenario, compared: ComparedProbe
 ) -> ComparedRun:
@@ -191,7 +205,9 @@ def effect_on_answer(
     anything other than times, the check is incomplete.
     """
     experiments = jobs.experiments
-    answer = experiments.attempt(scenario)
+    answer = attempt_with_changed_job(experiments, scenario, compared.evidence)
+    if answer.comparison.lines == [_CHANGED_RESULT]:
+        return answer
     job = jobs.job_of(scenario)
     control = _control_for(scenario.probe_of(job) or Probe())
     may_vary = bool(compared.varying_lines or control.traits)
@@ -229,6 +245,15 @@ def find_changed_answer(
         if not jobs.experiments.check_values_differ(answer):
             return None
     return scenario, answer
+
+
+def weigh_change(jobs: JobExperiments, scenario: Scenario, compared: ComparedProbe) -> Severity:
+    """Return ERROR if the job fails in *scenario*, or its other output changes the answer."""
+    if compared.has_failed:
+        return Severity.ERROR
+    answer = effect_on_answer(jobs, scenario, compared)
+    jobs.experiments.check_is_decided(answer)
+    return answer.severity
 
 
 def _judge_with_control(
