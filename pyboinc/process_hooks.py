@@ -48,6 +48,7 @@ In a pool's job on a host or in a trial's sandbox, also:
     ``program_hider``     ``os.access``, in a sandbox that hides a program
 In a simulation, before all of these:
     ``guard``             the functions for files, ``Popen``, ``sqlite3``; ``sys.meta_path``
+    ``entropy``           ``random.seed``, ``Random.seed``, and the source of ``SystemRandom``
 
 Every job imports this module, so it imports only what jobs load anyway.
 """
@@ -73,6 +74,10 @@ if TYPE_CHECKING:
 STAT_CALLED = "pyboinc.stat"
 LINK_READ = "pyboinc.readlink"
 _UNAUDITED_FUNCTIONS = {STAT_CALLED: "stat", LINK_READ: "readlink"}
+
+# A simulation fixes the seeds of unseeded generators at these events.  The second has a call's key.
+JOB_BEGINS = "pyboinc.job_begins"
+CALL_BEGINS = "pyboinc.call_begins"
 
 # A pool's job has two copies of this module, the host's and the archive's.  They share this table,
 # and so one hook and one order.  Their releases may differ: a new layout needs a new name.

@@ -29,6 +29,7 @@ import sys
 from hashlib import blake2b
 from typing import Any, Callable, Collection, Iterable, Mapping, Sequence
 
+from pyboinc import process_hooks
 from pyboinc.slave.random_generators import (
     GeneratorAdapter,
     adapt,
@@ -96,6 +97,7 @@ class Streams:
 
     def begin(self, call_key: bytes) -> None:
         """Reseed every generator for the call with this key."""
+        process_hooks.publish(process_hooks.CALL_BEGINS, (call_key,))
         for generator, digest in self.local_generators:
             generator.seed(_stream_seed(digest, call_key))
         for name, generator in self._generators.items():

@@ -19,7 +19,7 @@ import sys
 from atexit import _run_exitfuncs
 from types import TracebackType
 
-from pyboinc import slave
+from pyboinc import process_hooks, slave
 from pyboinc.errors import ConfigurationError, PyboincError, SlaveError
 from pyboinc.slave import job_environment, stdout
 from pyboinc.slave.files import has_content_of, is_unchanged, large_files_beside, unpack
@@ -67,6 +67,7 @@ def run(program: SlaveProgram) -> int:
         # An audit hook slows some programs down, so a host has it only if files are expected.
         if not program.runs_calls and (program.outputs or instance.task is None):
             above.install()
+        process_hooks.publish(process_hooks.JOB_BEGINS, ())
         try:
             program.execute()
         finally:

@@ -245,6 +245,7 @@ class Campaign:
         self.watchdog.begin_run()
         project = SimulatedProject(self.slaves, faults, volunteers, self._max_output, scenario)
         first_entropy = 1 if scenario and scenario.find(Kind.OTHER_SEEDS) else 0
+        changes_entropy = not (scenario and scenario.find(Kind.SAME_SEEDS))
         is_slow = bool(scenario and scenario.find(Kind.SLOW))
         time_changes = scenario.find(*TIME_KINDS) if scenario else []
         with self._files_of_run(files or {}, title, is_baseline):
@@ -266,7 +267,7 @@ class Campaign:
                 # than the one before.  There are only two variants of these, and `entropy` (0 or 1)
                 # selects one.  So a check can repeat the baseline with variant 1 (the scenario
                 # OTHER_SEEDS), to tell the effect of the seeds from that of a restart.
-                entropy = (first_entropy + kills) % 2
+                entropy = (first_entropy + kills * changes_entropy) % 2
                 start = MasterStart(
                     flags=_master_flags(faults, "local" if local_workers else "simulated"),
                     kill_point=tuple(kill_points[kills]) if kills < len(kill_points) else None,
@@ -293,7 +294,8 @@ class Campaign:
                 raise project.last_error
             answer = self._answer_of_run(project, exits)
             run = self._summarise(project, exits, answer, time.monotonic() - began)
-            run = replace(run, leftovers=leftovers)
+            has_other_seeds = bool(first_entropy or (kills and changes_entropy))
+            run = replace(run, leftovers=leftovers, has_other_seeds=has_other_seeds)
             if self._baseline is not None:
                 answer = comparable_answer(run, scenario or Scenario(), self._baseline, self.slaves)
             return replace(run, answer=answer)

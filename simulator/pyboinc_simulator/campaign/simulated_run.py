@@ -83,6 +83,7 @@ class SimulatedRun:
     * ``contacted_project`` is false if no master ever connected to the simulated project.
     * ``trace`` is a log with one line per event.
     * ``leftovers`` says what killed masters had done to each file or directory, by its name.
+    * ``has_other_seeds`` is true if a master had other entropy and another hash seed than usual.
     """
 
     master_exits: tuple[MasterExit, ...]
@@ -101,6 +102,7 @@ class SimulatedRun:
     uses_executor: bool = False
     trace: tuple[str, ...] = ()
     leftovers: Mapping[str, Leftover] = field(default_factory=dict)
+    has_other_seeds: bool = False
 
     @property
     def last_exit(self) -> MasterExit:

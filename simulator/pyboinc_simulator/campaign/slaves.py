@@ -41,7 +41,7 @@ from pyboinc.worker.worker import EndedInstance, Isolation, Worker
 from pyboinc_simulator.campaign import shared_large_files
 from pyboinc_simulator.campaign.estimate import JobProgress
 from pyboinc_simulator.campaign.watchdog import POLL_SECONDS, Watchdog
-from pyboinc_simulator.probes import early_stop
+from pyboinc_simulator.probes import early_stop, entropy
 from pyboinc_simulator.probes.launcher import (
     HASH_SEED,
     PROCESS_MODULE,
@@ -154,6 +154,7 @@ class Slaves:
         self._finished_seconds = 0.0
         self._users_directory = ""
         self._environment = {"PYTHONHASHSEED": str(HASH_SEED), "PYTHONBREAKPOINT": "0"}
+        self._environment[entropy.VARIABLE] = "1"
         self._probes: dict[tuple[DistinctJob, Probe], ProbeResult] = {}
         self._timeless_outputs: dict[DistinctJob, bytes | None] = {}  # of forks
         self._last_report_at: dict[Worker, float] = {}

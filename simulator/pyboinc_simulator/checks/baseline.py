@@ -39,7 +39,7 @@ from pyboinc_simulator.checks.running.experiments import (
     exit_text,
 )
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments, line_at_fault
-from pyboinc_simulator.checks.running.varying_outputs import depends_on_randomness
+from pyboinc_simulator.checks.running.varying_outputs import is_unseeded
 from pyboinc_simulator.probes.probe import Probe
 
 NAME = "baseline"
@@ -189,7 +189,7 @@ def _check_equal_inputs(experiments: Experiments, result: CheckResult) -> None:
         )
     for job, *_ in jobs.sample(repeated):
         with suppress(NotObserved):  # the job can't be run on its own; the note above must do
-            if depends_on_randomness(jobs, job):
+            if is_unseeded(jobs, job):
                 result.incomplete.append(
                     f"{counts[jobs.calls[job].job]} jobs have the input of job {job} and draw "
                     "unseeded random numbers, but share one output in a simulation; give each job "
@@ -356,15 +356,6 @@ def _uncompared_answer(experiments: Experiments, masked: tuple[str, ...]) -> Fin
                     "its result is the same in every run"
                 ),
                 fix="Pass a seed in each job's input, and see that it reaches the generator",
-            )
-        if random_seeds.has_unseeded_master(experiments):
-            return replace(
-                finding,
-                cause=(
-                    "the master draws from a random generator that gets no seed, or relies on the "
-                    "order of a set; with fixed seeds, its answer is the same in every run"
-                ),
-                fix="Seed the master's random generators, and sort its sets",
             )
     return replace(
         finding,

@@ -35,6 +35,7 @@ from pyboinc_simulator.checks.running.varying_outputs import (
     confirm_difference,
     effect_on_answer,
     have_same_output,
+    is_unseeded,
     only_reports_times,
 )
 from pyboinc_simulator.probes.launcher import ProbeResult
@@ -242,6 +243,13 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     explanation = ResumeExplanation()
     with experiments.explaining():
         explanation = explain(jobs, job, probe, compared)
+    if _may_be_other_numbers(jobs, job, compared, explanation):
+        experiments.mark_incomplete(
+            f"job {job} returns another output when it is resumed, but perhaps only because it "
+            "draws new random numbers; take a seed from the job's input and save the generator, "
+            "or set a tolerance"
+        )
+        return None
     may_be_schedule = explanation.is_lost_state or not explanation.cause
     if may_be_schedule and jobs.was_stopped_early(job) and not compared.has_failed:
         first_checkpoints.require_same_step(jobs, job, probe)
@@ -255,6 +263,17 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         cause=explanation.cause,
         fix=explanation.fix,
     )
+
+
+def _may_be_other_numbers(
+    jobs: JobExperiments, job: int, compared: ComparedProbe, explanation: ResumeExplanation
+) -> bool:
+    """Whether a job without a seed may have an output that is as valid as the expected one."""
+    if compared.has_failed or jobs.experiments.options.sameness.is_declared:
+        return False
+    if explanation.cause and not explanation.is_lost_generator:
+        return False
+    return is_unseeded(jobs, job)
 
 
 def _may_be_cache(jobs: JobExperiments, scenario: Scenario, compared: ComparedProbe) -> bool:

@@ -1,7 +1,8 @@
 """The check *determinism*: a job gives the same output on two hosts, as a quorum requires.
 
-The job is run again in new interpreters with other hash seeds.  The check applies only to jobs with
-a quorum of 2 or more.  The files that a job returns must have the same bytes.
+The job is run again in new interpreters, with other hash seeds and other entropy.  The check
+applies only to jobs with a quorum of 2 or more.  The files that a job returns must have the same
+bytes.
 """
 
 from __future__ import annotations
@@ -106,7 +107,7 @@ def _disagreeing_outputs(
     if returned_files(first):
         _wait_for_other_time_stamps(jobs.experiments)
     for shift in range(1, 1 + _HASH_SEEDS_TRIED):
-        result = jobs.probe(job, probe._replace(hash_seed_shift=shift))
+        result = jobs.probe(job, probe._replace(hash_seed_shift=shift, instance=shift))
         if (second := result.output) is None:
             reason = jobs.failure_of(job, result)[-1].strip()
             raise NotObserved(f"job {job} has no output in another interpreter: {reason}")
@@ -140,8 +141,7 @@ def _explain(jobs: JobExperiments, job: int, in_files: bool) -> tuple[str, str, 
     Sources of variation are removed one at a time, until two runs agree.
     """
     for traits, (cause, fix) in _CAUSES.items():
-        # Probes are cached, so the second needs another `repetition` to run at all.
-        first, second = (jobs.probe(job, Probe(traits, repetition=number)) for number in range(2))
+        first, second = (jobs.probe(job, Probe(traits, instance=number)) for number in range(2))
         if first.output and second.output and jobs.agree(first.output, second.output):
             kinds = (SlaveStep.CLOCK if trait == Trait.FAST_CLOCK else trait for trait in traits)
             observations = [observation for kind in kinds for observation in first.observed(kind)]
@@ -157,7 +157,7 @@ def _explain(jobs: JobExperiments, job: int, in_files: bool) -> tuple[str, str, 
 
 def _keeps_agreeing(jobs: JobExperiments, job: int, traits: tuple[str, ...], first: bytes) -> bool:
     """Whether further runs agree too.  Two random outputs with few values often do by chance."""
-    probes = (Probe(traits, repetition=number) for number in range(2, _AGREEING_RUNS))
+    probes = (Probe(traits, instance=number) for number in range(2, _AGREEING_RUNS))
     outputs = (jobs.probe(job, probe).output for probe in probes)
     return all(output is not None and jobs.agree(first, output) for output in outputs)
 
@@ -167,7 +167,7 @@ def _changes_only_slowly(jobs: JobExperiments, job: int) -> bool:
 
     Two runs with any trait then agree too, which confirms nothing.
     """
-    first, second = (jobs.probe(job, Probe(repetition=number)).output for number in range(2))
+    first, second = (jobs.probe(job, Probe(instance=number)).output for number in range(2))
     if not (first and second):
         return False
     return jobs.agree(first, second) and not jobs.agree(first, jobs.output_of(job))

@@ -258,7 +258,7 @@ def _has_answer_of(experiments: Experiments, scenario: Scenario, run: SimulatedR
         return False
     baseline, *repeats = (
         without_remarks(fault_free.answer, scripted)
-        for fault_free in (experiments.baseline, *experiments.repeats)
+        for fault_free in (experiments.baseline, *experiments.repeats_for(run))
     )
     # The repeats are further runs without faults.  compare() ignores whatever differs between
     # `expected` and a repeat, as varying by itself.  But the repeats have no failed jobs, so that

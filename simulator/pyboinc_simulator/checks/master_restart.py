@@ -87,12 +87,17 @@ def kills_at_writes(writes: Sequence[MasterWrite]) -> list[Event]:
 
 def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     is_at_write = bool(scenario.find(*WRITE_KILL_KINDS))
-    if is_at_write and _only_draws_other_numbers(experiments, scenario):
-        return None
+    if (
+        is_at_write
+        and not scenario.find(Kind.SAME_SEEDS)
+        and _only_draws_other_numbers(experiments, scenario)
+    ):
+        return _examine_with_same_seeds(experiments, scenario)
     compared = experiments.attempt(scenario)
     if not compared.change:
         require_observed(scenario, compared.run)
-        return None
+        is_hidden = bool(compared.comparison.masked) and experiments.depends_on_seeds
+        return _examine_with_same_seeds(experiments, scenario) if is_hidden else None
     experiments.check_is_decided(compared)
     location = compared.location
     cause = ""
@@ -126,6 +131,13 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         Severity.WARNING if _only_changes_event_logs(experiments, compared) else compared.severity
     )
     return Finding(NAME, severity, title, scenario, compared.evidence, location, cause, fix)
+
+
+def _examine_with_same_seeds(experiments: Experiments, scenario: Scenario) -> Finding | None:
+    """Look for a change that the restarted master's other random numbers have hidden."""
+    if scenario.find(Kind.SAME_SEEDS):
+        return None
+    return examine(experiments, Scenario.of(*scenario, Event(Kind.SAME_SEEDS)))
 
 
 def _deliberate_stop(compared: ComparedRun) -> str:

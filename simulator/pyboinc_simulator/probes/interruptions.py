@@ -181,20 +181,24 @@ class Interrupter:
         self._repairer.on_step(step, self._counts[step])
         # A job without PyBOINC's checkpoints may save by renaming a file.
         is_own_save = details.get("mode") == "rename" and not self._counts[SlaveStep.CHECKPOINT]
-        if step is SlaveStep.CHECKPOINT or is_own_save:
+        is_save = step is SlaveStep.CHECKPOINT or is_own_save
+        if is_save:
             frames = self._observer.users_frames()
             self._stack_at_save = [(frame.f_code.co_filename, frame.f_lineno) for frame in frames]
         point = self._observer.order.interruption
-        if point is None or (point.step, point.number) != (step, self._counts[step]):
+        is_fatal = point is not None and (point.step, point.number) == (step, self._counts[step])
+        if point is None or not is_fatal or point.is_after:
             self._observer.record(step, subject, details)
+            if is_save:
+                self._repairer.entropy.on_save(step, self._counts[step])
+        if point is None or not is_fatal:
             return
-        if point.is_after:
-            self._observer.record(step, subject, details)
         readings = {CLOCK_READINGS: str(self._observer.clock_readings)}
         loop = {
             MAIN_LOOP: main_loop(self._stack_at_save),
             LOOP_VARIABLES: "\n".join(loop_variables(self._stack_at_save)),
         }
+        self._repairer.entropy.on_kill(loop[MAIN_LOOP])
         self._observer.record(SlaveStep.KILLED, subject, details | readings | loop)
         if point.is_after:
             # An audit event comes before its operation.  To die just after the operation, use a

@@ -19,6 +19,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from pyboinc.slave.random_generators import is_generator
+
 _MAX_DEPTH = 3
 _MAX_PARTS = 50  # a larger dictionary is a table of data, and is handled as a whole
 
@@ -87,6 +89,10 @@ class JobVariables:
                 current.set_state(value.get_state())
             else:
                 namespace[key] = value
+
+    def is_generator(self, name: str) -> bool:
+        namespace, key = self._places[name]
+        return is_generator(namespace[key])
 
     def shift(self, name: str, amount: int) -> None:
         namespace, key = self._places[name]

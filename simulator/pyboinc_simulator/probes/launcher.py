@@ -218,6 +218,7 @@ class ProbedJob:
             clock_readings=clock_readings,
             pause_marker=str(slot.with_name("paused")) if self.meanwhile else None,
             repair=probe.repair,
+            instance=probe.instance,
         )
 
     def _run_process(self, order: ProbeOrder, hash_seed: int) -> int | None:

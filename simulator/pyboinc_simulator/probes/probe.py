@@ -207,6 +207,8 @@ class Probe(NamedTuple):
     other_job: OtherJob | None = None
     hash_seed_shift: int = 1
     """With the trait HASH_SEED, this is added to the usual PYTHONHASHSEED."""
+    instance: int = 0
+    """Unseeded generators draw other numbers in each instance.  The baseline's is 0."""
     keeps_hash_seed: bool = False
     """Whether a resumed process has the hash seed of the killed one, which no host ensures."""
     repair: JobRepair | None = None
@@ -226,6 +228,9 @@ MAIN_LOOP = "main loop"
 
 LOOP_VARIABLES = "loop variables"
 """A key in the ``details`` of a KILLED observation: what steers that loop, one name per line."""
+
+GENERATOR = "generator"
+"""A key in the ``details`` of a lost variable, if that is a random generator."""
 
 CLOCK_READINGS = "clock readings"
 """A key in the ``details`` of a KILLED observation: how often the job has read its fake clock."""
@@ -277,3 +282,4 @@ class ProbeOrder(NamedTuple):
     The simulator runs that other job, and then removes the directory, so that this one continues.
     """
     repair: JobRepair | None = None
+    instance: int = 0

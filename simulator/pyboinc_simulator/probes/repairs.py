@@ -24,7 +24,8 @@ from pyboinc_simulator.probes import job_state
 from pyboinc_simulator.probes.job_files import ProbedFiles
 from pyboinc_simulator.probes.job_state import JobVariables, PickledValue
 from pyboinc_simulator.probes.observer import Observer
-from pyboinc_simulator.probes.probe import JobRepair, SlaveStep, StateLoss
+from pyboinc_simulator.probes.probe import GENERATOR, JobRepair, SlaveStep, StateLoss
+from pyboinc_simulator.probes.resumed_entropy import ResumedEntropy
 
 
 def loop_around(file: str, line: int) -> ast.For | ast.While | None:
@@ -81,12 +82,13 @@ class JobRepairer:
         self._directory = Path(observer.working_directory)
         self._snapshot_file = Path(observer.order.slot).with_name("snapshot")
         self._snapshot = _JobSnapshot()
-        self._loop_file, _, line = repair.loop.rpartition(":")
+        self.entropy = ResumedEntropy(observer)
+        self._loop_file, _, line = (repair.loop or self.entropy.loop).rpartition(":")
         self._loop_line = int(line or 0)
         self._loop_code: CodeType | None = None
 
     def install(self) -> None:
-        if self._repair.loop:
+        if self._loop_file:
             sys.settrace(self._trace)
         files = ProbedFiles(self._observer)
         if not self._is_resumed:
@@ -114,7 +116,9 @@ class JobRepairer:
             return None
         if event == "line" and frame.f_lineno == self._loop_line and self._observer.is_users(frame):
             sys.settrace(None)
-            self._observer.shield(self.on_loop, frame)
+            self._observer.shield(self.entropy.on_loop)
+            if self._repair.loop:
+                self._observer.shield(self.on_loop, frame)
         return self._trace
 
     def on_loop(self, frame: FrameType) -> None:
@@ -128,7 +132,7 @@ class JobRepairer:
             return
         self._snapshot = pickle.loads(self._snapshot_file.read_bytes())
         current = variables.copy()
-        self._record_variables(current)
+        self._record_variables(variables, current)
         self._record_positions(current, frame)
         self._record_files()
         for name in self._repair.variables:
@@ -172,7 +176,7 @@ class JobRepairer:
             if is_users and namespace is not frame.f_globals:
                 yield name, namespace
 
-    def _record_variables(self, current: dict[str, PickledValue]) -> None:
+    def _record_variables(self, variables: JobVariables, current: dict[str, PickledValue]) -> None:
         initial = self._snapshot.initial
         saved = self._snapshot.saved
         # A variable that the loop has not changed is no state.  It may hold the loaded checkpoint,
@@ -191,6 +195,8 @@ class JobRepairer:
                     part for part in saved if part.startswith(prefixes) and part not in current
                 )
                 texts["missing"] = next(missing, "")
+                if variables.is_generator(name):
+                    texts[GENERATOR] = "yes"
                 self._observer.record(loss, name, texts)
 
     def _record_positions(self, current: dict[str, PickledValue], frame: FrameType) -> None:

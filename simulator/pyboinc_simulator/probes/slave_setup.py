@@ -13,12 +13,14 @@ from pathlib import Path
 from pyboinc import process_hooks
 from pyboinc.slave import INPUT
 from pyboinc.slave_detection import IN_SLOT
-from pyboinc_simulator.probes import debugger, temporary_names, uses
+from pyboinc_simulator.probes import debugger, entropy, temporary_names, uses
 from pyboinc_simulator.repository import guard
 from pyboinc_simulator.repository.view import View
 
 
 def install() -> None:
+    if os.environ.pop(entropy.VARIABLE, None):
+        entropy.ENTROPY.install_for_jobs()
     if directory := os.environ.pop(guard.VIEW_VARIABLE, None):
         view = View.load(directory)
         guard.install(view, is_job=True)

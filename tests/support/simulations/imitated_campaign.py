@@ -89,8 +89,8 @@ class _Killed(Exception):
 class Job:
     """One process of a job.  It records its steps and dies at one, as a probe's process does.
 
-    ``number`` is the job's input, ``random`` an unseeded generator, and ``files`` has the texts of
-    the files in its working directory.
+    ``number`` is the job's input, ``random`` a generator seeded from ``os.urandom``, and ``files``
+    has the texts of the files in its working directory.
     """
 
     def __init__(

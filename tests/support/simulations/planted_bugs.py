@@ -73,7 +73,11 @@ def simulate(*words: object) -> dict[str, Any]:
     result = run_cli("simulate", "--json", "--seed=1", *words)
     assert result.stdout, result.output
     report: dict[str, Any] = json.loads(result.stdout)
-    assert result.exit_code == (0 if report["passed"] else 1)
+    if report["passed"]:
+        assert (result.exit_code, report["complete"]) == (0, True)
+    else:
+        has_failed = any(finding["accept"] for finding in report["findings"])
+        assert result.exit_code in ((1,) if has_failed or report["complete"] else (1, 3))
     return report
 
 

@@ -37,7 +37,6 @@ from pyboinc.master.reporting import slave_reports
 from pyboinc.utils.filesystem import disk
 from pyboinc.worker.channel import Channel
 from pyboinc_simulator.campaign import shared_large_files
-from pyboinc_simulator.campaign.masters.entropy import fix_entropy
 from pyboinc_simulator.campaign.masters.first_wait import exit_at_first_wait
 from pyboinc_simulator.campaign.masters.kill_points import END_STEP, FIRST_RESULT, KillPoint
 from pyboinc_simulator.campaign.masters.local_date import change_local_time
@@ -51,7 +50,7 @@ from pyboinc_simulator.campaign.masters.master_writes import MasterWrites
 from pyboinc_simulator.campaign.masters.result_timeouts import ResultTimeouts
 from pyboinc_simulator.campaign.masters.stack_traces import write_stack_on_signals
 from pyboinc_simulator.campaign.scenario import Kind
-from pyboinc_simulator.probes import temporary_names
+from pyboinc_simulator.probes import entropy, temporary_names
 from pyboinc_simulator.repository import guard
 from pyboinc_simulator.repository.view import View
 
@@ -82,7 +81,7 @@ class MasterStart(NamedTuple):
     kill_point: Sequence[Any] | None
     """The fields of a ``KillPoint``."""
     entropy: int
-    """The seed that replaces the system's randomness (see ``entropy.py``)."""
+    """The seed that replaces the system's randomness (see ``probes/entropy.py``)."""
     temporary_directory: str
     socket_directory: str
     """A path to that directory that leaves room for the names of sockets."""
@@ -193,9 +192,10 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
         simulation_hooks.is_sampling = True
         exit_at_first_wait(steps.end)
     simulation_hooks.trial_modules = ["pyboinc_simulator.probes.preload"]
-    simulation_hooks.trial_variables = {guard.VIEW_VARIABLE: view.directory}
+    simulation_hooks.trial_variables = {guard.VIEW_VARIABLE: view.directory, entropy.VARIABLE: "1"}
     write_stack_on_signals(stack_descriptor)
-    fix_entropy(start.entropy)
+    entropy.ENTROPY.install()
+    entropy.ENTROPY.begin(b"master %d" % start.entropy)
     temporary_names.use_digits()
     observer.install()
     script = Path(request.console_script) if request.console_script else None

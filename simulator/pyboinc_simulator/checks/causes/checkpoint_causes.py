@@ -28,6 +28,7 @@ from pyboinc_simulator.checks.running.varying_outputs import (
 from pyboinc_simulator.probes.launcher import ProbeResult
 from pyboinc_simulator.probes.probe import (
     FILE_LOSSES,
+    GENERATOR,
     MAIN_LOOP,
     SLOT_WRITES,
     VARIABLE_LOSSES,
@@ -53,6 +54,8 @@ class ResumeExplanation(NamedTuple):
     fix: str = ""
     observations: tuple[str, ...] = ()
     is_lost_state: bool = False
+    is_lost_generator: bool = False
+    """Whether all that is lost is the state of random generators."""
 
 
 def explain(
@@ -87,7 +90,7 @@ def _with_users_names(explanation: ResumeExplanation, result: ProbeResult) -> Re
         return explanation
     texts = explanation.cause, explanation.fix, *explanation.observations
     cause, fix, *observations = (text.replace(f"{directories[-1].subject}/", "") for text in texts)
-    return ResumeExplanation(cause, fix, tuple(observations))
+    return explanation._replace(cause=cause, fix=fix, observations=tuple(observations))
 
 
 def lost_at_resume(jobs: JobExperiments, job: int, probe: Probe) -> list[str]:
@@ -201,6 +204,7 @@ class _CauseSearch:
                     fix_for(losses, self._writes, self._at_save.loop),
                     tuple(self._other_resets(losses)),
                     is_lost_state=True,
+                    is_lost_generator=all(GENERATOR in loss.details for loss in losses),
                 )
         return None
 

@@ -54,6 +54,9 @@ class _LeftoverSearch:
         self._compared = compared
         self._run = run
 
+    def _with_its_seeds(self, kill: Scenario) -> Scenario:
+        return Scenario.of(*kill, *self._scenario.find(Kind.SAME_SEEDS))
+
     def explain(self) -> RestartExplanation:
         location = self._compared.location
         blamed = self._surplus_files() or self._leftovers_to_blame()
@@ -129,7 +132,9 @@ class _LeftoverSearch:
         return f"if the killed master's changes to {_show(blamed)} are undone, {effect}"
 
     def _shows_after_preparation(self) -> bool:
-        return self._experiments.still_shows(BEFORE_FIRST_RESULT, self._compared.change)
+        return self._experiments.still_shows(
+            self._with_its_seeds(BEFORE_FIRST_RESULT), self._compared.change
+        )
 
     def _what_is_repeated(self) -> str:
         return (
@@ -167,7 +172,9 @@ class _LeftoverSearch:
         kinds = {self._run.leftovers[name] for name in blamed}
         if Leftover.CHANGED_FILE in kinds:
             at_end = Scenario.of(Event(Kind.KILLED_AT_END))
-            if not self._experiments.still_shows(at_end, self._compared.change):
+            if not self._experiments.still_shows(
+                self._with_its_seeds(at_end), self._compared.change
+            ):
                 return (
                     f"Change files like {names} only after all results, or undo that at the start"
                 )

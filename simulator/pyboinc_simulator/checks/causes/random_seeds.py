@@ -13,7 +13,7 @@ from contextlib import suppress
 from pyboinc.master.reporting.slave_reports import note_on_seeds
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.repeated_outputs import find_twin
-from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
+from pyboinc_simulator.campaign.scenario import Scenario
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.running.experiments import Experiments, NotObserved
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments
@@ -107,17 +107,6 @@ def find_unseeded_job(experiments: Experiments) -> int | None:
         if experiments.compare(control.answer, changed, repeats).change:
             return job
     return None
-
-
-def has_unseeded_master(experiments: Experiments) -> bool:
-    """Whether the answer changes with the master's entropy, and is the same without that."""
-
-    def has_other_answer(scenario: Scenario) -> bool:
-        answer = experiments.run(scenario).answer
-        return bool(experiments.compare(experiments.baseline.answer, answer).change)
-
-    other_seeds = Scenario.of(Event(Kind.OTHER_SEEDS))
-    return has_other_answer(other_seeds) and not has_other_answer(Scenario())
 
 
 def unseeded_line(jobs: JobExperiments, job: int) -> str:

@@ -4,9 +4,9 @@ Every check gets one shared :class:`Experiments`.  An *experiment* is one run of
 job.
 
 Parts of an answer, such as a time, may vary without any fault.  So a difference is believed only
-after the baseline has been *repeated* in three ways: later and on other hosts, with other random
-numbers, and once more after all other runs.  Whatever differs in a repeat is *masked*: left out of
-the comparison.
+after the baseline has been *repeated*: later and on other hosts, and once more after all other
+runs.  Whatever differs in a repeat is *masked*: left out of the comparison.  A third repeat has
+other random numbers.  It masks only in a run whose restarted master has had other numbers too.
 
 The *campaign* is the object that carries out the runs.  Its *watchdog* aborts those that don't end.
 
@@ -268,7 +268,7 @@ class Experiments:
         """
         is_accepted = self.options.sameness.is_declared and not compared.change
         if is_accepted and compared.run is not None and not self.budget.is_explaining:
-            repeats = [repeat.answer for repeat in self.repeats]
+            repeats = [repeat.answer for repeat in self.repeats_for(compared.run)]
             if (
                 compare(self.baseline.answer, compared.run.answer, repeats).change
                 is ChangeKind.VALUE
@@ -397,7 +397,7 @@ class Experiments:
             return ComparedRun(run, comparison, (f"{summary}:", *end_of_stderr(actual.stderr)))
         more_repeats = list(filter(self.has_baseline_exit_code, more_repeats))
         while True:
-            repeats = [repeat.answer for repeat in (*self.repeats, *more_repeats)]
+            repeats = [repeat.answer for repeat in (*self.repeats_for(run), *more_repeats)]
             comparison = self.compare(self.baseline.answer, run.answer, repeats)
             if not (comparison.change and may_repeat and self._repeat_baseline()):
                 break
@@ -407,6 +407,17 @@ class Experiments:
         for name, doubt in comparison.undecided.items():
             self.mark_incomplete(f"{name} {doubt}")
         return ComparedRun(run, comparison)
+
+    def repeats_for(self, run: SimulatedRun) -> list[SimulatedRun]:
+        """Return the repeats that show what varies in *run* without being caused by its faults."""
+        return [each for each in self.repeats if run.has_other_seeds or not each.has_other_seeds]
+
+    @property
+    def depends_on_seeds(self) -> bool:
+        """Whether a repeat has shown that the master's random numbers change the answer."""
+        usual = [repeat.answer for repeat in self.repeats_for(self.baseline)]
+        others = (repeat.answer for repeat in self.repeats if repeat.has_other_seeds)
+        return any(self.compare(self.baseline.answer, other, usual).change for other in others)
 
     def compare(
         self, expected: Answer, actual: Answer, repeats: Iterable[Answer] = ()

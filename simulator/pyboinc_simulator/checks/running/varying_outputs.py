@@ -1,6 +1,6 @@
 """Decides whether a probe has changed a job's output, although outputs may vary from run to run.
 
-A correct job may return a duration, a timestamp or unseeded random numbers.  The checks must not
+A correct job may return a duration, a timestamp or a random identifier.  The checks must not
 blame such a difference on the probe, but it must not hide a real change either.  They call
 :func:`compare_probe`, which sorts this out by running the job again:
 
@@ -9,7 +9,8 @@ blame such a difference on the probe, but it must not hide a real change either.
   of the control is *masked*: left out of the comparison.
 * A *fast clock* is a fake clock that depends only on how often it is read (``probes/clocks.py``).
   It shows which values are durations or timestamps.
-* Fixed random numbers show which values are random.
+* Unseeded generators repeat in a simulation (``probes/entropy.py``).  Fixed random numbers show
+  which values come from the system's other randomness, such as ``os.urandom``.
 
 If a masked value may be a real result, the check is marked as *incomplete*: it could not test all
 that it should.  The user can avoid that by *declaring* which answers count as the same, for example
@@ -346,12 +347,19 @@ def _repeat_with_fixed_randomness(
     return replace(compared, evidence=evidence, is_random=True)
 
 
+def is_unseeded(jobs: JobExperiments, job: int) -> bool:
+    """Whether other instances of *job* return other values, because of their random numbers."""
+    return effect_of_randomness(jobs, job, in_other_instances=True) not in _NEGLIGIBLE
+
+
 def depends_on_randomness(jobs: JobExperiments, job: int) -> bool:
-    """Whether unseeded random numbers change the output by more than rounding errors would."""
+    """Whether the system's randomness changes the output by more than rounding errors would."""
     return effect_of_randomness(jobs, job) not in _NEGLIGIBLE
 
 
-def effect_of_randomness(jobs: JobExperiments, job: int) -> ChangeKind:
+def effect_of_randomness(
+    jobs: JobExperiments, job: int, in_other_instances: bool = False
+) -> ChangeKind:
     """Return how much those parts of the output vary that are constant with fixed random numbers.
 
     Runs of both kinds alternate.  Otherwise a coarse timestamp or duration could stay constant in
@@ -365,7 +373,8 @@ def effect_of_randomness(jobs: JobExperiments, job: int) -> ChangeKind:
     for number in range(1, _CONFIRMATIONS + 1):
         # Probes are cached by their repetition number.  Skip the numbers that confirm_difference()
         # has used, so that the job really runs now, between two of the runs with fixed numbers.
-        unfixed = jobs.output_lines(job, Probe(repetition=2 * _CONFIRMATIONS + number))
+        probe = Probe(repetition=2 * _CONFIRMATIONS + number, instance=number * in_other_instances)
+        unfixed = jobs.output_lines(job, probe)
         repeats.append(jobs.output_lines(job, fixed._replace(repetition=number)))
         change = compare_lines(first, unfixed, repeats).change
         if change is ChangeKind.NONE:
