@@ -268,7 +268,7 @@ def pyboinc_simulate(
     The program is a script, the name of a console script, or ``"-m"`` and a module.  Positional
     arguments after it are passed on to it.  Most flags of the command are
     available as keyword arguments.  For example, ``scenario="job 3 fails"`` runs that scenario
-    instead of the checks.  With ``check=False``, findings do not fail the test.
+    instead of the checks.  With ``check=False``, the test goes on whatever they report.
 
     The function returns the last run, which has the attributes ``stdout``, ``stderr``,
     ``exit_code``, ``files``, ``days``, ``jobs``, ``failed``, ``retries``, ``faults``,

@@ -28,6 +28,7 @@ from pyboinc_simulator.answers.ignored_files import is_compared, is_picture
 from pyboinc_simulator.answers.lines import words_of
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
+from pyboinc_simulator.campaign.watchdog import NoEnd
 from pyboinc_simulator.checks import portability, protection
 from pyboinc_simulator.checks.causes import file_collisions, random_seeds
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
@@ -293,11 +294,12 @@ def _depends_on_results(experiments: Experiments) -> bool:
     # If all numbers grow alike, their ratios and their order stay the same.  Zeros change those.
     jobs = range(min(len(experiments.baseline.calls), _MAX_JOBS_ZEROED))
     zeros = Scenario.of(*(Event(Kind.ZEROS, job) for job in jobs))
-    with experiments.budget.suspended():
-        wrong = experiments.attempt(Scenario.of(Event(Kind.ALL_WRONG)))
-        if wrong.change or wrong.run is None or not wrong.run.wrong:
-            return True
-        return bool(experiments.attempt(zeros).change) or _shows_text_of_outputs(experiments)
+    with experiments.budget.suspended(), suppress(NoEnd):
+        wrong = experiments.run(Scenario.of(Event(Kind.ALL_WRONG)))
+        if wrong.wrong and not experiments.changes_answer(wrong):
+            has_changed = experiments.changes_answer(experiments.run(zeros))
+            return has_changed or _shows_text_of_outputs(experiments)
+    return True
 
 
 def _shows_text_of_outputs(experiments: Experiments) -> bool:
@@ -318,8 +320,13 @@ def _words_in_strings(encoded: bytes) -> set[str]:
     return set(words_of(" ".join(strings)))
 
 
-def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> None:
-    """Report what the other checks could not compare.  If that is all results, none is tested."""
+def check_answer_was_compared(
+    experiments: Experiments, result: CheckResult, has_failed: bool = False
+) -> None:
+    """Report what the other checks could not compare.  If that is all results, none is tested.
+
+    If a check *has_failed* and nothing is masked, the runs that would show this are spared.
+    """
     if not result.exercised:  # the check was not selected, but the baseline has run anyway
         result.exercised.append(_describe_run(experiments.baseline))
     for name, why in experiments.not_compared.items():
@@ -330,7 +337,7 @@ def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> 
         result.not_checked.append(_PICTURES)
     elif not parts_of_answer(experiments.baseline):
         result.incomplete.append(_NO_ANSWER)
-    elif not _depends_on_results(experiments):
+    elif (masked or not has_failed) and not _depends_on_results(experiments):
         result.incomplete.append(_NO_RESULTS)
         if masked:
             with experiments.budget.suspended():

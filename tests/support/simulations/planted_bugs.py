@@ -129,7 +129,7 @@ class Bug(NamedTuple):
 def portability_bug(trait: str, slave: str, fix: tuple[str, str], line: str, **parts: Any) -> Bug:
     """Return a bug that shows only on a host with *trait*, such as "no network"."""
     scenario = f"job 0 runs on a host with {trait}"
-    return Bug("portability", "warning", make_program(slave, **parts), fix, scenario, line)
+    return Bug("portability", "error", make_program(slave, **parts), fix, scenario, line)
 
 
 def determinism_bug(slave: str, fix: tuple[str, str], line: str = "") -> Bug:
@@ -232,7 +232,7 @@ def handle_error(failure):
 BUGS = {
     "swallowed failure": Bug(
         "baseline",
-        "warning",
+        "error",
         make_program("output = 6 // (number - 2)", jobs=2, more="lambda failure: None"),
         ("number - 2", "number"),
         "job 1 runs alone",
@@ -248,13 +248,13 @@ BUGS = {
     ),
     "constant seed": Bug(
         "baseline",
-        "warning",
+        "error",
         make_program("random.seed(42)\noutput = random.random()", jobs=4),
         ("seed(42)", "seed(number)"),
     ),
     "environment variable": Bug(
         "baseline",
-        "warning",
+        "error",
         make_program('output = os.environ.get("SCALE", "1")', before='os.environ["SCALE"] = "2"'),
         ('os.environ.get("SCALE", "1")', "number"),
     ),
@@ -357,7 +357,7 @@ BUGS = {
     ),
     "seed from the clock": Bug(
         "timing",
-        "warning",
+        "error",
         make_program("output = random.Random(int(time.time())).random()"),
         ("random.Random(int(time.time())).random()", "number, time.time()"),
         "job 0 runs on a host with a fast clock in another year",
@@ -365,14 +365,14 @@ BUGS = {
     ),
     "time limit in a job": Bug(
         "timing",
-        "warning",
+        "error",
         make_program("t = time.time()\noutput = sum(time.time() - t < 600 for _ in range(5))"),
         ("sum(time.time() - t < 600 for _ in range(5))", "5, round(time.time() - t)"),
         "job 0 runs on a host with a fast clock",
     ),
     "timeout in the master": Bug(
         "timing",
-        "warning",
+        "error",
         {"app_master.py": POOL_WITH_A_TIMEOUT},
         ("return -1", "return future.result()"),
         "results take a day",
@@ -380,7 +380,7 @@ BUGS = {
     ),
     "folder of the day": Bug(
         "timing",
-        "warning",
+        "error",
         make_program(
             before="from datetime import date; today = date.today",
             jobs=2,
@@ -429,7 +429,7 @@ BUGS = {
     ),
     "failure counts as zero": Bug(
         "failed-job",
-        "warning",
+        "error",
         make_program(
             "output = number / 7",
             jobs=4,
@@ -441,7 +441,7 @@ BUGS = {
     ),
     "failure only in a log file": Bug(
         "failed-job",
-        "warning",
+        "error",
         make_program(
             "output = number / 9",
             jobs=4,
@@ -465,7 +465,7 @@ BUGS = {
     ),
     "failure stalls a search": Bug(
         "failed-job",
-        "warning",
+        "error",
         make_program(
             before=NEXT_GENERATION,
             jobs=2,
@@ -477,7 +477,7 @@ BUGS = {
     ),
     "rows of an array": Bug(
         "order",
-        "warning",
+        "error",
         make_program(
             "output = [number, number / 2]",
             jobs=3,
@@ -517,7 +517,7 @@ BUGS = {
     "time in output": determinism_bug("output = time.time()", ("time.time()", "1"), "time.time()"),
     "dropped job": Bug(
         "failed-job",
-        "warning",
+        "error",
         make_program(jobs=3, more="lambda failure: None", end="print(sum(results.values()))"),
         ("None", 'print("a job is missing")'),
         "job 1 fails",
@@ -525,7 +525,7 @@ BUGS = {
     ),
     "lax compare": Bug(
         "validation",
-        "warning",
+        "error",
         make_program(
             "output = number / 8", "def compare(a, b): return abs(a - b) < 1", more="quorum=2"
         ),
@@ -535,7 +535,7 @@ BUGS = {
     ),
     "validate accepts NaN": Bug(
         "validation",
-        "warning",
+        "error",
         make_program("output = number / 8", "def validate(x): return not (x < 0 or x > 1)"),
         ("not (x < 0 or x > 1)", "0 <= x <= 1"),
         "job 0 returns NaN as output",

@@ -408,6 +408,18 @@ class Experiments:
             self.mark_incomplete(f"{name} {doubt}")
         return ComparedRun(run, comparison)
 
+    def changes_answer(self, run: SimulatedRun) -> bool:
+        """Whether *run* has another answer.  Unlike :meth:`judge`, this makes only one repeat."""
+        if not self.has_baseline_exit_code(run):
+            return True
+        repeats = [repeat.answer for repeat in self.repeats_for(run)]
+        if not self.compare(self.baseline.answer, run.answer, repeats).change:
+            return False
+        with self.limited_by_baseline():
+            later = self.campaign.run_scenario(Scenario())
+        repeats += [later.answer] * self.has_baseline_exit_code(later)
+        return bool(self.compare(self.baseline.answer, run.answer, repeats).change)
+
     def repeats_for(self, run: SimulatedRun) -> list[SimulatedRun]:
         """Return the repeats that show what varies in *run* without being caused by its faults."""
         return [each for each in self.repeats if run.has_other_seeds or not each.has_other_seeds]

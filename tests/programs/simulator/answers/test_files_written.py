@@ -120,14 +120,15 @@ def test_user_file_in_old_directory_is_available(simulate_handler: Callable[...,
     assert run["compared"] == ["what it printed"]
 
 
-def test_program_without_an_answer_gets_a_warning(tmp_path: Path) -> None:
+def test_program_without_an_answer_is_incomplete(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path / "app")
     text = (workdir / "app_master.py").read_text()
     # The edit turns each call of print into an expression that prints nothing.
     (workdir / "app_master.py").write_text(text.replace("print(", "str(0) or ("))
     result = run_cli("simulate", workdir / "app_master.py", "--select=baseline", "--json")
-    (finding,) = json.loads(result.stdout)["findings"]
-    assert (result.exit_code, finding["check"], finding["severity"]) == (0, "baseline", "warning")
+    (check,) = json.loads(result.stdout)["checks"]
+    assert (result.exit_code, check["status"]) == (3, "incomplete")
+    assert "prints and writes nothing" in check["incomplete"][0]
 
 
 def test_slave_cannot_write_to_the_users_directory(tmp_path: Path) -> None:

@@ -55,14 +55,14 @@ def test_call_that_starts_again_after_an_interruption_does_not_fail_the_simulati
     }
 
 
-def test_absolute_path_that_python_reads_is_a_warning(tmp_path):
+def test_absolute_path_that_python_reads_is_an_error(tmp_path):
     path = tmp_path / "disk/survey.txt"
     path.parent.mkdir()
     path.write_text("data")
     body = f"return open({str(path)!r}).read()"
     code, report = simulate(tmp_path / "job", body, "--select=baseline,portability")
     (finding,) = report["findings"]
-    assert (code, finding["severity"]) == (0, "warning")
+    assert (code, finding["severity"]) == (1, "error")
     assert str(path) in finding["cause"]
 
 

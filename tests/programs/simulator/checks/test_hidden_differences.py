@@ -96,7 +96,7 @@ CRASHES_IF_THE_CLOCK_GOES_BACK = {
 
 @pytest.mark.parametrize(
     ("parts", "status"),
-    [(GROUPS_RESULTS_BY_HOUR, "incomplete"), (CRASHES_IF_THE_CLOCK_GOES_BACK, "warning")],
+    [(GROUPS_RESULTS_BY_HOUR, "incomplete"), (CRASHES_IF_THE_CLOCK_GOES_BACK, "error")],
 )
 def test_program_that_breaks_at_midnight_does_not_pass_if_it_also_depends_on_the_hour(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, parts: dict[str, str], status: str
@@ -165,11 +165,10 @@ def test_duration_in_a_result_does_not_hide_another_local_answer(tmp_path: Path)
     So the program's answer on the emulator differs from the simulated one.
     """
     check = run_check(tmp_path, {"app_master.py": LEAKS_AND_RETURNS_A_DURATION}, "baseline")
-    assert check["status"] == "warning"
-    assert check["incomplete"]
+    assert check["status"] == "error"
 
 
-@pytest.mark.parametrize(("start", "status"), [(b"", "warning"), (b"\x89HDF", "incomplete")])
+@pytest.mark.parametrize(("start", "status"), [(b"", "error"), (b"\x89HDF", "incomplete")])
 def test_ignored_failure_that_changes_a_binary_file_does_not_pass(
     tmp_path: Path, start: bytes, status: str
 ) -> None:
@@ -485,16 +484,13 @@ def test_host_traits_reach_the_workers_of_a_job(
     assert run_check(tmp_path, files, "portability")["status"] == status
 
 
-@pytest.mark.parametrize(("stream", "count"), [("stdout", 1), ("stderr", 0)])
-def test_warning_about_a_printed_duration_ends_when_it_goes_to_stderr(
-    tmp_path: Path, stream: str, count: int
+@pytest.mark.parametrize(("shown", "count"), [("results[1] * time.time()", 1), ("results[1]", 0)])
+def test_result_that_is_masked_as_noise_does_not_pass(
+    tmp_path: Path, shown: str, count: int
 ) -> None:
-    """The simulator warns if the value that varies from run to run may be the real answer.
-
-    It suspects that here, because the rest of what is printed, a ratio, stays the same when it
-    scales all outputs.  The finding points to stderr, where the varying value, a duration, belongs.
-    """
-    end = f'print(results[1] / results[2]); print("took", time.time() % 1, "s", file=sys.{stream})'
+    """A duration may be masked, but not the only value that depends on the results."""
+    end = f'print("result", {shown}); print("took", time.time() % 1, "s")'
     master = write_program(tmp_path, make_program("output = number + 1.0", jobs=4, end=end))
-    findings = simulate(master, "--select=baseline,order")["findings"]
-    assert ["stderr is never" in finding["evidence"][-1] for finding in findings] == [True] * count
+    report = simulate(master, "--select=baseline,order")
+    hints = ["stderr is never" in finding["evidence"][-1] for finding in report["findings"]]
+    assert (hints, report["complete"]) == ([True] * count, not count)

@@ -38,7 +38,7 @@ def test_users_time_budget_makes_checks_incomplete_in_every_report(tmp_path: Pat
     page = tmp_path / "checks.html"
     flags = "--time-budget=1e-9", "--select=baseline,order,checkpoint", "--strict"
     result = run_cli("simulate", master, *flags, f"--junit-xml={xml}", f"--report={page}")
-    assert result.exit_code == 0
+    assert result.exit_code == 3
     assert result.stdout.splitlines()[-1] == (
         "incomplete: 0 errors, 0 warnings in 3 checks; not fully tested: order, checkpoint"
     )
@@ -47,7 +47,7 @@ def test_users_time_budget_makes_checks_incomplete_in_every_report(tmp_path: Pat
     assert all("--time-budget" in message for message in skipped)
     assert '<b class="incomplete">incomplete: ' in page.read_text()
     report = simulate(master, *flags)
-    assert (report["passed"], report["complete"]) == (True, False)
+    assert (report["passed"], report["complete"]) == (False, False)
     assert list(statuses_by_check(report).values()) == ["ok", "incomplete", "incomplete"]
 
 
@@ -55,7 +55,7 @@ def test_selected_check_is_not_passed_without_an_answer_to_compare(tmp_path: Pat
     master = write_program(tmp_path, make_program(jobs=2))
     master.write_text(f"print = lambda *_: None\n{master.read_text()}")
     result = run_cli("simulate", master, "--select=order")
-    assert result.exit_code == 0
+    assert result.exit_code == 3
     assert "no check can compare its answer" in result.stdout
     assert result.stdout.splitlines()[-1].startswith("incomplete: ")
 
@@ -107,9 +107,11 @@ def test_refused_write_that_is_ignored_makes_baseline_incomplete(
     assert rows.read_bytes() == original
 
 
-def test_incomplete_checks_are_returned_to_pytest(tmp_path: Path, pyboinc_simulate) -> None:
+def test_incomplete_check_fails_a_test_unless_it_is_only_returned(tmp_path: Path, pyboinc_simulate) -> None:
     master = write_program(tmp_path, make_program(jobs=2))
-    run = pyboinc_simulate(master, select="order", time_budget=1e-9, hosts=3)
+    with pytest.raises(AssertionError, match=r"incomplete \[order\]: the time budget"):
+        pyboinc_simulate(master, select="order", time_budget=1e-9, hosts=3)
+    run = pyboinc_simulate(master, select="order", time_budget=1e-9, hosts=3, check=False)
     assert list(run.incomplete) == ["order"]
 
 
@@ -145,7 +147,7 @@ if observer := sys.modules.get("pyboinc_simulator.probes.interruptions"):
 def test_failure_of_an_observer_does_not_reach_the_job(tmp_path: Path) -> None:
     master = write_program(tmp_path, make_program(BREAKS_THE_OBSERVER + CHECKPOINT_REPEATS_A_STEP))
     report = simulate(master, "--select=checkpoint,portability")
-    assert (report["passed"], report["complete"]) == (True, False)
+    assert (report["passed"], report["complete"]) == (False, False)
     assert [finding["check"] for finding in report["findings"]] == ["checkpoint", "portability"]
     assert all("could not observe" in finding["evidence"][0] for finding in report["findings"])
 
@@ -278,18 +280,18 @@ def test_job_is_killed_at_its_writes_of_hidden_files(tmp_path: Path) -> None:
     master = write_program(tmp_path, make_program(SAVES_IN_A_HIDDEN_FILE))
     (finding,) = simulate(master, "--select=checkpoint")["findings"]
     assert "hidden write" in finding["scenario"]
-    assert finding["severity"] == "warning"
+    assert finding["severity"] == "error"
 
 
 @pytest.mark.parametrize(
     ("value", "status", "reason"),
-    [("random.random()", "incomplete", "unseeded"), ("os.getpid()", "ok", "output = ")],
+    [("int.from_bytes(os.urandom(4))", "incomplete", "unseeded"), ("os.getpid()", "ok", "output = ")],
 )
 def test_output_that_varies_by_itself_is_reported(
     tmp_path: Path, value: str, status: str, reason: str
 ) -> None:
     slave = f"pyboinc_save_checkpoint(1)\noutput = {value}"
-    master = write_program(tmp_path, make_program(slave, end="print(len(results))"))
+    master = write_program(tmp_path, make_program(slave, end="print(len(results), results[1] > 0)"))
     report = simulate(master, "--select=checkpoint,portability")
     assert statuses_by_check(report) == {"checkpoint": status, "portability": status}
     for check in report["checks"]:
@@ -310,7 +312,7 @@ def test_job_that_writes_any_file_is_killed_before_its_output(tmp_path: Path, sl
     master = write_program(tmp_path, make_program(slave, jobs=1))
     (finding,) = simulate(master, "--select=checkpoint")["findings"]
     assert finding["scenario"] == "job 0 is resumed before output 1"
-    assert finding["severity"] == "warning"
+    assert finding["severity"] == "error"
 
 
 @pytest.mark.parametrize("difference", ["a - b", "b - a"])
@@ -334,10 +336,10 @@ if __name__ == "__main__":
 """
 
 
-def test_varying_local_answer_with_a_confirmed_leak_is_a_warning(tmp_path: Path) -> None:
+def test_varying_local_answer_with_a_confirmed_leak_is_an_error(tmp_path: Path) -> None:
     master = write_program(tmp_path, {"app_master.py": LEAKS_INTO_THE_NEXT_CALL})
     (finding,) = simulate(master, "--select=baseline")["findings"]
-    assert finding["severity"] == "warning"
+    assert finding["severity"] == "error"
     assert finding["cause"].endswith("which change left")
 
 
@@ -494,14 +496,14 @@ def test_order_is_skipped_if_results_cannot_overtake_each_other(tmp_path: Path) 
     assert statuses_by_check(report) == {"order": "skipped"}
 
 
-@pytest.mark.parametrize(("ignored", "status"), [("limits", "error"), ("order", "incomplete")])
-def test_faults_are_not_ok_if_another_check_explains_the_difference(
+@pytest.mark.parametrize(("ignored", "status"), [("limits", "error"), ("order", "ok")])
+def test_faults_fail_if_another_check_explains_the_difference_unless_it_is_ignored(
     tmp_path: Path, ignored: str, status: str
 ) -> None:
     """The answer depends on the order of results, which the check *order* would report.
 
-    Ignoring *limits* changes nothing about that.  If *order* is ignored, the difference is no
-    error, but the check *faults* still can't pass.
+    Ignoring *limits* changes nothing about that.  If *order* is ignored, the user has left
+    that difference out.
     """
     master = write_program(tmp_path, make_program(jobs=8, handler="results[len(results)] = output"))
     report = simulate(master, "--select=faults", f"--ignore={ignored}", "--failure-rate=0.4")
@@ -702,19 +704,19 @@ def make_pool_program(body: str) -> dict[str, str]:
 @pytest.mark.parametrize(
     ("check", "files", "status"),
     [
-        ("validation", RANDOM_UNDER_A_LAX_COMPARE, "warning"),
-        ("timing", make_pool_program(WAITS_AFTER_AN_UNTIMED_WAIT), "warning"),
+        ("validation", RANDOM_UNDER_A_LAX_COMPARE, "error"),
+        ("timing", make_pool_program(WAITS_AFTER_AN_UNTIMED_WAIT), "error"),
         ("timing", make_pool_program(POLLS), "incomplete"),
-        ("timing", make_pool_program(WAITS_AFTER_THE_FIRST), "warning"),
+        ("timing", make_pool_program(WAITS_AFTER_THE_FIRST), "error"),
         ("timing", make_pool_program(JOINS), "ok"),
         ("timing", make_pool_program(JOINS_ANOTHER_POOL), "incomplete"),
         ("timing", make_pool_program(WAITS_FOR_A_LATER_RESULT), "incomplete"),
         ("timing", make_pool_program(ALSO_HAS_A_HARMLESS_TIMEOUT), "incomplete"),
         ("timing", make_pool_program(WAITS_FOR_A_LATER_ITEM), "incomplete"),
-        ("timing", make_pool_program(WAITS_AFTER_A_LOOP_OF_WAITS), "warning"),
-        ("timing", make_pool_program(WAITS_IN_A_HELPER), "warning"),
+        ("timing", make_pool_program(WAITS_AFTER_A_LOOP_OF_WAITS), "error"),
+        ("timing", make_pool_program(WAITS_IN_A_HELPER), "error"),
         ("timing", make_pool_program(WAITS_TWO_DAYS), "ok"),
-        ("timing", make_pool_program(WAITS_FOR_A_GENERATOR), "warning"),
+        ("timing", make_pool_program(WAITS_FOR_A_GENERATOR), "error"),
         ("timing", make_pool_program(WAITS_FOR_A_THREAD), "ok"),
         ("timing", make_pool_program(WAITS_FOR_THE_SAME_RESULT), "ok"),
         ("order", make_pool_program(WAITS_FOR_EACH.replace("result()", "result(1e6)")), "skipped"),

@@ -148,10 +148,10 @@ def test_compare_is_not_credited_with_what_validate_rejects(tmp_path):
     ids=["labels", "row numbers", "ranking"],
 )
 def test_results_that_move_are_an_error_only_beside_labels_of_jobs(tmp_path, rows, severity):
-    """The failure is silent, and only that of the early job moves more than one result."""
+    """The failure is reported, and only that of the early job moves more than one result."""
     end = f"for label, value in {rows}: print(label, value)"
     slave = "output = 1 / (10 + number) + (number == 2)"
-    files = make_program(slave, jobs=4, more="lambda failure: None", end=end)
+    files = make_program(slave, jobs=4, more="lambda failure: print('lost')", end=end)
     (finding,) = simulate(write_program(tmp_path, files), "--select=failed-job")["findings"]
     assert finding["severity"] == severity
     assert ("placeholder" in finding["fix"]) == (severity == "error")

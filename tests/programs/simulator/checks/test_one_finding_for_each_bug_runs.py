@@ -68,8 +68,8 @@ def test_variable_that_leaks_from_call_to_call_is_named(tmp_path):
     assert finding["cause"].endswith("in the same process, which change DEFAULTS")
 
 
-@pytest.mark.parametrize(("divisor", "severities"), [("4", ["warning"]), ("len(results)", [])])
-def test_answer_that_falls_by_the_failed_jobs_share_is_a_warning(tmp_path, divisor, severities):
+@pytest.mark.parametrize(("divisor", "severities"), [("4", ["error"]), ("len(results)", [])])
+def test_answer_that_falls_by_the_failed_jobs_share_is_an_error(tmp_path, divisor, severities):
     files = make_program(
         "output = 4321 + 17 * number",
         jobs=4,

@@ -20,7 +20,7 @@ from pyboinc.system.covers import can_cover
 
 
 def findings_of(tmp_path: Path, files: dict[str, str]) -> list[dict[str, Any]]:
-    """Return the findings, except the warning that hosts may lack a program."""
+    """Return the findings, except the one that hosts may lack a program."""
     report = simulate(write_program(tmp_path, files), "--select=portability")
     assert report["complete"], report
     return [found for found in report["findings"] if "your programs" not in found["scenario"]]
@@ -30,7 +30,7 @@ def findings_of(tmp_path: Path, files: dict[str, str]) -> list[dict[str, Any]]:
     ("output", "severities"),
     [
         ("128 // cores * cores", ["error"]),
-        ("random.Random(cores).random()", ["warning"]),
+        ("random.Random(cores).random()", ["error"]),
         ("number, cores, time.time() > 0", []),
     ],
 )
@@ -54,7 +54,7 @@ with tempfile.NamedTemporaryFile(delete=False) as kept, tempfile.NamedTemporaryF
 
 def test_reopened_temporary_file_is_blamed_and_a_harmless_contact_is_not(tmp_path: Path) -> None:
     (finding,) = findings_of(tmp_path, make_program(REOPENS_TEMPORARY_FILES))
-    assert (finding["severity"], finding["location"]) == ("warning", "app_slave.py:10")
+    assert (finding["severity"], finding["location"]) == ("error", "app_slave.py:10")
     assert "NamedTemporaryFile" in finding["cause"]
 
 
@@ -143,7 +143,7 @@ def test_absolute_path_is_named_only_if_a_subprocess_needs_it(tmp_path: Path, co
     findings = findings_of(tmp_path, make_program(f"output = {code}".replace("PATH", str(path))))
     cause = f"it uses {path}, which hosts have only if they share your disk"
     found = [(finding["severity"], finding["cause"]) for finding in findings]
-    assert found == [("warning", cause)] * ("cat" in code)
+    assert found == [("error", cause)] * ("cat" in code)
 
 
 EDITABLE_FINDER = """\

@@ -102,12 +102,13 @@ def test_repeated_checkpoint_does_not_count(tmp_path):
     assert early_stop.last_state(tmp_path) == b"3"
 
 
-def test_correct_program_is_incomplete_only_where_an_answer_or_output_is_needed(tmp_path):
+def test_correct_program_passes_without_the_checks_that_need_an_answer_or_output(tmp_path):
     report = simulate(endless_program(tmp_path), "--sample=2", "--quorum=2", "--strict")
-    assert (report["passed"], report["complete"], report["same"]) == (True, False, False)
+    assert (report["passed"], report["complete"], report["same"]) == (True, True, False)
     ok = [name for name, status in statuses(report).items() if status == "ok"]
-    assert ok == ["checkpoint", "determinism", "portability"]
-    assert all("--sample" in reason for check in report["checks"] for reason in check["incomplete"])
+    assert ok == ["baseline", "checkpoint", "determinism", "portability"]
+    order = next(check for check in report["checks"] if check["name"] == "order")
+    assert (order["status"], "--sample" in order["not_checked"][0]) == ("skipped", True)
 
 
 def test_wrong_checkpoint_is_found_with_its_cause_and_can_be_repeated(tmp_path):

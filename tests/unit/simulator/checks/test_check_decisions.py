@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
+from pyboinc_simulator.campaign.watchdog import NoEnd
 from pyboinc_simulator.checks import (
     baseline,
     determinism,
@@ -29,10 +30,8 @@ from pyboinc_simulator.checks.running.read_options import read_options
 from pyboinc_simulator.checks.running.varying_outputs import has_same_effect
 from pyboinc_simulator.probes.launcher import ProbeResult
 from pyboinc_simulator.probes.probe import (
-    OtherJob,
     Probe,
     ProbeObservation,
-    Sharing,
     SlaveStep,
     Trait,
 )
@@ -63,19 +62,31 @@ def test_program_without_a_master_is_refused_with_what_it_has_said(monkeypatch):
         pytest.param(None, None, False, id="the run does not end"),
     ],
 )
-def test_answer_that_is_all_masked_gets_a_warning(monkeypatch, change, run, warns):
+def test_answer_that_is_all_masked_is_incomplete(monkeypatch, change, run, warns):
+    monkeypatch.setattr(baseline, "parts_of_answer", lambda run: ["what it printed"])
+    monkeypatch.setattr(baseline, "_shows_text_of_outputs", lambda experiments: False)
     monkeypatch.setattr(baseline, "_has_results_in_files", lambda experiments: False)
     monkeypatch.setattr(baseline, "_uncompared_answer", lambda experiments, masked: masked)
+
+    def run_scenario(scenario):
+        if run is None:
+            raise NoEnd("it waits")
+        return run
+
     experiments = SimpleNamespace(
         not_compared={},
         masked=["total"],
+        compares_results=False,
+        baseline=SimpleNamespace(calls=["a job"]),
         budget=SimpleNamespace(suspended=nullcontext),
-        attempt=lambda scenario: SimpleNamespace(change=change, run=run),
+        run=run_scenario,
+        changes_answer=lambda run: bool(change),
     )
     findings = []
-    result = SimpleNamespace(exercised=["a run"], add=findings.append)
+    result = SimpleNamespace(exercised=["a run"], incomplete=[], add=findings.append)
     baseline.check_answer_was_compared(experiments, result)
     assert findings == [("total",)] * warns
+    assert len(result.incomplete) == warns
 
 
 @pytest.mark.parametrize(
@@ -140,24 +151,6 @@ def test_part_of_a_probe_has_the_same_effect_if_the_job_fails_at_the_same_line(
     assert has_same_effect(jobs, 0, Probe(), limited) is expected
 
 
-@pytest.mark.parametrize(
-    ("sharing", "fails_after_finished", "expected"),
-    [
-        (Sharing.KILLED, False, True),
-        (Sharing.KILLED, True, False),
-        (Sharing.FINISHED, False, False),
-    ],
-)
-def test_bug_needs_an_unfinished_job_unless_a_finished_one_shows_it(
-    monkeypatch, sharing, fails_after_finished, expected
-):
-    monkeypatch.setattr(shared_host, "compare_probe", lambda jobs, job, probe: jobs[probe])
-    finished = Probe(other_job=OtherJob(1, Sharing.FINISHED))
-    jobs = {finished: SimpleNamespace(evidence=fails_after_finished)}
-    scenario = SimpleNamespace(probe_of=lambda job: Probe(other_job=OtherJob(1, sharing)))
-    assert shared_host._needs_unfinished_job(jobs, 0, scenario) is expected
-
-
 def test_jobs_that_share_no_file_are_said_to_be_unchecked():
     def observe(job):
         return result_with(ProbeObservation(SlaveStep.SHARED_WRITE, f"/tmp/{job}", "", {}))
@@ -195,7 +188,7 @@ def test_sample_has_no_answer_to_judge():
     experiments = SimpleNamespace(
         options=SimpleNamespace(sample=3),
         budget=SimpleNamespace(is_explaining=False),
-        mark_incomplete=reasons.append,
+        mark_not_checked=reasons.append,
     )
     assert Experiments.attempt(experiments, Scenario.of(Event(Kind.REVERSED))).run is None
     assert reasons[0].startswith("judging")

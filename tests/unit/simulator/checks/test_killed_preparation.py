@@ -14,8 +14,7 @@ from pyboinc_simulator.campaign.masters.master_writes import MasterWrite, Master
 from pyboinc_simulator.campaign.restarted_answer import with_usual_preparation
 from pyboinc_simulator.campaign.scenario import Scenario
 from pyboinc_simulator.campaign.simulated_run import MasterExit
-from pyboinc_simulator.checks.findings import Finding, Severity
-from pyboinc_simulator.checks.master_restart import kills_at_writes, weigh_kill_at_write
+from pyboinc_simulator.checks.master_restart import kills_at_writes
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.file_events import OPEN, FileEvent
@@ -48,22 +47,6 @@ def test_writes_are_numbered_from_one() -> None:
 def test_each_line_is_tried_once_and_loops_come_first(lines: str, kills: list[str]) -> None:
     events = kills_at_writes(writes_at(lines))
     assert list(map(str, events)) == [f"the master is killed {kill}" for kill in kills]
-
-
-@pytest.mark.parametrize(
-    ("lines", "breaks", "expected"),
-    [
-        ("abb", False, ("error", False)),
-        ("abb", True, ("warning", True)),
-        ("aab", False, ("warning", False)),
-        ("aab", True, ("warning", True)),
-    ],
-)
-def test_only_a_wrong_answer_after_a_kill_in_a_loop_is_an_error(
-    lines: str, breaks: bool, expected: tuple[str, bool]
-) -> None:
-    finding = weigh_kill_at_write(Finding("", Severity.ERROR, ""), writes_at(lines), breaks)
-    assert (finding.severity, finding.is_advisory) == expected
 
 
 def test_reports_on_the_preparation_may_differ_but_results_may_not() -> None:

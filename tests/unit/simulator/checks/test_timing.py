@@ -71,7 +71,7 @@ def print_date_and_total(batch: Batch) -> list[str]:
         (print_date_and_total, "ok"),
         pytest.param(make_master_printing("timedelta"), "ok", id="duration"),
         pytest.param(make_master_printing("hours within a day"), "ok", id="rounded duration"),
-        (print_total_of_today, "warning"),
+        (print_total_of_today, "error"),
         (print_total_of_this_hour, "incomplete"),
         (print_rows_of_the_first_hour, "incomplete"),
     ],
@@ -94,8 +94,8 @@ def test_date_changes_in_the_middle_of_the_batch(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("noise", "tolerance", "status", "notes"),
     [
-        (1e-3, 0.1, "warning", []),
-        (1e-7, 0.1, "warning", []),
+        (1e-3, 0.1, "error", []),
+        (1e-7, 0.1, "error", []),
         (1e-3, 0.9, "ok", ["a small bias"]),
         (1e-3, None, "ok", ["whether the random values of job 0 also depend on the clock"]),
     ],
@@ -114,7 +114,7 @@ def test_effect_of_the_clock_on_a_random_value_is_found_or_listed(
     assert all(map(str.startswith, result.not_checked, notes))
 
 
-def test_job_that_is_cut_short_by_the_clock_gets_a_warning(tmp_path: Path) -> None:
+def test_job_that_is_cut_short_by_the_clock_is_an_error(tmp_path: Path) -> None:
     def slave(job: Job) -> object:
         began = job.time()
         total = 0
@@ -125,7 +125,7 @@ def test_job_that_is_cut_short_by_the_clock_gets_a_warning(tmp_path: Path) -> No
         return total
 
     (finding,) = check_in_process(tmp_path, "timing", slave).findings
-    assert finding.severity == "warning"
+    assert finding.severity == "error"
     assert finding.title == "a job's output depends on how fast the clock runs"
     assert (finding.location, finding.scenario.jobs) == ("app_slave.py:1", [0])
     assert finding.cause.startswith("it reads the clock, first with time.time()")

@@ -134,9 +134,11 @@ def return_appended_size_and_duration(job: Job) -> object:
     return len(job.files["rows.txt"]), job.time() - began
 
 
-def test_cache_hit_is_no_error_although_the_job_appends_to_a_log(tmp_path: Path) -> None:
-    report = check_in_process(tmp_path, "checkpoint", use_a_cache_and_a_log)
-    assert {finding.severity for finding in report.findings} == {"warning"}
+def test_cache_hit_is_an_error_only_if_the_answer_shows_it(tmp_path: Path) -> None:
+    shown = check_in_process(tmp_path, "checkpoint", use_a_cache_and_a_log)
+    hidden = check_in_process(tmp_path, "checkpoint", use_a_cache_and_a_log, print_first_value)
+    assert {finding.severity for finding in shown.findings} == {"error"}
+    assert {finding.severity for finding in hidden.findings} == {"warning"}
 
 
 @pytest.mark.parametrize("slave", [return_appended_rows, return_appended_size_and_duration])
