@@ -16,7 +16,6 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 from itertools import chain
 
 from pyboinc.errors import ConfigurationError
@@ -64,7 +63,7 @@ _PICTURES = (
 
 _MAX_JOBS_ZEROED = 100
 
-_STRING_PATTERN = re.compile(r"'[^'\n]*'")
+_STRING_PATTERN = re.compile(r"'[^'\n]*'|\b(?:True|False)\b")
 
 _ERROR_ABOVE = "the error above, which occurs without any fault"
 
@@ -303,7 +302,7 @@ def _depends_on_results(experiments: Experiments) -> bool:
 
 
 def _shows_text_of_outputs(experiments: Experiments) -> bool:
-    """Whether the answer has a word from a string that a job has returned, and was not given."""
+    """Whether the answer has a word or truth value that a job has returned, and was not given."""
     jobs = JobExperiments(experiments)
     shown = {
         word for line in compared_lines(experiments.baseline.answer) for word in words_of(line)
@@ -321,11 +320,11 @@ def _words_in_strings(encoded: bytes) -> set[str]:
 
 
 def check_answer_was_compared(
-    experiments: Experiments, result: CheckResult, has_failed: bool = False
+    experiments: Experiments, result: CheckResult, is_needed: bool = True
 ) -> None:
     """Report what the other checks could not compare.  If that is all results, none is tested.
 
-    If a check *has_failed* and nothing is masked, the runs that would show this are spared.
+    Unless the verdict *is_needed* or something is masked, the runs that show this are spared.
     """
     if not result.exercised:  # the check was not selected, but the baseline has run anyway
         result.exercised.append(_describe_run(experiments.baseline))
@@ -337,38 +336,18 @@ def check_answer_was_compared(
         result.not_checked.append(_PICTURES)
     elif not parts_of_answer(experiments.baseline):
         result.incomplete.append(_NO_ANSWER)
-    elif (masked or not has_failed) and not _depends_on_results(experiments):
+    elif (masked or is_needed) and not _depends_on_results(experiments):
         result.incomplete.append(_NO_RESULTS)
         if masked:
-            with experiments.budget.suspended():
-                result.add(_uncompared_answer(experiments, masked))
+            result.add(_uncompared_answer(masked))
 
 
-def _uncompared_answer(experiments: Experiments, masked: tuple[str, ...]) -> Finding:
+def _uncompared_answer(masked: tuple[str, ...]) -> Finding:
     """Return the finding for an answer whose results all seem to be in its *masked* parts."""
-    finding = Finding(
-        NAME,
-        Severity.WARNING,
-        _NOT_COMPARED,
-        evidence=("this differs from run to run:", *(f"  {part}" for part in masked)),
+    evidence = (
+        "this differs from run to run:",
+        *(f"  {part}" for part in masked),
+        "nothing else was seen to depend on the jobs' results",
+        "stderr is never compared, and a `tolerance` under [simulate] lets an answer vary",
     )
-    jobs = JobExperiments(experiments)
-    with experiments.explaining():
-        if (job := random_seeds.find_unseeded_job(experiments)) is not None:
-            return replace(
-                finding,
-                location=random_seeds.unseeded_line(jobs, job),
-                cause=(
-                    f"job {job} draws from a random generator that gets no seed; with a fixed one, "
-                    "its result is the same in every run"
-                ),
-                fix="Pass a seed in each job's input, and see that it reaches the generator",
-            )
-    return replace(
-        finding,
-        evidence=(
-            *finding.evidence,
-            "nothing else was seen to depend on the jobs' results",
-            "stderr is never compared, and a `tolerance` under [simulate] lets an answer vary",
-        ),
-    )
+    return Finding(NAME, Severity.WARNING, _NOT_COMPARED, evidence=evidence)

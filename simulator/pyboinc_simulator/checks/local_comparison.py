@@ -56,7 +56,7 @@ def compare_with_local_run(experiments: Experiments, result: CheckResult) -> Fin
     if compared.change is ChangeKind.VALUE:
         compared = experiments.judge(local, _runs_with_other_durations(experiments))
     if not experiments.check_values_differ(compared):
-        if reason := _overlooked_difference(experiments, full_local_run, compared.comparison):
+        if reason := _overlooked_difference(experiments, full_local_run):
             result.incomplete.append(f"{_LOCAL_DIFFERS}: {reason}")
         return None
     return _examine_difference(experiments, full_local_run, compared.comparison, result)
@@ -76,18 +76,8 @@ def _runs_with_other_durations(experiments: Experiments) -> list[SimulatedRun]:
     return [] if run is None else [run]
 
 
-def _overlooked_difference(
-    experiments: Experiments, local: SimulatedRun, comparison: Comparison
-) -> str:
-    """Describe a difference of *local* that its lenient *comparison* has left out, if any."""
-    if comparison.masked:
-        with suppress(NotObserved, NoEnd):  # the report still lists what is masked
-            if (job := random_seeds.find_unseeded_job(experiments)) is not None:
-                line = random_seeds.unseeded_line(JobExperiments(experiments), job)
-                return (
-                    f"{line or f'job {job}'} draws unseeded random numbers; pass a seed to each "
-                    "call, or set a tolerance"
-                )
+def _overlooked_difference(experiments: Experiments, local: SimulatedRun) -> str:
+    """Describe a difference of *local* that the lenient comparison has left out, if any."""
     if experiments.options.sameness.function is not None:  # the user's function decides
         return ""
     if only_local := _kinds_only_in(local, experiments.baseline):
@@ -140,7 +130,7 @@ def _examine_difference(
             return _explain_by_workers(experiments, error)
         doubt = f", and calls return something else each time; {_SHARED_VARIABLE_ADVICE}"
     elif comparison.masked:
-        doubt = f", and from one local run to the next; {_SHARED_VARIABLE_ADVICE}"
+        doubt = f", and from one local run to the next; {_advice_on_varying_runs(experiments)}"
     else:
         doubt = f"; {_SHARED_VARIABLE_ADVICE}"
     change = " ".join(line.strip() for line in first.lines[1:3] or first.lines)
@@ -149,6 +139,17 @@ def _examine_difference(
         return finding
     result.incomplete.append(f"{_LOCAL_DIFFERS} (locally: {change}){doubt}")
     return None
+
+
+def _advice_on_varying_runs(experiments: Experiments) -> str:
+    with suppress(NotObserved, NoEnd):
+        if (job := random_seeds.find_unseeded_job(experiments)) is not None:
+            line = random_seeds.unseeded_line(JobExperiments(experiments), job)
+            return (
+                f"{line or f'job {job}'} draws on the system's randomness; pass a seed to each "
+                "call, or set a tolerance"
+            )
+    return _SHARED_VARIABLE_ADVICE
 
 
 def _varying_jobs(jobs: JobExperiments) -> list[int]:

@@ -44,6 +44,7 @@ from pyboinc_simulator.checks.running.varying_outputs import (
     ComparedProbe,
     compare_probe,
     find_changed_answer,
+    is_unseeded,
     weigh_change,
 )
 from pyboinc_simulator.probes.probe import FOREIGN_TRAITS, ROUNDING_TRAITS, Probe, SlaveStep, Trait
@@ -55,9 +56,6 @@ TRAITS = *FOREIGN_TRAITS, Trait.CORES, *ROUNDING_TRAITS, Trait.ALL_FILES, Trait.
 
 _TRAITS_WITHOUT_CONTACTS = Trait.TIME_ZONE, Trait.HASH_SEED
 """The traits whose use by a job can't be observed."""
-
-_TRAITS_WITH_VALID_CHANGES = Trait.HASH_SEED, Trait.CORES
-"""With these, another output may be equally valid, so it is reported only if the answer changes."""
 
 _REFUSING_TRAITS = Trait.NO_PROGRAMS, Trait.WINDOWS
 """The traits that can keep a job from starting a program or from counting the cores."""
@@ -208,7 +206,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     evidence = compared.evidence
     if trait in ROUNDING_TRAITS:
         severity = Severity.ERROR
-    elif not compared.has_failed and (compared.is_random or trait in _TRAITS_WITH_VALID_CHANGES):
+    elif not compared.has_failed and _may_be_valid(jobs, job, trait, compared):
         changed = find_changed_answer(jobs, scenario, compared)
         if changed is None:
             return None
@@ -226,6 +224,11 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     with experiments.explaining():  # this suppresses errors; the finding then has no cause
         return portability_causes.explain(jobs, job, probe, trait, finding)
     return finding
+
+
+def _may_be_valid(jobs: JobExperiments, job: int, trait: str, compared: ComparedProbe) -> bool:
+    """Whether the job's other output may be as good, so that only a changed answer counts."""
+    return trait in (Trait.HASH_SEED, Trait.CORES) or compared.is_random or is_unseeded(jobs, job)
 
 
 def _disagreement(jobs: JobExperiments, job: int, probe: Probe, trait: str) -> ComparedProbe:

@@ -354,7 +354,8 @@ def run_checks(
     report.has_uncompared_differences = bool(experiments.not_compared)
     if baseline.NAME not in options.ignore and report.has_answer and has_worked:
         with _checking(report, baseline.NAME, experiments) as result:
-            baseline.check_answer_was_compared(experiments, result, bool(report.failing))
+            is_needed = options.scenario is None and not report.failing
+            baseline.check_answer_was_compared(experiments, result, is_needed)
             if any(finding.title in baseline.UNSTEADY_TITLES for finding in result.findings):
                 _withhold_causes(report)
         if baseline.NAME not in names and result.is_empty:

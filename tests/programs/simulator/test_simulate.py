@@ -58,7 +58,7 @@ def simulate_json(workdir: Workdir, *flags: str, hosts: int | str = 20) -> dict[
     """Like :func:`simulate`, but return the report that ``--json`` prints."""
     result = simulate(workdir, "--json", *flags, hosts=hosts)
     report: dict[str, Any] = json.loads(result.stdout)
-    assert result.exit_code == (0 if report["passed"] else 1)
+    assert result.exit_code == (0 if report["passed"] else 1 if report["findings"] else 3)
     return report
 
 
@@ -464,7 +464,8 @@ def test_accepted_wrong_results_are_noted_if_answer_is_same(workdir: Workdir) ->
     (workdir / "app_master.py").write_text(text.replace("total += output.value", "total += 1"))
     report = simulate_json(workdir, "--fault=wrong=0.6", "--seed=2")
     accepted = report["runs"][0]["wrong_accepted"]
-    assert report["passed"] and 1 < accepted < 6
+    assert not report["findings"] and 1 < accepted < 6
+    assert "depends on the jobs' results" in report["checks"][1]["incomplete"][0]
     assert report["checks"][0]["not_checked"][0].startswith(f"{accepted} wrong outputs")
 
 

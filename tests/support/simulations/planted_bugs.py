@@ -232,7 +232,7 @@ def handle_error(failure):
 BUGS = {
     "swallowed failure": Bug(
         "baseline",
-        "error",
+        "warning",
         make_program("output = 6 // (number - 2)", jobs=2, more="lambda failure: None"),
         ("number - 2", "number"),
         "job 1 runs alone",
@@ -254,7 +254,7 @@ BUGS = {
     ),
     "environment variable": Bug(
         "baseline",
-        "error",
+        "warning",
         make_program('output = os.environ.get("SCALE", "1")', before='os.environ["SCALE"] = "2"'),
         ('os.environ.get("SCALE", "1")', "number"),
     ),
@@ -422,7 +422,9 @@ BUGS = {
         "portability",
         "error",
         make_program(
-            'output = hash("key") % 10**9', jobs=2, end="print(len(set(results.values())))"
+            'output = hash("key") % 10**9',
+            jobs=2,
+            end="print(len(set(results.values())), results[1] > 0)",
         ),
         ('hash("key")', "7"),
         "job 1 runs on a host with another hash seed",
@@ -575,7 +577,7 @@ BUGS = {
         "none of your files",
         'output = open(os.path.join("OUTSIDE", "data"), "rb").read()',
         *(("output = open", "output = 1  # "), "output = open"),
-    )._replace(severity="error"),
+    ),
     "program": portability_bug(
         "none of your programs",
         'output = subprocess.run(["/bin/sh", "-c", "/usr/bin/true"]).returncode',

@@ -32,9 +32,9 @@ def test_tolerance_accepts_other_random_numbers_but_not_a_systematic_error(
 
 
 def test_function_is_loaded_from_the_programs_directory(tmp_path: Path) -> None:
-    files = make_program(jobs=3, end="print('any', next(iter(results)))")
+    files = make_program("output = 10 + number", jobs=3, end="print('any', [*results.values()][0])")
     files["pyboinc.toml"] = 'simulate.same_answer = "answers.py:same"'
-    files["answers.py"] = "def same(expected, actual):\n    return 1 <= actual.numbers[0] <= 3"
+    files["answers.py"] = "def same(expected, actual):\n    return 11 <= actual.numbers[0] <= 13"
     assert simulate(write_program(tmp_path, files), "--select=order", "--strict")["passed"]
 
 

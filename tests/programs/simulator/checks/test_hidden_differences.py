@@ -380,7 +380,8 @@ def test_error_of_one_job_does_not_vanish_in_the_tolerance(tmp_path: Path, check
 
 
 def test_timing_check_lists_random_values_that_it_could_not_compare(tmp_path: Path) -> None:
-    files = make_program(CHANGE_ONE_JOB_BY_HALF["timing"], end="print(results[1])")
+    slave = CHANGE_ONE_JOB_BY_HALF["timing"].replace("random.", "random.SystemRandom().")
+    files = make_program(slave, end="print(results[1])")
     (note,) = run_check(tmp_path, files, "timing")["not_checked"]
     assert "whether the random values of job 0 also depend on the clock" in note
 

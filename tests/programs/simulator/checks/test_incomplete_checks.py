@@ -107,7 +107,9 @@ def test_refused_write_that_is_ignored_makes_baseline_incomplete(
     assert rows.read_bytes() == original
 
 
-def test_incomplete_check_fails_a_test_unless_it_is_only_returned(tmp_path: Path, pyboinc_simulate) -> None:
+def test_incomplete_check_fails_a_test_unless_it_is_only_returned(
+    tmp_path: Path, pyboinc_simulate
+) -> None:
     master = write_program(tmp_path, make_program(jobs=2))
     with pytest.raises(AssertionError, match=r"incomplete \[order\]: the time budget"):
         pyboinc_simulate(master, select="order", time_budget=1e-9, hosts=3)
@@ -285,7 +287,10 @@ def test_job_is_killed_at_its_writes_of_hidden_files(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("value", "status", "reason"),
-    [("int.from_bytes(os.urandom(4))", "incomplete", "unseeded"), ("os.getpid()", "ok", "output = ")],
+    [
+        ("int.from_bytes(os.urandom(4))", "incomplete", "unseeded"),
+        ("os.getpid()", "ok", "output = "),
+    ],
 )
 def test_output_that_varies_by_itself_is_reported(
     tmp_path: Path, value: str, status: str, reason: str

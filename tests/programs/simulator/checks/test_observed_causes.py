@@ -45,11 +45,9 @@ def test_common_data_from_one_seed_is_only_noted(tmp_path):
 
 
 def test_forgotten_seed_is_told_from_harmless_randomness(tmp_path):
-    work = "uuid.uuid4()\n    return random.Random().random()"
+    work = "uuid.uuid4()\n    return random.SystemRandom().random()"
     report = simulate_pool(tmp_path, "baseline", work, "print(pool.map(work, [1]))")
-    (finding,) = report["findings"]
-    assert finding["location"] == "app_master.py:6"
-    assert "gets no seed" in finding["cause"]
+    assert "app_master.py:6 draws on the system's randomness" in str(report["checks"])
     assert not report["complete"]
 
 
@@ -78,12 +76,6 @@ def test_restarted_master_gets_another_second_for_the_name_of_its_directory(tmp_
     assert simulate(program, "--scenario=the master is killed before write 3")["findings"] == []
 
 
-def test_unseeded_master_is_named_as_the_cause_of_a_varying_answer(tmp_path):
-    files = make_program(before="from random import Random", end="print(Random().random())")
-    (finding,) = simulate(write_program(tmp_path, files), "--select=master-restart")["findings"]
-    assert finding["cause"].startswith("the master draws from a random generator")
-
-
 @pytest.mark.parametrize(
     ("ending", "reason"),
     [
@@ -104,8 +96,7 @@ def test_dependence_on_order_does_not_hide_another_local_answer(tmp_path):
     work = "seen.append(number); return sum(seen)"
     main = "a, b = pool.imap_unordered(work, [1, 2]); print(10 * a + b)"
     report = simulate_pool(tmp_path, "baseline", work, main)
-    assert report["passed"]
-    assert not report["complete"]
+    assert (report["findings"], report["complete"]) == ([], False)
 
 
 def test_failure_that_nobody_asks_for_is_not_said_to_be_caught(tmp_path):

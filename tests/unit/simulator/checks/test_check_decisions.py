@@ -66,7 +66,7 @@ def test_answer_that_is_all_masked_is_incomplete(monkeypatch, change, run, warns
     monkeypatch.setattr(baseline, "parts_of_answer", lambda run: ["what it printed"])
     monkeypatch.setattr(baseline, "_shows_text_of_outputs", lambda experiments: False)
     monkeypatch.setattr(baseline, "_has_results_in_files", lambda experiments: False)
-    monkeypatch.setattr(baseline, "_uncompared_answer", lambda experiments, masked: masked)
+    monkeypatch.setattr(baseline, "_uncompared_answer", lambda masked: masked)
 
     def run_scenario(scenario):
         if run is None:
