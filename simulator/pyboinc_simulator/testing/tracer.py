@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 SOURCES = "sources"
 """The name of the file with the size and path of each measured file, separated by NULs."""
 
-ARCS = "arcs"
-"""The name of the file to which arcs are appended."""
+ARCS = "arcs.log"
+"""The file to which arcs are appended.  As a log, it is no part of a simulated answer."""
 
 _HIGH_DESCRIPTOR = 200  # the arcs file gets a high descriptor; forked slaves close low ones
 _YIELDS = opmap["YIELD_VALUE"], opmap["RESUME"]

@@ -43,6 +43,7 @@ def simulate_handler(tmp_path: Path) -> Callable[..., Any]:
         rest = text[2].partition("def handle_result")[0]
         lines = [text[0], "import os, time", "rows = []", rest, "def handle_result(output, job):"]
         lines += [f"    {line}" for line in handler.splitlines()]
+        lines += ["    assert output.value == job.input.number**2"]  # so the results matter
         program = "\n".join([*lines, "pyboinc_master(make_calls, handle_result)", end])
         (workdir / "app_master.py").write_text(program)
         for name, content in (files or {}).items():

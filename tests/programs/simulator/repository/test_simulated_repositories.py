@@ -39,6 +39,7 @@ def handle_result(output):
     {handler}
 
 pyboinc_master(make_calls, handle_result)
+assert sum(squares) == sum(number**2 for number in range(count))  # so the results matter
 {end}
 """
 COUNT = "count = int(next(Path({}).glob('*.txt'), Path('none')).read_text())"
