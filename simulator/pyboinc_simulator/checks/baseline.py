@@ -63,7 +63,7 @@ _PICTURES = (
 
 _MAX_JOBS_ZEROED = 100
 
-_STRING_PATTERN = re.compile(r"'[^'\n]*'|\b(?:True|False)\b")
+_TEXT_PATTERN = re.compile(r"'[^'\n]*'|\b(?:True|False)\b")
 
 _ERROR_ABOVE = "the error above, which occurs without any fault"
 
@@ -293,7 +293,7 @@ def _depends_on_results(experiments: Experiments) -> bool:
     # If all numbers grow alike, their ratios and their order stay the same.  Zeros change those.
     jobs = range(min(len(experiments.baseline.calls), _MAX_JOBS_ZEROED))
     zeros = Scenario.of(*(Event(Kind.ZEROS, job) for job in jobs))
-    with experiments.budget.suspended(), suppress(NoEnd):
+    with experiments.budget.suspended(), experiments.keeping_no_files(), suppress(NoEnd):
         wrong = experiments.run(Scenario.of(Event(Kind.ALL_WRONG)))
         if wrong.wrong and not experiments.changes_answer(wrong):
             has_changed = experiments.changes_answer(experiments.run(zeros))
@@ -302,21 +302,13 @@ def _depends_on_results(experiments: Experiments) -> bool:
 
 
 def _shows_text_of_outputs(experiments: Experiments) -> bool:
-    """Whether the answer has a word or truth value that a job has returned, and was not given."""
+    """Whether the answer has a word or a truth value that a job has returned."""
     jobs = JobExperiments(experiments)
-    shown = {
-        word for line in compared_lines(experiments.baseline.answer) for word in words_of(line)
-    }
-    for job in chain.from_iterable(jobs.sample()):
-        returned = _words_in_strings(jobs.output_of(job))
-        if shown & (returned - _words_in_strings(jobs.calls[job].job.input)):
-            return True
-    return False
-
-
-def _words_in_strings(encoded: bytes) -> set[str]:
-    strings = _STRING_PATTERN.findall("\n".join(lines_of_output(encoded)))
-    return set(words_of(" ".join(strings)))
+    outputs = map(jobs.output_of, chain.from_iterable(jobs.sample()))
+    values = (line.partition(" = ")[2] for output in outputs for line in lines_of_output(output))
+    returned = set(words_of(" ".join(_TEXT_PATTERN.findall("\n".join(values)))))
+    lines = compared_lines(experiments.baseline.answer)
+    return any(returned.intersection(words_of(line)) for line in lines)
 
 
 def check_answer_was_compared(

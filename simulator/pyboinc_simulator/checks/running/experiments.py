@@ -309,6 +309,15 @@ class Experiments:
         finally:
             slaves.debugger, watchdog.timeout = before
 
+    @contextmanager
+    def keeping_no_files(self) -> Iterator[None]:
+        """Leave the runs in the block out of ``--keep``."""
+        self.campaign.keep = None
+        try:
+            yield
+        finally:
+            self.campaign.keep = self.options.keep
+
     def attempt(
         self, scenario: Scenario, undone: Collection[str] = (), *, may_repeat: bool = True
     ) -> ComparedRun:

@@ -67,7 +67,7 @@ def test_absolute_path_that_python_reads_is_an_error(tmp_path):
 
 
 def test_new_file_on_another_disk_does_not_break_later_runs(tmp_path):
-    end = f"open({str(tmp_path / 'done')!r}, 'x').close(); print(sorted(results))"
+    end = f"open({str(tmp_path / 'done')!r}, 'x').close(); print(sorted(results.items()))"
     (tmp_path / "job").mkdir()
     master = write_program(tmp_path / "job", make_program(end=end, jobs=2))
     assert run_cli("simulate", master, "--select=baseline,order").exit_code == 0

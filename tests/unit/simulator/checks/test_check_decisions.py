@@ -79,6 +79,7 @@ def test_answer_that_is_all_masked_is_incomplete(monkeypatch, change, run, warns
         compares_results=False,
         baseline=SimpleNamespace(calls=["a job"]),
         budget=SimpleNamespace(suspended=nullcontext),
+        keeping_no_files=nullcontext,
         run=run_scenario,
         changes_answer=lambda run: bool(change),
     )
