@@ -5,12 +5,16 @@ Each check fills in a :class:`CheckResult`, which the reports then render.
 
 from __future__ import annotations
 
+import linecache
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
+from pathlib import Path
+from zlib import crc32
 
 from pyboinc_simulator.campaign.scenario import Scenario
-from pyboinc_simulator.checks.acceptance import Acceptance
+
+_CHECKSUM_MASK = 0xFFFF
 
 
 class Severity(StrEnum):
@@ -102,6 +106,42 @@ def one_for_each_bug(findings: Iterable[Finding]) -> list[Finding]:
 def _rank(finding: Finding) -> tuple[bool, bool]:
     is_error = finding.severity is Severity.ERROR
     return not is_error, is_error and not finding.cause
+
+
+@dataclass(frozen=True)
+class Acceptance:
+    """The *entries* of the setting ``accept``: what the user intends of the program in *directory*.
+
+    An entry has a finding's check, its title, and the place that it blames.  The place is a file
+    and a checksum of the line's text, so that an entry outlasts edits elsewhere in the file.
+    """
+
+    entries: tuple[str, ...] = ()
+    directory: Path = Path()
+
+    def covers(self, finding: Finding) -> bool:
+        return bool(self.entries) and self.entry_for(finding) in self.entries
+
+    def entry_for(self, finding: Finding) -> str:
+        """Return the entry that accepts *finding*, such as ``order: TITLE (fit.py#3fa2)``."""
+        entry = f"{finding.check}: {finding.title}"
+        return f"{entry} ({self._place_of(finding.location)})" if finding.location else entry
+
+    def entries_of(self, check: str) -> list[str]:
+        return [entry for entry in self.entries if check_of(entry) == check]
+
+    def _place_of(self, location: str) -> str:
+        file, _, number = location.rpartition(":")
+        if not number.isdecimal():
+            return location
+        path = str(self.directory / file)
+        linecache.checkcache(path)
+        text = linecache.getline(path, int(number)).strip()
+        return f"{file}#{crc32(text.encode()) & _CHECKSUM_MASK:04x}"
+
+
+def check_of(entry: str) -> str:
+    return entry.partition(":")[0]
 
 
 class CheckStatus(StrEnum):

@@ -28,7 +28,13 @@ from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.scenario import SHARING_KINDS, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
 from pyboinc_simulator.checks import baseline, faults, master_restart, order, protection
-from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity, one_for_each_bug
+from pyboinc_simulator.checks.findings import (
+    Acceptance,
+    CheckResult,
+    Finding,
+    Severity,
+    one_for_each_bug,
+)
 from pyboinc_simulator.checks.registry import (
     CHECKS,
     CHECKS_OF_A_SAMPLE,
@@ -333,6 +339,7 @@ def run_checks(
     has_worked = experiments.baseline.has_worked
     if not has_worked and (options.scenario is None or names != [baseline.NAME]):
         with _checking(report, baseline.NAME, experiments) as result:
+            result.acceptance = Acceptance()  # no other check can run, so nothing would be tested
             baseline.run(experiments, result)
         _report_protection(report, campaign)
         return _without_other_checks(report, "the program fails without faults")

@@ -67,7 +67,7 @@ class _Entropy:
     def install(self) -> None:
         """Supply the seeds that generators ask the system for, from the first :meth:`begin` on."""
         real_seed = random.Random.seed
-        real_bytes = vars(random)["_urandom"]
+        real_bytes = os.urandom
 
         def seed(generator: random.Random, a: Any = None, version: int = 2) -> None:
             caller = _caller()
@@ -83,7 +83,7 @@ class _Entropy:
             # numpy takes its seeds from this method.
             is_seed = sys._getframe(1).f_code is random.SystemRandom.getrandbits.__code__
             if not (is_seed and self._origin and (caller := _caller())):
-                return bytes(real_bytes(size))
+                return real_bytes(size)
             name = self._next_name(caller)
             seed = self._seed_for(name, size)
             self._numpy_names[int.from_bytes(seed, "big")] = name

@@ -77,6 +77,7 @@ class TextReport:
             elif later := [other for other in finding.consequences if other not in shown]:
                 yield f"The bug that {finding.check} has found shows in another check too:"
                 yield from map(_consequence_line, later)
+                yield from _accepting_lines(report, finding)
                 yield ""
 
     def _check_lines(self, result: CheckResult) -> Iterator[str]:
@@ -193,6 +194,10 @@ def finding_lines(report: CheckReport, finding: Finding) -> Iterator[str]:
             yield f"  {label + ':':<8} {printable_line(text)}"
     yield from map(_consequence_line, finding.consequences)
     yield f"  repeat:  {report.repeat_command(finding)}"
+    yield from _accepting_lines(report, finding)
+
+
+def _accepting_lines(report: CheckReport, finding: Finding) -> Iterator[str]:
     if line := report.accepting_line(finding):
         yield f"  if this is intended, {_WHERE_TO_PUT}:"
         yield f"    {line}"

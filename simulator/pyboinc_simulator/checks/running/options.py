@@ -19,7 +19,7 @@ from pyboinc_simulator.answers.sameness import Sameness
 from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.master_program import MasterProgram
 from pyboinc_simulator.campaign.scenario import Scenario
-from pyboinc_simulator.checks.acceptance import Acceptance
+from pyboinc_simulator.checks.findings import Acceptance
 
 MASTER_SETTINGS = (*LIMIT_READERS, "max_output", "include", "outputs", "programs")
 """The settings that are passed on to the master."""

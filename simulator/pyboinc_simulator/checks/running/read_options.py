@@ -23,7 +23,7 @@ from pyboinc_simulator.answers.lines import Tolerance
 from pyboinc_simulator.answers.sameness import Sameness, UsersFunction
 from pyboinc_simulator.campaign.scenario import Scenario
 from pyboinc_simulator.campaign.volunteers import Volunteers
-from pyboinc_simulator.checks.acceptance import Acceptance, check_of
+from pyboinc_simulator.checks.findings import Acceptance, check_of
 from pyboinc_simulator.checks.registry import NAMES, SCENARIO, read_names
 from pyboinc_simulator.checks.running.options import Options
 
@@ -39,7 +39,7 @@ def _read_accepted(value: object) -> tuple[str, ...]:
             raise ConfigurationError(
                 f"{entry!r} names no finding; copy the line that `pyboinc simulate` prints with it"
             )
-    return tuple(entries)
+    return tuple(map(str, entries))
 
 
 def _read_tolerance(value: object) -> float:

@@ -60,9 +60,12 @@ def test_masters_unseeded_numbers_hide_no_bug(tmp_path: Path) -> None:
 
 UNSEEDED_POOL = """\
 import random
+from random import seed
 from pyboinc import Pool
 def draw(_):
-    return random.random() + random.Random().random()
+    first = random.random()
+    seed()
+    return first + random.random() + random.Random().random()
 if __name__ == "__main__":
     print(len(set(values := Pool().map(draw, [0, 0]))), sum(values))
 """
