@@ -187,7 +187,8 @@ def test_simulate_page_has_valid_settings(tmp_path: Path) -> None:
     for settings in (text for language, text in page if language == "toml"):
         (tmp_path / "pyboinc.toml").write_text(settings)
         options.append(read_options(tmp_path / "app_master.py", (), ()))
-    checks, tolerance, function = options
+    checks, accepting, tolerance, function = options
+    assert len(accepting.acceptance.entries_of("order")) == 1
     assert (checks.ignore, checks.strict, checks.time_budget) == (("failed-job",), True, 120)
     assert tolerance.sameness.tolerance.relative == 0.02
     expected, actual = (Answer((f"p = {p} +- 0.0079 after 14 batches",)) for p in (0.2013, 0.21))
