@@ -111,7 +111,7 @@ def test_incomplete_check_fails_a_test_unless_it_is_only_returned(
     tmp_path: Path, pyboinc_simulate
 ) -> None:
     master = write_program(tmp_path, make_program(jobs=2))
-    with pytest.raises(AssertionError, match=r"incomplete \[order\]: the time budget"):
+    with pytest.raises(pytest.fail.Exception, match=r"incomplete \[order\]: the time budget"):
         pyboinc_simulate(master, select="order", time_budget=1e-9, hosts=3)
     run = pyboinc_simulate(master, select="order", time_budget=1e-9, hosts=3, check=False)
     assert list(run.incomplete) == ["order"]
