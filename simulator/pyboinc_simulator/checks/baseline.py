@@ -4,26 +4,30 @@ The check reports jobs that always fail and a master that crashes.  For a progra
 it also compares the simulated answer (the one *on volunteers*) with that of a real, *local* run on
 the emulator.
 
-After all other checks, :func:`check_answer_was_compared` reports if too much of the answer was
-*masked*, that is, left out of comparisons because it varies even without faults.
+After all other checks, :func:`check_answer_was_compared` reports if nothing that they have compared
+depends on the results.  That part of the answer may have been *masked*, that is, left out of
+comparisons because it varies even without faults.
 """
 
 from __future__ import annotations
 
 import os
+import re
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
+from itertools import chain
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.files_left import warning_in
 from pyboinc.utils.messages.formatting import pluralize, printable_line, shorten_list
 from pyboinc_simulator.answers.as_lines import lines_of_output
-from pyboinc_simulator.answers.compare import compare
-from pyboinc_simulator.answers.ignored_files import is_compared
+from pyboinc_simulator.answers.compare import compare, compared_lines
+from pyboinc_simulator.answers.ignored_files import is_compared, is_picture
+from pyboinc_simulator.answers.lines import words_of
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
+from pyboinc_simulator.campaign.watchdog import NoEnd
 from pyboinc_simulator.checks import portability, protection
 from pyboinc_simulator.checks.causes import file_collisions, random_seeds
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
@@ -35,7 +39,7 @@ from pyboinc_simulator.checks.running.experiments import (
     exit_text,
 )
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments, line_at_fault
-from pyboinc_simulator.checks.running.varying_outputs import depends_on_randomness
+from pyboinc_simulator.checks.running.varying_outputs import is_unseeded
 from pyboinc_simulator.probes.probe import Probe
 
 NAME = "baseline"
@@ -45,7 +49,21 @@ _NOT_COMPARED = "the answer could not be compared"
 UNSTEADY_TITLES = (_NOT_COMPARED,)
 """The titles of the findings about an answer that varies even without faults."""
 
-NO_ANSWER = "the program prints and writes nothing, so no check can compare its answer"
+_NO_ANSWER = "the program prints and writes nothing, so no check can compare its answer"
+
+_NO_RESULTS = (
+    "nothing that was compared depends on the jobs' results; print or write them, as stderr and "
+    "logs are never compared"
+)
+
+_PICTURES = (
+    "what the program draws from its results; those are compared as they reach it, but a wrong "
+    "order shows only if it also prints or writes them"
+)
+
+_MAX_JOBS_ZEROED = 100
+
+_TEXT_PATTERN = re.compile(r"'[^'\n]*'|\b(?:True|False)\b")
 
 _ERROR_ABOVE = "the error above, which occurs without any fault"
 
@@ -110,8 +128,6 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     elif parts:
         names = shorten_list(parts, _MAX_NAMES_SHOWN)
         result.not_checked.append(f"{names}: logs and pictures may differ between runs")
-    else:
-        result.add(Finding(NAME, Severity.WARNING, NO_ANSWER))
     if baseline.last_exit.report.reads_stdin:
         result.not_checked.append(_STDIN_ADVICE)
     if baseline.uses_executor:
@@ -174,7 +190,7 @@ def _check_equal_inputs(experiments: Experiments, result: CheckResult) -> None:
         )
     for job, *_ in jobs.sample(repeated):
         with suppress(NotObserved):  # the job can't be run on its own; the note above must do
-            if depends_on_randomness(jobs, job):
+            if is_unseeded(jobs, job):
                 result.incomplete.append(
                     f"{counts[jobs.calls[job].job]} jobs have the input of job {job} and draw "
                     "unseeded random numbers, but share one output in a simulation; give each job "
@@ -262,65 +278,69 @@ def _has_results_in_files(experiments: Experiments) -> bool:
     return any(map(is_compared, [*baseline.answer.returned_names, *of_pools]))
 
 
-def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> None:
-    """Report what the other checks could not compare, and warn if that is the whole answer."""
+def has_only_pictures(experiments: Experiments) -> bool:
+    """Whether the program draws a picture, and nothing else shows its results."""
+    has_picture = any(map(is_picture, experiments.baseline.answer.files))
+    return has_picture and not _depends_on_results(experiments)
+
+
+def _depends_on_results(experiments: Experiments) -> bool:
+    """Whether the part of the answer that is compared changes if jobs return other numbers.
+
+    Outputs without numbers can't be changed, and get the benefit of the doubt.
+    """
+    if _has_results_in_files(experiments):
+        return True
+    # If all numbers grow alike, their ratios and their order stay the same.  Zeros change those.
+    jobs = range(min(len(experiments.baseline.calls), _MAX_JOBS_ZEROED))
+    zeros = Scenario.of(*(Event(Kind.ZEROS, job) for job in jobs))
+    with experiments.budget.suspended(), experiments.keeping_no_files(), suppress(NoEnd):
+        wrong = experiments.run(Scenario.of(Event(Kind.ALL_WRONG)))
+        if wrong.wrong and not experiments.changes_answer(wrong):
+            has_changed = experiments.changes_answer(experiments.run(zeros))
+            return has_changed or _shows_text_of_outputs(experiments)
+    return True
+
+
+def _shows_text_of_outputs(experiments: Experiments) -> bool:
+    """Whether the answer has a word or a truth value that a job has returned."""
+    jobs = JobExperiments(experiments)
+    outputs = map(jobs.output_of, chain.from_iterable(jobs.sample()))
+    values = (line.partition(" = ")[2] for output in outputs for line in lines_of_output(output))
+    returned = set(words_of(" ".join(_TEXT_PATTERN.findall("\n".join(values)))))
+    lines = compared_lines(experiments.baseline.answer)
+    return any(returned.intersection(words_of(line)) for line in lines)
+
+
+def check_answer_was_compared(
+    experiments: Experiments, result: CheckResult, is_needed: bool = True
+) -> None:
+    """Report what the other checks could not compare.  If that is all results, none is tested.
+
+    Unless the verdict *is_needed* or something is masked, the runs that show this are spared.
+    """
     if not result.exercised:  # the check was not selected, but the baseline has run anyway
         result.exercised.append(_describe_run(experiments.baseline))
     for name, why in experiments.not_compared.items():
         reasons = result.incomplete if name in experiments.masked_files else result.not_checked
         reasons.append(f"{name}: {why}")
-    if not experiments.masked:
-        return
     masked = tuple(experiments.masked)[:_MAX_NAMES_SHOWN]
-    with experiments.budget.suspended():
-        # Change the numbers in every output.  If the unmasked part of the answer stays the same, it
-        # does not depend on the results, so comparing it has proved nothing.  If this run did not
-        # end, or no output could be changed, give the program the benefit of the doubt.
-        with_wrong_outputs = experiments.attempt(Scenario.of(Event(Kind.ALL_WRONG)))
-        depends_on_results = (
-            bool(with_wrong_outputs.change)
-            or with_wrong_outputs.run is None
-            or not with_wrong_outputs.run.wrong
-            or _has_results_in_files(experiments)
-        )
-        if not depends_on_results:
-            result.add(_uncompared_answer(experiments, masked))
+    if experiments.compares_results:
+        result.not_checked.append(_PICTURES)
+    elif not parts_of_answer(experiments.baseline):
+        result.incomplete.append(_NO_ANSWER)
+    elif (masked or is_needed) and not _depends_on_results(experiments):
+        result.incomplete.append(_NO_RESULTS)
+        if masked:
+            result.add(_uncompared_answer(masked))
 
 
-def _uncompared_answer(experiments: Experiments, masked: tuple[str, ...]) -> Finding:
+def _uncompared_answer(masked: tuple[str, ...]) -> Finding:
     """Return the finding for an answer whose results all seem to be in its *masked* parts."""
-    finding = Finding(
-        NAME,
-        Severity.WARNING,
-        _NOT_COMPARED,
-        evidence=("this differs from run to run:", *(f"  {part}" for part in masked)),
+    evidence = (
+        "this differs from run to run:",
+        *(f"  {part}" for part in masked),
+        "nothing else was seen to depend on the jobs' results",
+        "stderr is never compared, and a `tolerance` under [simulate] lets an answer vary",
     )
-    jobs = JobExperiments(experiments)
-    with experiments.explaining():
-        if (job := random_seeds.find_unseeded_job(experiments)) is not None:
-            return replace(
-                finding,
-                location=random_seeds.unseeded_line(jobs, job),
-                cause=(
-                    f"job {job} draws from a random generator that gets no seed; with a fixed one, "
-                    "its result is the same in every run"
-                ),
-                fix="Pass a seed in each job's input, and see that it reaches the generator",
-            )
-        if random_seeds.has_unseeded_master(experiments):
-            return replace(
-                finding,
-                cause=(
-                    "the master draws from a random generator that gets no seed, or relies on the "
-                    "order of a set; with fixed seeds, its answer is the same in every run"
-                ),
-                fix="Seed the master's random generators, and sort its sets",
-            )
-    return replace(
-        finding,
-        evidence=(
-            *finding.evidence,
-            "nothing else was seen to depend on the jobs' results",
-            "stderr is never compared, and a `tolerance` under [simulate] lets an answer vary",
-        ),
-    )
+    return Finding(NAME, Severity.WARNING, _NOT_COMPARED, evidence=evidence)

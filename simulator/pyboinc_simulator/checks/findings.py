@@ -5,20 +5,25 @@ Each check fills in a :class:`CheckResult`, which the reports then render.
 
 from __future__ import annotations
 
+import linecache
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
+from pathlib import Path
+from zlib import crc32
 
 from pyboinc_simulator.campaign.scenario import Scenario
+
+_CHECKSUM_MASK = 0xFFFF
 
 
 class Severity(StrEnum):
     """How serious a finding is.  By default, only errors make the command fail."""
 
     ERROR = "error"
-    """The answer changes or the run crashes, in a situation that is certain to occur."""
+    """The answer changes or is wrong, or the program or a job hangs or crashes."""
     WARNING = "warning"
-    """The behaviour may be intended, or occurs only on some hosts."""
+    """No answer has changed."""
 
 
 @dataclass(frozen=True)
@@ -103,6 +108,42 @@ def _rank(finding: Finding) -> tuple[bool, bool]:
     return not is_error, is_error and not finding.cause
 
 
+@dataclass(frozen=True)
+class Acceptance:
+    """The *entries* of the setting ``accept``: what the user intends of the program in *directory*.
+
+    An entry has a finding's check, its title, and the place that it blames.  The place is a file
+    and a checksum of the line's text, so that an entry outlasts edits elsewhere in the file.
+    """
+
+    entries: tuple[str, ...] = ()
+    directory: Path = Path()
+
+    def covers(self, finding: Finding) -> bool:
+        return bool(self.entries) and self.entry_for(finding) in self.entries
+
+    def entry_for(self, finding: Finding) -> str:
+        """Return the entry that accepts *finding*, such as ``order: TITLE (fit.py#3fa2)``."""
+        entry = f"{finding.check}: {finding.title}"
+        return f"{entry} ({self._place_of(finding.location)})" if finding.location else entry
+
+    def entries_of(self, check: str) -> list[str]:
+        return [entry for entry in self.entries if check_of(entry) == check]
+
+    def _place_of(self, location: str) -> str:
+        file, _, number = location.rpartition(":")
+        if not number.isdecimal():
+            return location
+        path = str(self.directory / file)
+        linecache.checkcache(path)
+        text = linecache.getline(path, int(number)).strip()
+        return f"{file}#{crc32(text.encode()) & _CHECKSUM_MASK:04x}"
+
+
+def check_of(entry: str) -> str:
+    return entry.partition(":")[0]
+
+
 class CheckStatus(StrEnum):
     ERROR = "error"
     WARNING = "warning"
@@ -120,7 +161,7 @@ class CheckResult:
     ``exercised`` describes what the check has tested.  ``not_checked`` lists what it has left out,
     which does not affect its status.  ``incomplete`` lists the reasons why it has not tested
     something that it should have.  ``explained_by`` holds the findings of other checks that account
-    for a difference that this check has seen.
+    for a difference that this check has seen.  ``accepted`` holds those that the user intends.
     """
 
     name: str
@@ -132,19 +173,29 @@ class CheckResult:
     explained_by: list[Finding] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     """What only the user can judge.  Unlike ``not_checked``, this is always shown."""
+    acceptance: Acceptance = field(default_factory=Acceptance)
+    accepted: list[Finding] = field(default_factory=list)
 
     def note_not_checked(self, text: str) -> None:
         if text not in self.not_checked:
             self.not_checked.append(text)
 
     def add(self, finding: Finding | None) -> bool:
-        """Record *finding* unless it is None or a duplicate; return whether it is an error."""
+        """Record *finding* unless it is None or a duplicate; return whether it fails the check."""
         if finding is None:
+            return False
+        if self.acceptance.covers(finding):
+            self.accepted.append(finding)
             return False
         known = {(other.severity, other.title, other.location) for other in self.findings}
         if (finding.severity, finding.title, finding.location) not in known:
             self.findings.append(finding)
         return finding.severity is Severity.ERROR
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is nothing to tell the user."""
+        return not (self.findings or self.accepted or self.incomplete or self.not_checked)
 
     @property
     def has_error(self) -> bool:

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import replace
 
 from pyboinc.utils.messages.formatting import pluralize
 from pyboinc_simulator.answers.lines import ChangeKind
@@ -88,12 +87,18 @@ def kills_at_writes(writes: Sequence[MasterWrite]) -> list[Event]:
 
 def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     is_at_write = bool(scenario.find(*WRITE_KILL_KINDS))
-    if is_at_write and _only_draws_other_numbers(experiments, scenario):
-        return None
+    if (
+        is_at_write
+        and not scenario.find(Kind.SAME_SEEDS)
+        and _only_draws_other_numbers(experiments, scenario)
+    ):
+        return _examine_with_same_seeds(experiments, scenario)
     compared = experiments.attempt(scenario)
     if not compared.change:
         require_observed(scenario, compared.run)
-        return None
+        is_hidden = bool(compared.comparison.masked) and experiments.depends_on_seeds
+        return _examine_with_same_seeds(experiments, scenario) if is_hidden else None
+    experiments.check_is_decided(compared)
     location = compared.location
     cause = ""
     fix = ""
@@ -125,10 +130,14 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     severity = (
         Severity.WARNING if _only_changes_event_logs(experiments, compared) else compared.severity
     )
-    finding = Finding(NAME, severity, title, scenario, compared.evidence, location, cause, fix)
-    if scenario.find(*WRITE_KILL_KINDS) and compared.run is not None:
-        return weigh_kill_at_write(finding, writes_of(compared.run), bool(compared.breakage))
-    return finding
+    return Finding(NAME, severity, title, scenario, compared.evidence, location, cause, fix)
+
+
+def _examine_with_same_seeds(experiments: Experiments, scenario: Scenario) -> Finding | None:
+    """Look for a change that the restarted master's other random numbers have hidden."""
+    if scenario.find(Kind.SAME_SEEDS):
+        return None
+    return examine(experiments, Scenario.of(*scenario, Event(Kind.SAME_SEEDS)))
 
 
 def _deliberate_stop(compared: ComparedRun) -> str:
@@ -148,19 +157,6 @@ def _deliberate_stop(compared: ComparedRun) -> str:
         return ""
     has_said_why = bool(last.stderr.strip() or last.stdout.strip())
     return last.report.deliberate_stop if last.exit_code > 0 and has_said_why else ""
-
-
-def weigh_kill_at_write(finding: Finding, writes: Sequence[MasterWrite], breaks: bool) -> Finding:
-    """Lower the severity of a *finding* whose master was killed at the last of *writes*.
-
-    Only a loop is likely to last long enough to meet a kill.  And a run that *breaks* this early
-    has neither given a wrong answer nor lost a result.
-    """
-    lines = [write.location for write in writes]
-    is_in_loop = bool(lines) and lines[-1] in lines[:-1]
-    if is_in_loop and not breaks:
-        return finding
-    return replace(finding, severity=Severity.WARNING, is_advisory=breaks)
 
 
 def _only_draws_other_numbers(experiments: Experiments, scenario: Scenario) -> bool:

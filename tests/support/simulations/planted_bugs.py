@@ -73,7 +73,11 @@ def simulate(*words: object) -> dict[str, Any]:
     result = run_cli("simulate", "--json", "--seed=1", *words)
     assert result.stdout, result.output
     report: dict[str, Any] = json.loads(result.stdout)
-    assert result.exit_code == (0 if report["passed"] else 1)
+    if report["passed"]:
+        assert (result.exit_code, report["complete"]) == (0, True)
+    else:
+        has_failed = any(finding["accept"] for finding in report["findings"])
+        assert result.exit_code in ((1,) if has_failed or report["complete"] else (1, 3))
     return report
 
 
@@ -125,7 +129,7 @@ class Bug(NamedTuple):
 def portability_bug(trait: str, slave: str, fix: tuple[str, str], line: str, **parts: Any) -> Bug:
     """Return a bug that shows only on a host with *trait*, such as "no network"."""
     scenario = f"job 0 runs on a host with {trait}"
-    return Bug("portability", "warning", make_program(slave, **parts), fix, scenario, line)
+    return Bug("portability", "error", make_program(slave, **parts), fix, scenario, line)
 
 
 def determinism_bug(slave: str, fix: tuple[str, str], line: str = "") -> Bug:
@@ -244,7 +248,7 @@ BUGS = {
     ),
     "constant seed": Bug(
         "baseline",
-        "warning",
+        "error",
         make_program("random.seed(42)\noutput = random.random()", jobs=4),
         ("seed(42)", "seed(number)"),
     ),
@@ -353,7 +357,7 @@ BUGS = {
     ),
     "seed from the clock": Bug(
         "timing",
-        "warning",
+        "error",
         make_program("output = random.Random(int(time.time())).random()"),
         ("random.Random(int(time.time())).random()", "number, time.time()"),
         "job 0 runs on a host with a fast clock in another year",
@@ -361,14 +365,14 @@ BUGS = {
     ),
     "time limit in a job": Bug(
         "timing",
-        "warning",
+        "error",
         make_program("t = time.time()\noutput = sum(time.time() - t < 600 for _ in range(5))"),
         ("sum(time.time() - t < 600 for _ in range(5))", "5, round(time.time() - t)"),
         "job 0 runs on a host with a fast clock",
     ),
     "timeout in the master": Bug(
         "timing",
-        "warning",
+        "error",
         {"app_master.py": POOL_WITH_A_TIMEOUT},
         ("return -1", "return future.result()"),
         "results take a day",
@@ -376,7 +380,7 @@ BUGS = {
     ),
     "folder of the day": Bug(
         "timing",
-        "warning",
+        "error",
         make_program(
             before="from datetime import date; today = date.today",
             jobs=2,
@@ -418,14 +422,16 @@ BUGS = {
         "portability",
         "error",
         make_program(
-            'output = hash("key") % 10**9', jobs=2, end="print(len(set(results.values())))"
+            'output = hash("key") % 10**9',
+            jobs=2,
+            end="print(len(set(results.values())), results[1] > 0)",
         ),
         ('hash("key")', "7"),
         "job 1 runs on a host with another hash seed",
     ),
     "failure counts as zero": Bug(
         "failed-job",
-        "warning",
+        "error",
         make_program(
             "output = number / 7",
             jobs=4,
@@ -437,7 +443,7 @@ BUGS = {
     ),
     "failure only in a log file": Bug(
         "failed-job",
-        "warning",
+        "error",
         make_program(
             "output = number / 9",
             jobs=4,
@@ -461,7 +467,7 @@ BUGS = {
     ),
     "failure stalls a search": Bug(
         "failed-job",
-        "warning",
+        "error",
         make_program(
             before=NEXT_GENERATION,
             jobs=2,
@@ -473,7 +479,7 @@ BUGS = {
     ),
     "rows of an array": Bug(
         "order",
-        "warning",
+        "error",
         make_program(
             "output = [number, number / 2]",
             jobs=3,
@@ -513,7 +519,7 @@ BUGS = {
     "time in output": determinism_bug("output = time.time()", ("time.time()", "1"), "time.time()"),
     "dropped job": Bug(
         "failed-job",
-        "warning",
+        "error",
         make_program(jobs=3, more="lambda failure: None", end="print(sum(results.values()))"),
         ("None", 'print("a job is missing")'),
         "job 1 fails",
@@ -521,7 +527,7 @@ BUGS = {
     ),
     "lax compare": Bug(
         "validation",
-        "warning",
+        "error",
         make_program(
             "output = number / 8", "def compare(a, b): return abs(a - b) < 1", more="quorum=2"
         ),
@@ -531,7 +537,7 @@ BUGS = {
     ),
     "validate accepts NaN": Bug(
         "validation",
-        "warning",
+        "error",
         make_program("output = number / 8", "def validate(x): return not (x < 0 or x > 1)"),
         ("not (x < 0 or x > 1)", "0 <= x <= 1"),
         "job 0 returns NaN as output",
@@ -571,7 +577,7 @@ BUGS = {
         "none of your files",
         'output = open(os.path.join("OUTSIDE", "data"), "rb").read()',
         *(("output = open", "output = 1  # "), "output = open"),
-    )._replace(severity="error"),
+    ),
     "program": portability_bug(
         "none of your programs",
         'output = subprocess.run(["/bin/sh", "-c", "/usr/bin/true"]).returncode',

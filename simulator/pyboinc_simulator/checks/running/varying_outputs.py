@@ -1,6 +1,6 @@
 """Decides whether a probe has changed a job's output, although outputs may vary from run to run.
 
-A correct job may return a duration, a timestamp or unseeded random numbers.  The checks must not
+A correct job may return a duration, a timestamp or a random identifier.  The checks must not
 blame such a difference on the probe, but it must not hide a real change either.  They call
 :func:`compare_probe`, which sorts this out by running the job again:
 
@@ -9,7 +9,8 @@ blame such a difference on the probe, but it must not hide a real change either.
   of the control is *masked*: left out of the comparison.
 * A *fast clock* is a fake clock that depends only on how often it is read (``probes/clocks.py``).
   It shows which values are durations or timestamps.
-* Fixed random numbers show which values are random.
+* Unseeded generators repeat in a simulation (``probes/entropy.py``).  Fixed random numbers show
+  which values come from the system's other randomness, such as ``os.urandom``.
 
 If a masked value may be a real result, the check is marked as *incomplete*: it could not test all
 that it should.  The user can avoid that by *declaring* which answers count as the same, for example
@@ -24,12 +25,14 @@ from dataclasses import dataclass, replace
 from pyboinc.slave.files_left import is_log_file
 from pyboinc.utils.messages.formatting import excerpt_line, shorten_list
 from pyboinc_simulator.answers.as_lines import lines_of_output
+from pyboinc_simulator.answers.compare import AnswerDifference
 from pyboinc_simulator.answers.lines import ChangeKind, LineDifference, compare_lines, is_scaled
 from pyboinc_simulator.answers.returned_files import differing_files, returned_files
 from pyboinc_simulator.campaign.restarted_answer import abandoned_in_output
 from pyboinc_simulator.campaign.scenario import Kind, Scenario
+from pyboinc_simulator.checks.findings import Severity
 from pyboinc_simulator.checks.running.budget import OutOfTime
-from pyboinc_simulator.checks.running.experiments import ComparedRun
+from pyboinc_simulator.checks.running.experiments import ComparedRun, Experiments
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments, line_at_fault
 from pyboinc_simulator.probes.clocks import FASTER_CLOCK_RATIO, TIMESTAMP_PATTERN
 from pyboinc_simulator.probes.launcher import ProbeResult
@@ -43,6 +46,7 @@ _NEGLIGIBLE = ChangeKind.NONE, ChangeKind.ROUNDING
 _MAX_LINES_QUOTED = 3
 _MAX_CHARACTERS_QUOTED = 80
 _VARIES = "differs from run to run even without faults"
+_CHANGED_RESULT = "that result reaches the program, which shows its results only in a picture"
 
 TwoOutputs = tuple[list[str], list[str]]
 """The lines of a job's output in each of two runs."""
@@ -181,6 +185,17 @@ def _check_logs_are_unused(jobs: JobExperiments, job: int, probe: Probe, names: 
             )
 
 
+def attempt_with_changed_job(
+    experiments: Experiments, scenario: Scenario, evidence: Sequence[str]
+) -> ComparedRun:
+    """Run *scenario*.  If the answer is a picture, *evidence* of a changed output stands for it."""
+    answer = experiments.attempt(scenario)
+    if answer.change or not (evidence and experiments.compares_results):
+        return answer
+    difference = AnswerDifference("", ChangeKind.VALUE, (_CHANGED_RESULT,))
+    return replace(answer, comparison=replace(answer.comparison, differences=[difference]))
+
+
 def effect_on_answer(
     jobs: JobExperiments, scenario: Scenario, compared: ComparedProbe
 ) -> ComparedRun:
@@ -191,7 +206,9 @@ def effect_on_answer(
     anything other than times, the check is incomplete.
     """
     experiments = jobs.experiments
-    answer = experiments.attempt(scenario)
+    answer = attempt_with_changed_job(experiments, scenario, compared.evidence)
+    if answer.comparison.lines == [_CHANGED_RESULT]:
+        return answer
     job = jobs.job_of(scenario)
     control = _control_for(scenario.probe_of(job) or Probe())
     may_vary = bool(compared.varying_lines or control.traits)
@@ -229,6 +246,15 @@ def find_changed_answer(
         if not jobs.experiments.check_values_differ(answer):
             return None
     return scenario, answer
+
+
+def weigh_change(jobs: JobExperiments, scenario: Scenario, compared: ComparedProbe) -> Severity:
+    """Return ERROR if the job fails in *scenario*, or its other output changes the answer."""
+    if compared.has_failed:
+        return Severity.ERROR
+    answer = effect_on_answer(jobs, scenario, compared)
+    jobs.experiments.check_is_decided(answer)
+    return answer.severity
 
 
 def _judge_with_control(
@@ -321,12 +347,19 @@ def _repeat_with_fixed_randomness(
     return replace(compared, evidence=evidence, is_random=True)
 
 
+def is_unseeded(jobs: JobExperiments, job: int) -> bool:
+    """Whether other instances of *job* return other values, because of their random numbers."""
+    return effect_of_randomness(jobs, job, in_other_instances=True) not in _NEGLIGIBLE
+
+
 def depends_on_randomness(jobs: JobExperiments, job: int) -> bool:
-    """Whether unseeded random numbers change the output by more than rounding errors would."""
+    """Whether the system's randomness changes the output by more than rounding errors would."""
     return effect_of_randomness(jobs, job) not in _NEGLIGIBLE
 
 
-def effect_of_randomness(jobs: JobExperiments, job: int) -> ChangeKind:
+def effect_of_randomness(
+    jobs: JobExperiments, job: int, in_other_instances: bool = False
+) -> ChangeKind:
     """Return how much those parts of the output vary that are constant with fixed random numbers.
 
     Runs of both kinds alternate.  Otherwise a coarse timestamp or duration could stay constant in
@@ -340,7 +373,8 @@ def effect_of_randomness(jobs: JobExperiments, job: int) -> ChangeKind:
     for number in range(1, _CONFIRMATIONS + 1):
         # Probes are cached by their repetition number.  Skip the numbers that confirm_difference()
         # has used, so that the job really runs now, between two of the runs with fixed numbers.
-        unfixed = jobs.output_lines(job, Probe(repetition=2 * _CONFIRMATIONS + number))
+        probe = Probe(repetition=2 * _CONFIRMATIONS + number, instance=number * in_other_instances)
+        unfixed = jobs.output_lines(job, probe)
         repeats.append(jobs.output_lines(job, fixed._replace(repetition=number)))
         change = compare_lines(first, unfixed, repeats).change
         if change is ChangeKind.NONE:

@@ -55,19 +55,19 @@ def test_call_that_starts_again_after_an_interruption_does_not_fail_the_simulati
     }
 
 
-def test_absolute_path_that_python_reads_is_a_warning(tmp_path):
+def test_absolute_path_that_python_reads_is_an_error(tmp_path):
     path = tmp_path / "disk/survey.txt"
     path.parent.mkdir()
     path.write_text("data")
     body = f"return open({str(path)!r}).read()"
     code, report = simulate(tmp_path / "job", body, "--select=baseline,portability")
     (finding,) = report["findings"]
-    assert (code, finding["severity"]) == (0, "warning")
+    assert (code, finding["severity"]) == (1, "error")
     assert str(path) in finding["cause"]
 
 
 def test_new_file_on_another_disk_does_not_break_later_runs(tmp_path):
-    end = f"open({str(tmp_path / 'done')!r}, 'x').close(); print(sorted(results))"
+    end = f"open({str(tmp_path / 'done')!r}, 'x').close(); print(sorted(results.items()))"
     (tmp_path / "job").mkdir()
     master = write_program(tmp_path / "job", make_program(end=end, jobs=2))
     assert run_cli("simulate", master, "--select=baseline,order").exit_code == 0
