@@ -87,13 +87,12 @@ def require_jobs(experiments: Experiments) -> None:
     master_exit = baseline.last_exit
     if master_exit.report.reads_stdin and not (baseline.calls and baseline.has_worked):
         raise ConfigurationError(f"{program} cannot be simulated. {_STDIN_ADVICE}")
-    stderr_and_advice = "\n".join(
-        ["it said:", *(end_of_stderr(master_exit.stderr) or ["  nothing"]), *_advice(experiments)]
-    )
     if not baseline.contacted_project:
         when = "before it called pyboinc_master"
         if baseline.has_worked:
             when = "and never called pyboinc_master (or asks for another backend itself)"
+        stderr = end_of_stderr(master_exit.stderr) or ["  nothing"]
+        stderr_and_advice = "\n".join(["it said:", *stderr, *_advice(experiments)])
         raise ConfigurationError(
             f"{program} ended with exit code {master_exit.exit_code} {when}, so there is nothing "
             f"to simulate; {stderr_and_advice}"

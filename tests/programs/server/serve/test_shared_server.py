@@ -350,7 +350,7 @@ def square(number):
     return number ** 2
 
 def print_sum(pool, count):
-    print("The answer is", sum(pool.map(square, range(count))))
+    print("The answer is", sum(pool.map(square, range(count), chunksize=8)))
 
 if __name__ == "__main__":
     with Executor() as pool:
@@ -369,7 +369,7 @@ def test_pool_jobs_outlive_pool_on_standalone_server(tmp_path: Path) -> None:
     (workdir / "app_master.py").write_text(POOL)
     server, _ = serve(workdir)  # without workers
     first = workdir.start(command=MASTER_COMMAND)
-    until(has_jobs(workdir, 1), first, server)  # such short calls share one job
+    until(has_jobs(workdir, 1), first, server)
     kill(first)
     assert stop(server).code == 0
     server, _ = serve(workdir, "--workers=2")
