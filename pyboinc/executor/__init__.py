@@ -16,7 +16,7 @@ Beneath the public classes are five packages, each of which imports only those l
 
 * ``dispatch`` turns calls into jobs, and completes their futures.  Start reading there.
 * ``in_place`` runs calls on hosts that share the disk.
-* ``remote`` prepares calls for other computers, and tries them before anything is sent.
+* ``remote`` prepares calls for other computers, and reviews what those return.
 * ``cache`` decides which results of earlier runs are reused.
 * ``local`` runs calls on this computer.
 

@@ -91,15 +91,6 @@ class Change(NamedTuple):
     def content_path(self) -> str | None:
         return self.content if self.kind == "file" and isinstance(self.content, str) else None
 
-    def content_or_digest(self) -> bytes | str:
-        """Return the content if it is inline, or else the digest in the name of its file."""
-        path = self.content_path
-        return os.path.basename(path).partition("-")[0] if path else self.content
-
-    def content_digest(self) -> str:
-        content = self.content_or_digest()
-        return content if isinstance(content, str) else content_hash(content).hexdigest()
-
 
 class ChangeCollector:
     """Collects one job's changes from the upper layers of its overlays.

@@ -330,7 +330,7 @@ class WorkunitMaker:
     def create_trial(self, name: str, call: SpooledCall) -> None:
         """Create the workunit *name*: a copy of a held job, which tests whether hosts can run it.
 
-        It has a quorum of 1.  Unlike a pool's trial, it runs on a volunteer's host.
+        It has a quorum of 1.
         """
         groups = self._stage_jobs({name: call})
         [(shape, jobs)] = groups.items()

@@ -7,6 +7,7 @@ what hosts return.
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable, Sequence
 
 from pyboinc.errors import SlaveError
@@ -70,7 +71,8 @@ class RemoteCallQueue(CallQueue):
         self._needs = context.needs
         self._reports = context.reports
         self._archives = ArchiveSelector(builder, policy.earlier)
-        self._review = CallReview(context, batch.show_notes)
+        began_at = batch.run.record.started_at if batch.run.record else time.time()
+        self._review = CallReview(context, batch.show_notes, began_at)
         self._symptoms = SymptomReports(context, shown_exceptions, batch.show_note_once)
 
     # Making jobs.

@@ -37,13 +37,9 @@ def is_same_value(imported: object, original: object) -> bool:
     return find_dependencies(imported, "value").key() == expected.key()
 
 
-def hash_process_settings() -> dict[str, bytes]:
-    values: dict[str, Any] = {
-        "the time zone": time.tzname,
-        "the recursion limit": sys.getrecursionlimit(),
-        **settings_of(set(sys.modules)),
-    }
-    return {name: key_of(value) for name, value in values.items()}
+def hash_process_settings() -> list[bytes]:
+    values = time.tzname, sys.getrecursionlimit(), *settings_of(set(sys.modules)).values()
+    return list(map(key_of, values))
 
 
 def package_variables(packages: Container[str]) -> dict[tuple[str, str], Any]:

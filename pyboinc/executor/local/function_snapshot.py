@@ -213,4 +213,4 @@ def _hash_program() -> str:
     sources = [source for _, source in read_code(imported_sources(), Path())]
     script = getattr(sys.modules["__main__"], "__file__", None) or ""
     arguments = text_of(arguments_if_running(script))
-    return digest(*hash_process_settings().values(), *sources, arguments).hex()
+    return digest(*hash_process_settings(), *sources, arguments).hex()

@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import glob
 import os
-import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -131,9 +130,14 @@ class ReturnedCall:
 
 
 class CallReview:
-    """Reviews the returned calls of one function.  *warn* shows a message to the user."""
+    """Reviews the returned calls of one function.  *warn* shows a message to the user.
 
-    def __init__(self, context: FunctionContext, warn: Callable[[str], None]) -> None:
+    The run *began_at* this time, before any interruptions.
+    """
+
+    def __init__(
+        self, context: FunctionContext, warn: Callable[[str], None], began_at: float
+    ) -> None:
         self.context = context
         self.needs = context.needs
         self.function = context.function
@@ -144,7 +148,7 @@ class CallReview:
         self._shared_appends = SharedAppends()
         self.stop_waiting = self._shared_appends.stop_waiting
         self._announced_programs: set[str] = set()
-        self._began_at = time.time() - _CLOCK_TOLERANCE_SECONDS
+        self._began_at = began_at - _CLOCK_TOLERANCE_SECONDS
 
     def decide(self, returned: ReturnedCall) -> CallVerdict:
         """Return the verdict; raise ``SlaveError`` to fail the call, ``NotNamed`` to stop all."""

@@ -168,11 +168,13 @@ def _parts_of_database(connection: Any) -> _Parts | None:
 
     if not isinstance(connection, sqlite3.Connection):
         return None
-    # A new cursor does not have the connection's `row_factory`.
-    databases = sqlite3.Cursor(connection).execute("PRAGMA database_list").fetchall()
-    if any(file for _, _, file in databases):
-        return None
-    return "\n".join(connection.iterdump()), ()
+    row_factory = connection.row_factory
+    connection.row_factory = None  # `iterdump` expects tuples too
+    try:
+        files = [file for _, _, file in connection.execute("PRAGMA database_list")]
+        return None if any(files) else ("\n".join(connection.iterdump()), ())
+    finally:
+        connection.row_factory = row_factory
 
 
 def _parts_of_function(function: FunctionType, modules: Container[str]) -> _Parts:

@@ -54,14 +54,14 @@ class ChangeKind(IntEnum):
     """How two texts or answers differ, from harmless to certainly wrong."""
 
     NONE = 0
-    POSITION = 1
-    """The same values appear in other places.  That matters if position identifies a value."""
-    ROUNDING = 2
+    ROUNDING = 1
     """Floats differ by more than EQUAL_TOLERANCE, but by no more than rounding errors explain."""
-    LAYOUT = 3
+    LAYOUT = 2
     """The bytes of a file differ, but in its format equal data can have different bytes."""
-    LEFTOVER = 4
+    LEFTOVER = 3
     """A restarted program has left extra files, such as a backup, beside the expected ones."""
+    POSITION = 4
+    """The same values appear in other places.  That matters if position identifies a value."""
     VALUE = 5
     """Values, lines or files are different, missing or added."""
 

@@ -30,6 +30,7 @@ from pathlib import Path
 from pyboinc.file_events import is_within
 from pyboinc.jobs.state_names import CHECKPOINT_FILE, STATE_DIRECTORY
 from pyboinc.slave.stamps import stamp_as_numbers
+from pyboinc.system import landlock
 from pyboinc.system.short_paths import is_in_short_path
 from pyboinc.utils.filesystem.spellings import respell_below
 from pyboinc.utils.introspection.user_code import is_users_file
@@ -224,7 +225,9 @@ class Redirector:
             return True
         if is_directory:  # only an empty one can be replaced, and the real one says so
             return access is FileAccess.REPLACE and any(self._uncopied_names(real))
-        return access is FileAccess.UPDATE and status.st_size > MAX_FETCHED_BYTES
+        # The kernel refuses that write.  Where it cannot, even a large file needs a copy.
+        is_large = access is FileAccess.UPDATE and status.st_size > MAX_FETCHED_BYTES
+        return is_large and landlock.is_available()
 
     def _fetch_parent(self, real: str, is_outside: bool) -> None:
         parent = os.path.dirname(real)

@@ -46,7 +46,7 @@ ALLOWED = {
         (f"simulator/pyboinc_simulator/probes/{file}.py", "pickle.loads"): (
             "inside a probe, on the state that the same job of the user's has saved"
         )
-        for file in ("job_state", "repairs")
+        for file in ("job_state", "repairs", "resumed_entropy")
     },
     ("pyboinc/executor/in_place/worker.py", "pickle.load"): (
         "the program's own state, from a private file that a signed permit names"

@@ -35,7 +35,6 @@ from pyboinc.codec import (
     table_reducers,
     tables,
 )
-from pyboinc.executor.remote.program.definition_registry import LoadedClassRegistry
 
 VALUES = codec_tables.values()
 
@@ -81,13 +80,6 @@ def test_dtype_of_every_column_round_trips(column: str) -> None:
     assert (type(decoded[column]), decoded[column]) == (type(dtypes[column]), dtypes[column])
     assert same_value(data, encode(decoded), CLASSES)
     assert not same_value(data, encode(pd.Series({column: pd.Int16Dtype()})), CLASSES)
-
-
-def test_dtype_that_hosts_of_earlier_labs_accept_in_a_call_is_written_as_they_read_it() -> None:
-    dtype = pd.CategoricalDtype(["a"])
-    data = encode(pd.Int64Dtype(), registry=LoadedClassRegistry({}))
-    assert tables.__name__.encode() not in data
-    assert b"CategoricalDtype" in encode(dtype, registry=LoadedClassRegistry({}))
 
 
 # ---- hostile bytes ------------------------------------------------------------------------

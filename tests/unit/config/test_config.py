@@ -153,7 +153,7 @@ def test_setting_sources_follow_precedence_order(
 ) -> None:
     setting = data.draw(st.sampled_from(SETTINGS))
     # An argument of None counts as not given, and a single setting conflicts with no other.
-    value = (VALUES | {"slurm": st.just("-c 4")})[setting.name]
+    value = (VALUES | {"slurm": st.just("-c 4"), "ssh": st.just(("ws1",))})[setting.name]
     sources = ["argument", setting.flag, setting.variables[0]]
     if setting.in_file:
         sources.append(config.FILE_NAME)

@@ -6,9 +6,8 @@ left for it when the package is added.  Its workunit is therefore created *held*
 version has the package.
 
 A host may have the package anyway, because some app versions use the host's own Python.  So a copy
-of one job is sent to a host, and its output is discarded.  This module calls that a *trial*, though
-it is unrelated to the local trials of a pool.  If the trial gets past its imports, the jobs are
-released too.
+of one job is sent to a host, and its output is discarded.  This module calls that a *trial*.  If
+the trial gets past its imports, the jobs are released too.
 """
 
 from __future__ import annotations

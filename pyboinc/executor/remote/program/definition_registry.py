@@ -31,14 +31,6 @@ from pyboinc.slave.random_generators import generators_in
 from pyboinc.utils.introspection.sentinels import is_sentinel, variables_holding
 
 
-class LoadedClassRegistry(Registry):
-    """A codec registry that accepts any loaded class.  Use it only for trusted data."""
-
-    def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
-        cls = imported_attribute(module, name)
-        return new_rebuilder(cls, trusted=True) if isinstance(cls, type) else None
-
-
 class DefinitionRegistry(Registry):
     """A codec registry that records the definitions and packages that calls refer to."""
 

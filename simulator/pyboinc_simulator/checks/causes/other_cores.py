@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 from pyboinc_simulator.answers.lines import (
     ROUNDING_TOLERANCE,
+    SMALL_TOLERANCE,
     ChangeKind,
     Tolerance,
     compare_lines,
@@ -24,7 +25,7 @@ _MORE_CORES = 8, 10, 9
 """Numbers above OTHER_CORES, one of which divides most round amounts of work."""
 
 _AGREEMENT = Tolerance(ROUNDING_TOLERANCE)
-_ROUNDING = Tolerance(1e-4)
+_ROUNDING = Tolerance(SMALL_TOLERANCE)
 """Allows for sums of 32-bit floats that are added in other groups."""
 
 

@@ -113,7 +113,7 @@ class ComparedRun:
 
     @property
     def severity(self) -> Severity:
-        return Severity.ERROR if self.change in _CHANGED_ANSWERS else Severity.WARNING
+        return Severity.ERROR if self.change >= ChangeKind.POSITION else Severity.WARNING
 
     @property
     def evidence(self) -> tuple[str, ...]:
@@ -143,9 +143,6 @@ class ComparedRun:
         candidates += [use.location for use in files if use is not None]
         return next(filter(None, candidates), master_exit.report.handler)
 
-
-_CHANGED_ANSWERS = ChangeKind.VALUE, ChangeKind.POSITION
-"""The other changes are within the tolerances, or leave the answer's values as they are."""
 
 _EFFECTS = {
     ChangeKind.NONE: "nothing changes",

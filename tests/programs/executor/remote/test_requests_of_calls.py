@@ -202,7 +202,7 @@ def test_import_gets_the_file_that_a_variable_has_open(tmp_path, top, gain, is_i
 @pytest.mark.parametrize("variable", ["db", "db.cursor()"])
 def test_call_fails_if_the_main_block_has_changed_its_database_in_memory(tmp_path, variable):
     top = "db = sqlite3.connect(':memory:'); db.execute('create table t as select 7')"
-    top += f"; t = {variable}"
+    top += f"; db.row_factory = lambda _, row: {{row[0]: 0}}; t = {variable}"
     source = WITH_SETUP.format(top=top, gain="sum(n for n, in t.execute('select * from t'))")
     workdir = Workdir(tmp_path, {"fit.py": source})
     assert run(workdir, "fit.py").stdout == "[7, 14]\n"

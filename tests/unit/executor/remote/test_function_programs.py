@@ -56,7 +56,7 @@ def test_run_stops_if_its_jobs_keep_waiting_for_a_program(cause, running, stops)
 @pytest.mark.parametrize(("result", "is_needed"), [(7, False), (None, True)])
 def test_absent_program_is_needed_if_the_call_has_no_output(result, is_needed):
     needs = Mock(known=Observation())
-    review = CallReview(Mock(needs=needs, programs=FunctionPrograms([])), Mock())
+    review = CallReview(Mock(needs=needs, programs=FunctionPrograms([])), Mock(), 0.0)
     requirements = Mock(needed_programs=NeededPrograms)
     output = JobOutput([result], reports={0: CallReport(absent_programs=["sort"])})
     missed = review._observe_programs(ReturnedCall(Mock(), requirements, output, 0))

@@ -17,13 +17,10 @@ from pyboinc.slave.calls.observers.program_uses import ProgramUse, ShimStart, cl
         (ShimStart.WITHOUT_DATA, "", "returns", "absent"),
         (ShimStart.WITHOUT_DATA, "", "fails", "missed"),
         (ShimStart.WITHOUT_DATA, "", "returns to a quorum", "missed"),
-        (ShimStart.WITH_OUTPUT, "", "returns", "missed queried"),
-        (ShimStart.WITH_OUTPUT, "", "fails", "missed"),
-        (ShimStart.WITH_OUTPUT, "", "returns to a quorum", "missed"),
-        (ShimStart.WITH_INPUT, "", "returns", "missed"),
-        (ShimStart.WITH_INPUT, "has_fallback", "returns", "absent"),
-        (ShimStart.WITH_INPUT, "has_fallback", "returns to a quorum", "absent"),
-        (ShimStart.WITH_INPUT, "has_fallback", "fails", "missed"),
+        (ShimStart.WITH_DATA, "", "returns", "missed"),
+        (ShimStart.WITH_DATA, "has_fallback", "returns", "absent"),
+        (ShimStart.WITH_DATA, "has_fallback", "returns to a quorum", "absent"),
+        (ShimStart.WITH_DATA, "has_fallback", "fails", "missed"),
     ],
 )
 def test_program_is_missed_if_it_would_have_handled_data(start, facts, call, expected):
