@@ -304,3 +304,8 @@ def test_large_archive_is_not_unpacked(name: str, monkeypatch: pytest.MonkeyPatc
 def test_items_of_a_jobs_output_keep_their_index() -> None:
     lines = as_lines.lines_of_output(codec.encode([{"a": 1}, {"a": 2}]))
     assert lines == ["output[0]['a'] = 1", "output[1]['a'] = 2"]
+
+
+def test_rounding_error_does_not_hide_values_in_other_positions() -> None:
+    comparison = compare_printed("1\n4\n9\nmean 0.3000001\n", "9\n4\n1\nmean 0.3000002\n")
+    assert comparison.change is ChangeKind.POSITION
