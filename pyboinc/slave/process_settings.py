@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from importlib import import_module
 from typing import Any, Callable, NamedTuple
 
@@ -44,6 +45,28 @@ def _set_print_options(numpy: Any, value: tuple[Any, ...]) -> None:
     numpy.set_printoptions(**{name: option for name, option in value if name in known})
 
 
+def _filters_with_errors(warnings: Any) -> tuple[Any, ...]:
+    """Return the warning filters up to the last "error".  Later ones change only what is shown."""
+    filters = list(warnings.filters)
+    while filters and filters[-1][0] != "error":
+        filters.pop()
+    return tuple(
+        (action, _text(message), category.__module__, category.__name__, _text(module), line)
+        for action, message, category, module, line in filters
+    )
+
+
+def _text(pattern: Any) -> str:
+    return str(getattr(pattern, "pattern", pattern) or "")
+
+
+def _add_filters(warnings: Any, filters: tuple[Any, ...]) -> None:
+    for action, message, package, name, module, line in reversed(filters):
+        with suppress(ImportError, AttributeError):  # this host cannot issue such a warning
+            category = getattr(import_module(package), name)
+            warnings.filterwarnings(action, message, category, module, line)
+
+
 PORTABLE_SETTINGS = {
     "decimal.getcontext()": ProcessSetting("decimal", _decimal_context, _set_decimal_context),
     "numpy's error handling": ProcessSetting(
@@ -54,4 +77,9 @@ PORTABLE_SETTINGS = {
     "numpy's print options": ProcessSetting(
         "numpy", lambda numpy: tuple(numpy.get_printoptions().items()), _set_print_options
     ),
+}
+
+SETTINGS_FOR_HOSTS = {
+    **PORTABLE_SETTINGS,
+    "warnings.filters": ProcessSetting("warnings", _filters_with_errors, _add_filters),
 }

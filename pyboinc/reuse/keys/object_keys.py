@@ -416,7 +416,7 @@ class Dependencies:
         self.keys[self.register(cls)] = digest(" ".join(base_names).encode())
 
     def add_class_attributes(self, cls: type) -> None:
-        for attribute in vars(cls):
+        for attribute in list(vars(cls)):  # pickling an instance adds `__slotnames__`
             self.add_class_attribute(cls, attribute)
 
     def add_class_attribute(self, cls: type, attribute: str) -> None:

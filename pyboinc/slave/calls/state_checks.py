@@ -21,7 +21,7 @@ from pyboinc.slave.calls import CallStopped
 from pyboinc.slave.calls.by_value import VariableReader, owner_and_attribute
 from pyboinc.slave.calls.fingerprints import Fingerprint
 from pyboinc.slave.calls.script import is_left_undefined
-from pyboinc.slave.process_settings import PORTABLE_SETTINGS
+from pyboinc.slave.process_settings import SETTINGS_FOR_HOSTS
 
 _MISSING = object()
 
@@ -43,7 +43,7 @@ class ExpectedState(NamedTuple):
     aliases: dict[tuple[str, str], tuple[str, str]]
     """For a variable that holds the same object as a sent one, the name of that one."""
     settings: dict[str, bytes]
-    """The pickled values of ``PORTABLE_SETTINGS``, by name."""
+    """The pickled values of ``SETTINGS_FOR_HOSTS``, by name."""
     recursion_limit: int
     update_count: int
     """How many further pickles of variables the archive has."""
@@ -94,7 +94,7 @@ class StateChecker:
             if (value := _value_of(original)) is not _MISSING:
                 _assign(alias, value)
         for name, data in self._expected.settings.items():
-            PORTABLE_SETTINGS[name].apply(reader.load(data))
+            SETTINGS_FOR_HOSTS[name].apply(reader.load(data))
         sys.setrecursionlimit(max(sys.getrecursionlimit(), self._expected.recursion_limit))
 
     @contextmanager

@@ -53,17 +53,17 @@ def project(tmp_path: Path) -> Iterator[StandIn]:
     stand_in.close()
 
 
-def test_quick_calls_are_timed_locally_and_grouped(project: StandIn, tmp_path: Path) -> None:
+def test_quick_calls_are_grouped_once_a_job_has_timed_them(
+    project: StandIn, tmp_path: Path
+) -> None:
     workdir = BoincWorkdir(tmp_path / "job", project, {"fit.py": PROGRAM_WITH_MANY_CALLS})
     world = World(project)
     with world.at_work():
         run = workdir.run(command=[sys.executable, "fit.py"])
     world.close()
     assert run.stdout == f"{sum(n**3 % 10 for n in range(2_500))}\n0 1\n", run.stderr
-    assert "timing last_digit() locally, to choose how many calls make a job" in run.stderr
     jobs = project.select("select rsc_fpops_est from workunit order by id")
-    assert len(jobs) <= 4
-    assert jobs[0][0] >= 10 * 4e9
+    assert len(jobs) < 500, "only the first jobs of each core have a single call"
     spool_bytes = (tmp_path / "job" / ".pyboinc" / "spool").stat().st_size
     assert spool_bytes < 150_000, "the table is in an archive, which its two jobs share"
 
@@ -84,7 +84,6 @@ def test_job_size_targets_minutes_of_work_within_limits(tmp_path: Path) -> None:
         return JobSizes(config.load(tmp_path, arguments=settings), lambda: VOLUNTEERS)
 
     default_sizes = sizes()
-    assert default_sizes.needs_timing(100) and not default_sizes.needs_timing(99)
     call_times = [CallTime(), *(call_time({2: 2 * seconds}) for seconds in (1e-4, 1, 60, 1000))]
     assert [default_sizes.calls_in_job(estimate, 10**5, 0) for estimate in call_times] == [
         1,

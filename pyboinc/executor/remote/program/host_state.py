@@ -54,7 +54,7 @@ from pyboinc.slave.calls.fingerprints import (
     layers_of,
 )
 from pyboinc.slave.calls.state_checks import ExpectedState, VariableCheck, shown_name
-from pyboinc.slave.process_settings import PORTABLE_SETTINGS
+from pyboinc.slave.process_settings import SETTINGS_FOR_HOSTS
 from pyboinc.slave.random_generators import generators_in
 
 _SET_IT_THERE = "set it in the pool's initializer, or outside the `if __name__` block"
@@ -149,7 +149,7 @@ class StateRecorder:
                 self._check(name, code, _UNSENDABLE, has_copy=True)
         self._check_unused(used, classes)
 
-        self._record_settings(packages.union(*(found.modules for found in used)))
+        self._record_settings(packages.union({"warnings"}, *(found.modules for found in used)))
         self._publish()
 
     def _new_among(
@@ -219,7 +219,7 @@ class StateRecorder:
         return unsent
 
     def _record_settings(self, modules: set[str]) -> None:
-        for name, setting in PORTABLE_SETTINGS.items():
+        for name, setting in SETTINGS_FOR_HOSTS.items():
             if name not in self._settings and setting.module in modules & sys.modules.keys():
                 self._settings[name] = self._pickle(setting.get(sys.modules[setting.module]))
 

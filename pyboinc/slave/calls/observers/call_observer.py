@@ -14,6 +14,7 @@ from pyboinc import file_events
 from pyboinc.file_events import FileEvent
 from pyboinc.slave.calls.files.outline import Outline
 from pyboinc.slave.calls.job_options import JobOptions
+from pyboinc.slave.calls.observers.abandoned_programs import wait_for_abandoned_programs
 from pyboinc.slave.calls.observers.absent_paths import AbsentPaths
 from pyboinc.slave.calls.observers.call_interrupter import CallInterrupter
 from pyboinc.slave.calls.observers.commands import ParsedCommand
@@ -193,6 +194,7 @@ class CallObserver:
             for observer in in_order:
                 observers.enter_context(observer.watching())
             yield
+            wait_for_abandoned_programs()
 
     @contextmanager
     def _in_call(self) -> Iterator[ExitStack]:

@@ -66,6 +66,13 @@ def test_call_fails_without_an_absolute_path_that_the_user_has(tmp_path, body):
     assert PATH_ADVICE in ran.stderr
 
 
+def test_job_waits_for_a_program_that_its_call_has_left_running(tmp_path):
+    body = "subprocess.Popen('echo start > a.txt; sleep 1; echo end >> a.txt', shell=True)"
+    workdir = script(tmp_path, body, "with Pool() as pool: pool.apply(call, [0])")
+    run(workdir, "fit.py")
+    assert (workdir / "a.txt").read_text() == "start\nend\n"
+
+
 def test_call_fails_if_its_host_lacks_the_directory_that_its_command_writes_to(tmp_path):
     workdir = script_with_unshared_disk(tmp_path, "system('echo 1 > {disk}/out/new.txt'); return 1")
     (workdir / ".disk/out").mkdir()

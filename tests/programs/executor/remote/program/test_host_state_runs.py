@@ -200,6 +200,18 @@ RIGHT = {
     numpy.seterr(under="raise")
     sys.setrecursionlimit(5000)""",
     ),
+    "warnings that are errors": (
+        """import warnings
+    try:
+        return warnings.warn("ignored"), warnings.warn("did not converge")
+    except UserWarning as warning:
+        return str(warning)""",
+        """
+    import warnings
+    warnings.simplefilter("error", UserWarning)
+    warnings.filterwarnings("ignore", "ignored")""",
+    ),
+    "class that holds an instance of itself": ("return Fit.only.n", "Fit.only = Fit()"),
 }
 
 
