@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cache
-from itertools import islice
+from itertools import filterfalse, islice
 from pathlib import Path, PurePath
 
 from pyboinc.executor.paths_in_text import home_directory
@@ -23,7 +23,7 @@ from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.shipping.analysis.send_policy import has_suspicious_name
 from pyboinc.slave.calls.files.outline import Outline
-from pyboinc.slave.files_left import is_log_file
+from pyboinc.slave.files_left import is_hidden, is_log_file
 
 MAX_FILES = 2_000
 """The size limit of an outline.  Each placeholder needs one of the user's inotify watches."""
@@ -78,9 +78,10 @@ class Outlines:
         # Resending a call updates its submission time, although it needs no newer files.
         is_current = submitted_at <= self._searched_at or all(call.extra_paths for call in calls)
         is_complete = self._is_complete and is_current
-        if names and self._is_cut_off and not self._has_noted_limit:
+        inputs = list(filterfalse(is_hidden, names)) if self._is_cut_off else []
+        if inputs and not self._has_noted_limit:
             self._has_noted_limit = True
-            self._notes.append(notes.outline_ends(self.requests.function, names))
+            self._notes.append(notes.outline_ends(self.requests.function, inputs))
         executable = sorted(self._executable.intersection(names))
         return Outline(names, executable, sorted(self._empty.intersection(names)), is_complete)
 
