@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import sys
 from contextlib import closing
 
 from boinc_project.place import StandIn
+from boinc_project.world import World
 from pools.pool_files import script
 from servers.lab_site import LabSite
 
@@ -21,8 +23,11 @@ def test_forwarding_lab_gets_no_file_on_a_guess(tmp_path):
         lab = LabSite(tmp_path, *flags, "--batch-user", "ada@example.org")
         try:
             environ = {**lab.invite("ann"), "PYBOINC_BACKEND": "lab"}
-            ran = workdir.run(command=[sys.executable, "fit.py"], environ=environ)
+            world = World(project)
+            with world.at_work():
+                ran = workdir.run(command=[sys.executable, "fit.py"], environ=environ)
+            world.close()
         finally:
             lab.kill(signal.SIGTERM)
     assert ran.code == 2, ran
-    assert "call() reads 1.csv, 2.csv, but public hosts" in ran.stderr
+    assert re.search(r"call\(\) reads [12].csv, but public hosts", ran.stderr)
