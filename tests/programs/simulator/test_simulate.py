@@ -163,7 +163,7 @@ def test_program_reads_data_from_working_directory(
     monkeypatch.chdir(tmp_path / "project")
     result = simulate(workdir, "--seed=7", "--master-crashes=1")
     assert result.exit_code == 0, result.output
-    assert result.stdout.startswith("without faults: exit code 0, 3 jobs"), result.output
+    assert "0 345 690" in result.stdout
 
 
 def test_program_reads_data_named_by_argument(

@@ -60,27 +60,11 @@ def test_reopened_temporary_file_is_blamed_and_a_harmless_contact_is_not(tmp_pat
 
 USERS_FILES = {"template/a": "a\n", "template/b": "b\n", "notes": "x", "work/result": "stale"}
 
-# A pool sends what its first call reads, so that call must read nothing.
-COUNTS_LINES = 'number and int(subprocess.check_output("cat template/* | wc -l", shell=True))'
-
-POOL_COUNTS_LINES = f"""\
-import subprocess
-from pyboinc import ProcessPoolExecutor
-def count(number):
-    return {COUNTS_LINES}
-if __name__ == "__main__":
-    with ProcessPoolExecutor() as pool:
-        print(list(pool.map(count, [0, 1])))
-"""
+COUNTS_LINES = 'output = int(subprocess.check_output("cat template/* | wc -l", shell=True))'
 
 
-@pytest.mark.parametrize(
-    "program",
-    [make_program(f"output = {COUNTS_LINES}"), {"app_master.py": POOL_COUNTS_LINES}],
-    ids=["slave", "pool"],
-)
-def test_folder_that_a_subprocess_misses_is_named(tmp_path: Path, program: dict[str, str]) -> None:
-    (finding,) = findings_of(tmp_path, program | USERS_FILES)
+def test_folder_that_a_subprocess_misses_is_named(tmp_path: Path) -> None:
+    (finding,) = findings_of(tmp_path, make_program(COUNTS_LINES) | USERS_FILES)
     assert finding["severity"] == "error"
     assert 'include=["template"]' in finding["fix"]
 

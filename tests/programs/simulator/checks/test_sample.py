@@ -163,9 +163,9 @@ def test_failing_jobs_are_an_error(tmp_path):
     assert "ZeroDivisionError" in finding["evidence"][-1]
 
 
-def test_pool_is_sampled_by_calls_and_a_file_that_it_may_send_later_is_no_finding(tmp_path):
+def test_pool_is_sampled_by_calls_which_get_the_files_that_they_could_request(tmp_path):
     script = write_program(tmp_path, {"app_master.py": POOL, "rare.dat": "7"})
     report = simulate(script, "--sample=3", "--select=baseline")
     (finding,) = report["findings"]
     assert (finding["severity"], finding["evidence"][0]) == ("warning", "job 299, invert(299):")
-    assert "job 149 lacks rare.dat" in report["checks"][0]["incomplete"][-1]
+    assert not report["checks"][0]["incomplete"]
