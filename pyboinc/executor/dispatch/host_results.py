@@ -32,7 +32,7 @@ from pyboinc.jobs.backend_api import Job
 from pyboinc.master.batch import MasterBatch
 from pyboinc.reuse.runs.write_log import WriteKind
 from pyboinc.shipping.archive.declared_programs import DeclaredPrograms
-from pyboinc.slave.files_left import describe_loss
+from pyboinc.slave.files_left import describe_loss, is_log_file, may_be_result
 from pyboinc.slave.needed_programs import NeededPrograms
 
 
@@ -113,9 +113,9 @@ class HostResults:
         self._batch.run.log_writes(WriteKind.BY_CALL, [str(file.path) for file in files])
         # `lost` maps the name of each file that could not be saved to the reason.
         lost = self._returned_files.put_in_place(files, position, is_new=not pending.is_cached)
-        for name in (file.display_name for file in files if file.may_be_result):
-            if name in lost and output.result_or_error(position) is None:
-                error = SlaveError(describe_loss(pending.queue.name, name, lost[name]))
+        for name, problem in lost.items():
+            if output.result_or_error(position) is None and may_be_result(name):
+                error = SlaveError(describe_loss(pending.queue.name, name, problem))
                 return output._replace(exceptions={**output.exceptions, position: error})
         if output_name := _only_output_withheld(files, lost):
             text = (
@@ -215,7 +215,7 @@ def _only_output_withheld(files: Sequence[ReceivedFile], lost: Container[str]) -
     hosts may create files.  A file that is refused for its name, such as ``run.sh``, does not
     count, because it is more likely a scratch file.
     """
-    outputs = [file for file in files if file.may_be_result]
+    outputs = [file for file in files if not (file.is_of_library or is_log_file(file.display_name))]
     are_withheld = all(
         file.display_name in lost
         and file.job.requirements.placement_rules.places_without_pattern

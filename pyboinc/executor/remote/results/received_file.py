@@ -19,7 +19,7 @@ from pyboinc.slave.call_format import APPENDED, BEGUN, ReturnedFile
 from pyboinc.slave.calls.files.call_files import path_of
 from pyboinc.slave.calls.files.output_patterns import matching_patterns, split_parents
 from pyboinc.slave.calls.results.call_report import CallReport
-from pyboinc.slave.files_left import is_hidden, is_log_file
+from pyboinc.slave.files_left import is_hidden
 from pyboinc.slave.host_paths import restore_in_bytes
 from pyboinc.slave.portable_paths import absolute_path, relative_name
 
@@ -83,10 +83,6 @@ class ReceivedFile:
         """Whether the file is hidden, under a name that the function does not spell out."""
         is_spelled = any(part in self.job.hidden_names for part in self.display_name.split("/"))
         return is_hidden(self.display_name) and not is_spelled
-
-    @property
-    def may_be_result(self) -> bool:
-        return not (self.is_of_library or is_log_file(self.display_name))
 
     @property
     def roots(self) -> list[str]:

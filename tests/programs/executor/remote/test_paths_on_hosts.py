@@ -50,7 +50,7 @@ USES_HOME = """out = Path("~/out").expanduser() / str(argument)
     out.mkdir(parents=True)
     (out / "copy.txt").write_text(open(os.path.expanduser(f"~/data/{argument}.txt")).read())
     if not os.path.exists(".pyboinc"):
-        os.system("for d in ~/.library $XDG_CACHE_HOME; do mkdir -p $d; touch $d/fonts; done")"""
+        os.system("n=lib; for d in ~/.$n $XDG_CACHE_HOME; do mkdir -p $d; touch $d/fonts; done")"""
 
 
 def test_home_directory_leads_to_the_same_files_on_a_host(home):
@@ -58,7 +58,7 @@ def test_home_directory_leads_to_the_same_files_on_a_host(home):
     assert "fonts" not in ran.stderr
     copies = [path.read_text() for path in sorted(home.glob("out/*/copy.txt"))]
     assert copies == ["input 0", "input 1", "input 2"]
-    assert not (home / ".library").exists()
+    assert not (home / ".lib").exists()
 
 
 @pytest.mark.linux
@@ -75,10 +75,10 @@ def test_command_line_may_have_paths_in_the_home_directory(home, has_tilde):
     assert (home / "out/1.txt").read_text() == "input 1"
 
 
-def test_call_fails_if_its_only_result_is_in_a_hidden_directory_at_home(home):
+def test_run_fails_if_the_only_result_is_in_a_hidden_directory_at_home(home):
     body = "out = Path.home() / '.fit'; out.mkdir(); (out / 'a.txt').touch()"
     stderr = run(script(home / "job", body, "", [0]), "fit.py", code=1, HOME=str(home)).stderr
-    assert "its file ../.fit/a.txt is outside" in stderr
+    assert "is left out: ../.fit/a.txt is outside" in stderr
     assert "write it under a name that is not hidden" in stderr
 
 
