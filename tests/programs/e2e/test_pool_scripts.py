@@ -53,11 +53,13 @@ def run(
 
 
 def simulate(workdir: Workdir) -> str:
-    """Run the script with ``pyboinc simulate``; assert that it passes, and return the output."""
+    """Run the script with ``pyboinc simulate``; assert that it ends well, and return the output."""
     with quick_simulations():
         flags = ("--select=faults", "--hosts=5", "--processes=1", "--seed=1")
         result = run_cli("simulate", workdir / "fit.py", *flags)
-    assert result.exit_code == 0, result.output
+    # The script asserts its results and prints none, so the simulation is incomplete.
+    assert result.stdout.startswith("without faults: exit code 0"), result.output
+    assert "0 errors, 0 warnings" in result.stdout, result.output
     return result.output
 
 

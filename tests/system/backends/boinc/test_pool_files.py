@@ -1,4 +1,4 @@
-"""Tests that a BOINC project's hosts get no file that was neither read nor named."""
+"""Tests that a BOINC project's hosts get no file that was not named."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from boinc_project.place import StandIn
 from boinc_project.world import World
 from pools.pool_files import SCRIPT
 
-DOUBLES_ITS_FILE = """__import__("time").sleep(2.1 * (argument == 0))  # one more call is tried
-    Path(f"{argument}.out").write_text(2 * Path(f"data/set{argument}.csv").read_text())"""
+DOUBLES_ITS_FILE = """text = Path(f"data/set{argument}.csv").read_text()
+    Path(f"{argument}.out").write_text(2 * text)"""
 
 
 @pytest.fixture
@@ -24,7 +24,7 @@ def project(tmp_path):
         yield stand_in
 
 
-def test_run_stops_before_the_first_job_and_prints_the_include_that_works(project, tmp_path):
+def test_run_stops_at_the_first_result_and_prints_the_line_that_works(project, tmp_path):
     source = SCRIPT.format(body=DOUBLES_ITS_FILE, settings="", arguments="range(3)")
     workdir = BoincWorkdir(tmp_path / "job", project, {"fit.py": source})
     (workdir / "data").mkdir()
@@ -32,13 +32,13 @@ def test_run_stops_before_the_first_job_and_prints_the_include_that_works(projec
         (workdir / f"data/set{number}.csv").write_text(str(number))
     command = [sys.executable, "fit.py"]
 
-    refused = workdir.run(command=command)
-    assert (refused.code, workdir.select("select id from workunit")) == (2, [])
-    lines = re.findall(r"(?m)^    (\w+ = .*)", refused.stderr)
-    assert lines == ['include = ["data/set*.csv"]', 'outputs = ["*.out"]'], refused
-
-    (workdir / "pyboinc.toml").write_text("\n".join(lines))
     with closing(World(project)) as world, world.at_work():
+        for line in ('include = ["data/set*.csv"]', 'outputs = ["*.out"]'):
+            refused = workdir.run(command=command)
+            assert refused.code == 2, refused
+            assert re.findall(r"(?m)^    (\w+ = .*)", refused.stderr) == [line], refused
+            with open(workdir / "pyboinc.toml", "a") as file:
+                print(line, file=file)
         ran = workdir.run(command=command)
     assert ran.code == 0, ran
     assert [(workdir / f"{number}.out").read_text() for number in range(3)] == ["00", "11", "22"]

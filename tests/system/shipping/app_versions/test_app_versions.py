@@ -551,6 +551,7 @@ def test_app_version_contains_only_slave_side_modules(python3_form: BuiltVersion
         for name in (
             "covers",
             "exit_code",
+            "landlock",
             "lifetimes",
             "overlays",
             "peak_memory",
