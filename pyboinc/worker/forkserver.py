@@ -102,8 +102,8 @@ def _open_lifeline() -> None:
     os.close(reader)
 
 
-def _gpu_variables(request: RunRequest) -> dict[str, str]:
-    return {} if request.gpu is None else {DEVICES_VARIABLE: request.gpu}
+def _variables_of(request: RunRequest) -> dict[str, str]:
+    return request.variables | ({} if request.gpu is None else {DEVICES_VARIABLE: request.gpu})
 
 
 class _ForkingStarter:
@@ -159,7 +159,7 @@ class _ForkingStarter:
 def _run_forked_slave(program: SlaveProgram, request: RunRequest) -> int:
     os.setpgid(0, 0)
     os.closerange(3, LIFELINE)  # the server's descriptors
-    os.environ.update(_gpu_variables(request))
+    os.environ.update(_variables_of(request))
     if "numpy.random" in sys.modules:  # unlike `random`, it does not reseed itself after a fork
         sys.modules["numpy.random"].seed()
     if request.runner is not None:
@@ -220,7 +220,7 @@ def _spawn_slave(environment: dict[str, str], preload: list[str], request: RunRe
         str(request.restart_point),
     ]
     variables = environment | processes.slot_variables(request.slot) | variables_for(request.cores)
-    variables |= _gpu_variables(request)
+    variables |= _variables_of(request)
     was_inheritable = os.get_inheritable(LIFELINE)
     os.set_inheritable(LIFELINE, True)
     try:

@@ -14,6 +14,7 @@ class RunRequest:
     So is ``file_room``, which becomes that of the ``slave.Instance``.
     The slave's numerical libraries get a thread for each of its ``cores``.  ``gpu`` is its value
     of CUDA_VISIBLE_DEVICES: one device, or "" for none.  With None, the variable is not set.
+    ``variables`` are further environment variables of the slave.
 
     ``fault`` is the fault to inject, if any (``slave_faults.KINDS``), and the number ``salt``
     selects one of the ways in which that fault can happen.  If ``suspended`` is set, the process is
@@ -58,6 +59,7 @@ class RunRequest:
         temporary_directory: str = "",
         cores: int = 1,
         gpu: str | None = None,
+        variables: dict[str, str] | None = None,
         runner: tuple[str, str] | None = None,
     ) -> None:
         self.name = name
@@ -79,6 +81,7 @@ class RunRequest:
         self.temporary_directory = temporary_directory
         self.cores = cores
         self.gpu = gpu
+        self.variables = variables or {}
         self.runner = runner
 
     @property

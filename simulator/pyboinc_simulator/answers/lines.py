@@ -65,6 +65,10 @@ class ChangeKind(IntEnum):
     VALUE = 5
     """Values, lines or files are different, missing or added."""
 
+    @property
+    def alters_answer(self) -> bool:
+        return self >= ChangeKind.POSITION
+
 
 class Tolerance(NamedTuple):
     """By how much the user lets numbers differ.

@@ -4,7 +4,7 @@
 emulator, the injected faults depend only on the seed and the job and instance numbers.  Without a
 fault, an instance ends as the real run of its slave did (``slaves.py``).
 
-A ``DistinctJob`` is a slave with its input and limits.  Equal calls share one, so that the slave is
+A ``DistinctJob`` is a slave with its input and limits.  All runs share it, so that the slave is
 really run only once.
 """
 

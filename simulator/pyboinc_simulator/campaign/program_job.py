@@ -9,7 +9,7 @@ same job.
 from __future__ import annotations
 
 import math
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
@@ -50,6 +50,24 @@ class SimulatedBatch:
     jobs: dict[int, ProgramJob] = field(default_factory=dict)
     states: Counter[ProgramJobState] = field(default_factory=Counter)
     retries: int = 0  # instances sent beyond the quorums of their jobs
+    _occurrences: Counter[DistinctJob] = field(default_factory=Counter)
+    _failed: defaultdict[DistinctJob, list[DistinctJob]] = field(
+        default_factory=lambda: defaultdict(list)
+    )
+
+    def next_occurrence(self, job: DistinctJob) -> DistinctJob:
+        """Return *job* with a number that no equal job has.
+
+        A job that the program submits again after a failure takes the failed one's place.  It then
+        draws the same random numbers, so that the answer can be compared.
+        """
+        if failed := self._failed.get(job):
+            return failed.pop(0)
+        self._occurrences[job] += 1
+        return job._replace(occurrence=self._occurrences[job] - 1)
+
+    def note_failure(self, job: DistinctJob) -> None:
+        self._failed[job._replace(occurrence=0)].append(job)
 
     def counts(self) -> Counts:
         return Counts(
@@ -65,8 +83,7 @@ class SimulatedBatch:
 class ProgramJob:
     """The job for one *call* of the user's program, and what has happened to it so far.
 
-    *distinct_job* is its slave, input and limits.  Jobs that have the same ones share one real run
-    of the slave.
+    *distinct_job* is its slave, input and limits.  All simulated runs share one real run of it.
     """
 
     batch: SimulatedBatch

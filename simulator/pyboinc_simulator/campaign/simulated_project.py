@@ -304,6 +304,7 @@ class SimulatedProject:
             limits.cores,
             gpu=gpu,
         )
+        job = self._batch.next_occurrence(job)
         if not self._slaves.is_sampling:
             self._slaves.submit(job)
         return job
@@ -425,6 +426,7 @@ class SimulatedProject:
     def _record_failure(self, number: int) -> Failure:
         job = self.jobs[number]
         failure = failure_of(job.database_rows())
+        job.batch.note_failure(job.distinct_job)
         if not failure.cancelled:
             self.failures[number] = failure
             self._failure_counts[job.distinct_job] += 1

@@ -86,6 +86,8 @@ class DistinctJob(NamedTuple):
 
     *archive* is the path of the zipped code, and *slave* the script's name in it.  *fault* names a
     fault to inject into the process, and *salt* varies its effect.  *gpu* is as in ``RunRequest``.
+    *occurrence* tells apart the jobs of a batch that are otherwise equal, since each of them draws
+    its own random numbers.
     """
 
     archive: str
@@ -98,6 +100,12 @@ class DistinctJob(NamedTuple):
     fault: str | None = None
     salt: int = 0
     gpu: str | None = None
+    occurrence: int = 0
+
+    @property
+    def variables(self) -> dict[str, str]:
+        """The environment variables that only this job has."""
+        return {entropy.OCCURRENCE_VARIABLE: str(self.occurrence)} if self.occurrence else {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -372,6 +380,7 @@ class Slaves:
             debugger=self.debugger,
             cores=job.cores,
             gpu=job.gpu,
+            variables=job.variables,
             on_poll=self.watchdog.on_poll,
         )
 
@@ -444,9 +453,22 @@ class Slaves:
     def _send(self, worker: Worker, job: DistinctJob) -> None:
         slot = next(name for name in map(str, count()) if name not in self._running)
         directory = str(self._directory / "slots" / slot)
-        request = RunRequest(slot, directory, max_output=self.max_output, **job._asdict())
-        request.memory = local_memory(job.memory)
-        request.disk = local_disk(job.disk, str(self._directory))
+        request = RunRequest(
+            slot,
+            directory,
+            archive=job.archive,
+            slave=job.slave,
+            input=job.input,
+            time_limit=job.time_limit,
+            memory=local_memory(job.memory),
+            disk=local_disk(job.disk, str(self._directory)),
+            max_output=self.max_output,
+            fault=job.fault,
+            salt=job.salt,
+            cores=job.cores,
+            gpu=job.gpu,
+            variables=job.variables,
+        )
         if all(running.worker is not worker for running in self._running.values()):
             self._last_report_at[worker] = time.monotonic()
         self._running[request.name] = _AssignedJob(job, request, worker)

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import os
 import re
-from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import chain
@@ -34,12 +33,10 @@ from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.local_comparison import compare_with_local_run
 from pyboinc_simulator.checks.running.experiments import (
     Experiments,
-    NotObserved,
     end_of_stderr,
     exit_text,
 )
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments, line_at_fault
-from pyboinc_simulator.checks.running.varying_outputs import is_unseeded
 from pyboinc_simulator.probes.probe import Probe
 
 NAME = "baseline"
@@ -118,8 +115,6 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     result.exercised.append(_describe_run(baseline))
     result.add(_failed_job(experiments) or _failed_program(baseline))
     report_warnings(experiments, result)
-    with experiments.budget.suspended():
-        _check_equal_inputs(experiments, result)
     if not baseline.has_worked:
         return
     if compared:
@@ -171,30 +166,6 @@ def _note_files_left(experiments: Experiments, result: CheckResult) -> None:
         note = printable_line(f"job {first} {warnings[first]}")
         more = f"; so did {pluralize(len(others), 'other job')}" if others else ""
         result.not_checked.append(note + more)
-
-
-def _check_equal_inputs(experiments: Experiments, result: CheckResult) -> None:
-    """Report jobs with equal inputs, whose outputs may differ on volunteers.
-
-    In a simulation such jobs share one output, but real ones would each draw their own random
-    numbers.
-    """
-    jobs = JobExperiments(experiments)
-    counts = Counter(call.job for call in jobs.calls)
-    repeated = [job for job, call in enumerate(jobs.calls) if counts[call.job] > 1]
-    if repeated:  # only a sample of these jobs is tested, so this note is always given
-        result.not_checked.append(
-            f"whether jobs with equal inputs return different outputs: {len(repeated)} such jobs "
-            "share one output for each input here; if they may differ, add a number to each input"
-        )
-    for job, *_ in jobs.sample(repeated):
-        with suppress(NotObserved):  # the job can't be run on its own; the note above must do
-            if is_unseeded(jobs, job):
-                result.incomplete.append(
-                    f"{counts[jobs.calls[job].job]} jobs have the input of job {job} and draw "
-                    "unseeded random numbers, but share one output in a simulation; give each job "
-                    "its number as part of the input"
-                )
 
 
 def _describe_run(baseline: SimulatedRun) -> str:

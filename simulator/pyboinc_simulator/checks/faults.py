@@ -86,7 +86,7 @@ class Verdict:
 
     @property
     def is_same(self) -> bool:
-        return self.compared.change is not ChangeKind.VALUE
+        return not self.compared.change.alters_answer
 
     @property
     def not_compared(self) -> dict[str, str]:
@@ -266,7 +266,7 @@ def _has_answer_of(experiments: Experiments, scenario: Scenario, run: SimulatedR
     # without faults.
     varies_without_faults = any(experiments.compare(baseline, repeat).change for repeat in repeats)
     comparison = experiments.compare(expected, actual, repeats if varies_without_faults else ())
-    return comparison.change is not ChangeKind.VALUE
+    return not comparison.change.alters_answer
 
 
 def _explain(experiments: Experiments, verdict: Verdict) -> Finding:
@@ -285,7 +285,7 @@ def _explain(experiments: Experiments, verdict: Verdict) -> Finding:
     # it is an error.  If any check is ignored, it must therefore not be cut short, as it may be
     # inside explaining().
     with suppress(OutOfTime) if experiments.options.ignore else experiments.explaining():
-        if (scenario := _smallest_scenario(experiments, run)) is not None:
+        if (scenario := _smallest_scenario(experiments, run, compared.change)) is not None:
             return _finding_for(experiments, scenario, run, finding)
     return finding
 
@@ -308,9 +308,11 @@ def _events_of(run: SimulatedRun) -> Iterator[Event]:
     yield from (Event(Kind.FIRST, job) for job in dict.fromkeys(run.arrivals))
 
 
-def _smallest_scenario(experiments: Experiments, run: SimulatedRun) -> Scenario | None:
+def _smallest_scenario(
+    experiments: Experiments, run: SimulatedRun, change: ChangeKind
+) -> Scenario | None:
     def fails(events: list[Event]) -> bool:
-        return experiments.still_shows(Scenario.of(*events), ChangeKind.VALUE)
+        return experiments.still_shows(Scenario.of(*events), change)
 
     events = list(_events_of(run))
     # The program may omit failed jobs on purpose, so blame the wrong outputs.

@@ -17,7 +17,7 @@ from pyboinc_simulator.answers.compare import Comparison
 from pyboinc_simulator.answers.files_written import contents_of
 from pyboinc_simulator.answers.generated_names import pattern_of
 from pyboinc_simulator.answers.ignored_files import is_compared
-from pyboinc_simulator.answers.lines import ChangeKind, shape_of, words_of
+from pyboinc_simulator.answers.lines import shape_of, words_of
 from pyboinc_simulator.campaign.masters.local_workers import LocalWorkers
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
@@ -53,7 +53,7 @@ def compare_with_local_run(experiments: Experiments, result: CheckResult) -> Fin
         finding = Finding(result.name, Severity.ERROR, title, evidence=evidence)
         return _explain_by_workers(experiments, finding)
     compared = experiments.judge(local)
-    if compared.change is ChangeKind.VALUE:
+    if compared.change.alters_answer:
         compared = experiments.judge(local, _runs_with_other_durations(experiments))
     if not experiments.check_values_differ(compared):
         if reason := _overlooked_difference(experiments, full_local_run):
@@ -115,10 +115,10 @@ def _examine_difference(
     comparison = experiments.compare(
         local.answer, replace(baseline, printed_earlier=local.answer.printed), [second_local_answer]
     )
-    is_repeatable = comparison.change is ChangeKind.VALUE
+    is_repeatable = comparison.change.alters_answer
     finding = Finding(result.name, Severity.ERROR, _TITLE)
     # Local calls finish in any order, so such a difference is left to the check "order".
-    if experiments.attempt(Scenario.of(Event(Kind.REVERSED))).change is ChangeKind.VALUE:
+    if experiments.attempt(Scenario.of(Event(Kind.REVERSED))).change.alters_answer:
         doubt = ", and also depends on the order of results; see the check order"
     elif is_repeatable:
         legend = "locally (-) and on volunteers (+), of which either may be wrong:"
@@ -180,7 +180,7 @@ def _explain_by_files(
     if only_local:
         answer = experiments.campaign.run_with_files(only_local).answer
         expected = _without_call_side_effects(experiments, local).answer
-        if experiments.compare(expected, answer).change is not ChangeKind.VALUE:
+        if not experiments.compare(expected, answer).change.alters_answer:
             names = shorten_list(sorted(only_local), _MAX_NAMES_SHOWN)
             cause = (
                 f"its calls write {names}, which stay on the hosts; if the program is given these "
@@ -204,7 +204,7 @@ def _explain_by_workers(experiments: Experiments, finding: Finding) -> Finding:
     """Return *finding* with what is learned from local runs that make one call at a time."""
     with experiments.explaining(), experiments.limited_by_baseline():
         shared = _run_serially(experiments, LocalWorkers.ONE)
-        if experiments.judge(shared).change is not ChangeKind.VALUE:
+        if not experiments.judge(shared).change.alters_answer:
             hint = "with one worker the answers agree; look for something that running calls share"
             return replace(finding, evidence=(*finding.evidence, hint), root_check=shared_host.NAME)
         fresh = _run_serially(experiments, LocalWorkers.ONE_FOR_EACH_CALL)
@@ -214,7 +214,7 @@ def _explain_by_workers(experiments: Experiments, finding: Finding) -> Finding:
             return _with_leaked_state(finding, shared)
         repeat = _run_serially(experiments, LocalWorkers.ONE_FOR_EACH_CALL)
         comparison = experiments.compare(fresh.answer, shared.answer, [repeat.answer])
-        if comparison.change is ChangeKind.VALUE:
+        if comparison.change.alters_answer:
             legend = "with a process for each call (-), and with one for all calls (+):"
             return _with_leaked_state(
                 replace(finding, evidence=(legend, *comparison.lines)), shared

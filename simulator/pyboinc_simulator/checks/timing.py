@@ -185,7 +185,7 @@ def _require_only_durations(
         for line in difference.replacements
     }
     compared = experiments.judge(run, [another_day])
-    if compared.change is not ChangeKind.VALUE:
+    if not compared.change.alters_answer:
         return
     for difference in compared.comparison.worst:
         if not difference.replacements or difference.replacements & by_other_jumps:

@@ -1,9 +1,9 @@
 """Makes the random numbers of a simulated program repeatable, even if it sets no seed.
 
 A generator without a seed gets one that is derived from the process's *key*, the line that asks for
-it, and how often that line has asked.  A master's key is one of two numbers.  A job's is its input,
-and that of a pool's call is the call's own, so that it draws the same numbers in a local worker.
-Each *instance* of a job has other seeds, as on real hosts.
+it, and how often that line has asked.  A master's key is one of two numbers.  A job's is its input
+and its occurrence.  That of a pool's call is the call's own, so that it draws the same numbers in a
+local worker.  Each *instance* of a job has other seeds, as on real hosts.
 
 ``os.urandom``, ``uuid`` and the tokens of ``secrets`` stay random, and so does a forked process.
 """
@@ -36,6 +36,9 @@ from pyboinc.utils.introspection.user_code import is_users_file
 
 VARIABLE = "PYBOINC_SIMULATION_ENTROPY"
 """Asks a process that runs jobs to fix their entropy."""
+
+OCCURRENCE_VARIABLE = "PYBOINC_SIMULATION_OCCURRENCE"
+"""Has the job's number among the equal jobs of its batch, unless it is the first."""
 
 _SEED_BYTES = 16
 
@@ -153,7 +156,8 @@ class _Entropy:
 
     def _on_job(self, *_: object) -> None:
         with process_hooks.UNOBSERVED:
-            self.begin(Path(os.environ[IN_SLOT], INPUT).read_bytes())
+            occurrence = os.environ.pop(OCCURRENCE_VARIABLE, "").encode()
+            self.begin(Path(os.environ[IN_SLOT], INPUT).read_bytes() + occurrence)
 
     def _on_call(self, _event: str, arguments: tuple[Any, ...]) -> None:
         self._use_key(arguments[0])  # the pool has seeded the generators that exist

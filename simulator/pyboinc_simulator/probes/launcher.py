@@ -134,6 +134,8 @@ class ProbedJob:
     cores: int = 1
     gpu: str | None = None
     """The device that the job sees, as ``RunRequest.gpu`` has it."""
+    variables: dict[str, str] | None = None
+    """The variables that this job has besides the *environment*, which forks have already."""
     is_resumed: bool = True
     """Whether the job starts again after an interruption."""
     meanwhile: Callable[[], object] | None = None
@@ -246,12 +248,13 @@ class ProbedJob:
             max_output=self.max_output,
             sent=_SENT_AT,
             hash_seed=None if hash_seed == HASH_SEED else hash_seed,
+            variables=self.variables,
             runner=(PROCESS_MODULE, json.dumps(order)),
         )
 
     def _run_interpreter(self, order: ProbeOrder, hash_seed: int) -> int | None:
         environment = {**self.environment, "PYTHONHASHSEED": str(hash_seed)}
-        environment |= variables_for(self.cores)
+        environment |= variables_for(self.cores) | (self.variables or {})
         if Trait.BLAS_KERNEL in order.traits:
             environment |= variables_for_other_kernel(platform.machine(), environment)
         if self.gpu is not None:

@@ -7,7 +7,6 @@ set.  A job that depends on its seed even without a kill is left to the checks *
 
 from __future__ import annotations
 
-from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.scenario import RESUME_KINDS, Event, Kind, Scenario
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments
 from pyboinc_simulator.checks.running.varying_outputs import (
@@ -56,10 +55,10 @@ def needs_resume(jobs: JobExperiments, scenario: Scenario, compared: ComparedPro
                 "program's answer can show whether that matters, so test it without --sample"
             )
         return not uninterrupted.evidence
-    if effect_on_answer(jobs, scenario, compared).change is not ChangeKind.VALUE:
+    if not effect_on_answer(jobs, scenario, compared).change.alters_answer:
         return False
     if not uninterrupted.evidence:
         return True
     others = (event for event in scenario if event.kind not in RESUME_KINDS)
     other_seed = Scenario.of(*others, Event(Kind.HOST, job, name=Trait.HASH_SEED))
-    return effect_on_answer(jobs, other_seed, uninterrupted).change is not ChangeKind.VALUE
+    return not effect_on_answer(jobs, other_seed, uninterrupted).change.alters_answer

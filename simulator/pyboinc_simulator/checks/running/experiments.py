@@ -113,7 +113,7 @@ class ComparedRun:
 
     @property
     def severity(self) -> Severity:
-        return Severity.ERROR if self.change >= ChangeKind.POSITION else Severity.WARNING
+        return Severity.ERROR if self.change.alters_answer else Severity.WARNING
 
     @property
     def evidence(self) -> tuple[str, ...]:
@@ -257,7 +257,7 @@ class Experiments:
             self.incomplete_reasons.append(reason)
 
     def check_values_differ(self, compared: ComparedRun) -> bool:
-        """Return whether the answer of *compared* has other values than the baseline's.
+        """Return whether the answer of *compared* has other values, or has them in other places.
 
         If that can't be decided, the check is marked as incomplete.  If only the user's tolerance
         makes the answer the same, the check will say so, because a fault that hits more jobs may
@@ -266,13 +266,10 @@ class Experiments:
         is_accepted = self.options.sameness.is_declared and not compared.change
         if is_accepted and compared.run is not None and not self.budget.is_explaining:
             repeats = [repeat.answer for repeat in self.repeats_for(compared.run)]
-            if (
-                compare(self.baseline.answer, compared.run.answer, repeats).change
-                is ChangeKind.VALUE
-            ):
+            if compare(self.baseline.answer, compared.run.answer, repeats).change.alters_answer:
                 self.has_tolerated_change = True
         self.check_is_decided(compared)
-        return compared.change is ChangeKind.VALUE
+        return compared.change.alters_answer
 
     def check_is_decided(self, compared: ComparedRun) -> None:
         """Make the check incomplete if a file has changed, but its data may be the same."""

@@ -134,7 +134,7 @@ def _effect_of_abandoned_files(
     if not names or probe.repair:  # no scenario describes a repair
         return ()
     answer = effect_on_answer(jobs, Scenario.of_probe(job, probe), compared)
-    if answer.change is not ChangeKind.VALUE:
+    if not answer.change.alters_answer:
         return ()
     return (f"{jobs.describe(job)}, also returns its temporary file {names[0]}",)
 
@@ -178,7 +178,7 @@ def _check_logs_are_unused(jobs: JobExperiments, job: int, probe: Probe, names: 
     if logs := list(filter(is_log_file, names)):
         scenario = Scenario.of_probe(job, probe)
         answer = jobs.experiments.attempt(scenario)
-        if answer.change is ChangeKind.VALUE:
+        if answer.change.alters_answer:
             jobs.experiments.mark_incomplete(
                 f"job {job} returns another {logs[0]}, and {answer.effect} when {scenario}; a file "
                 "that is named like a log is not compared, so rename it if it has results"

@@ -353,20 +353,30 @@ def test_failure_whose_effect_is_within_the_tolerance_is_listed(tmp_path: Path) 
     assert "a small bias" in run_check(tmp_path, files, "failed-job")["not_checked"][0]
 
 
-@pytest.mark.parametrize(("output", "status"), [("random.random()", "incomplete"), ("1", "ok")])
-def test_random_jobs_with_equal_inputs_make_the_baseline_incomplete(
-    tmp_path: Path, output: str, status: str
-) -> None:
-    """Simulated jobs with equal inputs share one output; real ones draw their own random numbers.
+SAMPLES = """\
+from pyboinc import pyboinc_call, pyboinc_master
 
-    The master is edited to give all three jobs the input 1.
-    """
-    files = make_program(f"output = {output}", jobs=3)
-    files["app_master.py"] = files["app_master.py"].replace('.py", number)', '.py", 1)')
-    report = simulate(write_program(tmp_path, files), "--select=baseline", "--time-budget=1e-9")
-    (check,) = report["checks"]
-    assert check["status"] == status
-    assert any("3 such jobs share" in note for note in check["not_checked"])
+samples = []
+
+def make_calls():
+    for _ in range(3):
+        pyboinc_call("app_slave.py", 1)
+
+def retry(failure):
+    pyboinc_call("app_slave.py", 1)
+
+pyboinc_master(make_calls, samples.append, handle_error=retry)
+assert len(set(samples)) == 3
+print(sorted(samples))
+"""
+
+
+def test_jobs_with_equal_inputs_draw_their_own_random_numbers(tmp_path: Path) -> None:
+    """A job that is submitted again after a failure draws those of the failed one."""
+    files = make_program("output = random.random()") | {"app_master.py": SAMPLES}
+    checks = "--select=baseline,failed-job,portability"
+    report = simulate(write_program(tmp_path, files), checks)
+    assert {check["status"] for check in report["checks"]} == {"ok"}, report
 
 
 SKIPS_SAVED_RESULTS = """\
