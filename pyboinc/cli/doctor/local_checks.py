@@ -151,11 +151,11 @@ def check_private_files(path: Path) -> DoctorFinding:
 
     That needs an overlay mount, which keeps the writes of one call hidden from the others.
     """
-    if supports_private_files(str(path)):
+    if supports_private_files([str(path)], str(path)):
         return DoctorFinding.ok("each call of an Executor has private files")
     return DoctorFinding.note(
         "no private files for the calls of an Executor: an overlay cannot be mounted here",
-        "calls write to the real files: give each call its own file names",
+        "its calls run one at a time: give each its own file names, and use ProcessPoolExecutor",
     )
 
 

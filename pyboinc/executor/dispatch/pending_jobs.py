@@ -304,7 +304,6 @@ class PendingJobs:
         is_typical = self._review_and_deliver(job, outcome) or job.queue.jobs_need_copy
         self._resolve_held_back_jobs(job)
         self._call_logs.remove(self._call_logs.by_sequence().get(sequence, []))
-        self.private_changes.warn_of_collision()
         if is_typical:  # a call that stopped at a missing file would distort the time estimate
             job.queue.call_time.record_job(details, call_count)
 

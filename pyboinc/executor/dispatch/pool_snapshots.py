@@ -6,7 +6,6 @@ kind: for local jobs, for jobs that run in place, or for jobs that are packed an
 
 from __future__ import annotations
 
-import functools
 import os
 import sys
 from collections.abc import Callable
@@ -19,13 +18,14 @@ from pyboinc import system
 from pyboinc.executor.dispatch.call_replay import ReplayRunner
 from pyboinc.executor.dispatch.session import Session
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot, LiveFunction
+from pyboinc.executor.local.job_server import SCRATCH_DIRECTORY
 from pyboinc.executor.local.local_runner import LocalRunner
+from pyboinc.executor.local.private_files.private_view import supports_private_files
 from pyboinc.executor.local.workers import WorkerOptions
 from pyboinc.executor.program_calls import split_callable
 from pyboinc.reuse.keys.function_keys import function_name
 from pyboinc.reuse.keys.hashing import digest
 from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
-from pyboinc.utils.messages.log import say
 from pyboinc.worker.local_gpus import device_for
 
 _directories_by_state: dict[str, dict[Path, int]] = {}
@@ -50,10 +50,8 @@ class PoolSnapshots:
         self._has_gpu = bool(device_for(session.master.batch.settings.limits))
         has_overlays = system.HAS_OVERLAYS and not self._has_gpu  # GPU jobs are never forked
         self.private_files = private_files and has_overlays
-        self._lacks_private_files = private_files and not has_overlays
-        # Private files need overlay mounts.  Without them, the next best thing is to make a call
-        # wait before it overwrites a file that another running call has overwritten.
-        self.options = options._replace(takes_turns=True) if self._lacks_private_files else options
+        self._asks_for_private_files = private_files
+        self.options = options
         self._cell = 0  # the number of the notebook cell that submitted the latest call
         self._snapshots: dict[object, FunctionSnapshot] = {}
 
@@ -101,13 +99,13 @@ class PoolSnapshots:
         if not is_local:
             with unshadowed_imports():  # a local pool loads no code for hosts
                 from pyboinc.executor.dispatch.host_route import RemoteFunction
-        elif self._lacks_private_files:
-            _warn_of_real_files("a pool with a GPU" if self._has_gpu else "this system")
 
         if not (is_local or session.replay) and (in_place := self._snapshot_in_place(function)):
             return in_place
         runner_class = ReplayRunner if session.replay else LocalRunner
         live = self._prepare(function, runner_class)
+        if is_local and not session.replay:
+            live.runner.runs_alone = self._lacks_private_files(live.runner)
         # With private files each job gets a fresh fork, so the options for workers don't apply.
         options = WorkerOptions() if live.runner.private_files else self._options_of_workers()
 
@@ -131,6 +129,22 @@ class PoolSnapshots:
             snapshot.start_copy(live, options, latest_copy)
         return snapshot
 
+    def _lacks_private_files(self, runner: LocalRunner) -> bool:
+        """Whether this computer cannot give jobs the private files that the pool asks for."""
+        if not self._asks_for_private_files:
+            return False
+        state = runner.state_directory
+        # Before the first call, only the job directory exists.
+        parent = f"{state}/{SCRATCH_DIRECTORY}" if os.path.isdir(state) else os.path.dirname(state)
+        if self.private_files and supports_private_files(runner.writable_directories, parent):
+            return False
+        subject = "a pool with a GPU" if self._has_gpu else "this system"
+        self._session.master.batch.show_note_once(
+            f"{subject} has no private files, so the calls of an Executor run one at a time; if "
+            "each call uses file names of its own, use ProcessPoolExecutor or private_files=False"
+        )
+        return True
+
     def _prepare(
         self, function: Callable[..., Any], runner_class: type[LocalRunner]
     ) -> LiveFunction:
@@ -139,7 +153,6 @@ class PoolSnapshots:
         live = LiveFunction(function, self._initializer, batch.directory.path, runner_class)
         if not self.private_files and runner_class is LocalRunner:
             live.runner.private_files = False
-            live.runner.takes_turns = self.options.takes_turns
         if batch.settings.keep_generators:
             live.keep_generators()
         else:
@@ -155,8 +168,7 @@ class PoolSnapshots:
         if not batch.decide_on_place():
             return None
         name = function_name(function)
-        has_private_files = self.private_files or self._lacks_private_files
-        live = None if has_private_files else self._prepare(function, LocalRunner)
+        live = None if self._asks_for_private_files else self._prepare(function, LocalRunner)
         if live is None or uses_shared_object(live):
             cause = "uses an object of multiprocessing" if live else "has private files"
             batch.show_note_once(f"{name}() {cause}, so it does not run in place")
@@ -181,15 +193,6 @@ class PoolSnapshots:
             if snapshot.copy:
                 snapshot.copy.stop(signal_number)
         self._snapshots.clear()
-
-
-@functools.cache  # once in a program
-def _warn_of_real_files(subject: str) -> None:
-    say(
-        f"pyboinc: warning: {subject} has no private files, so calls share the real ones; they "
-        "take turns if they overwrite the same file in Python, but otherwise each needs file names "
-        "of its own (if they have them, pass private_files=False)"
-    )
 
 
 def _separate_streams(live: LiveFunction) -> None:

@@ -21,7 +21,6 @@ from pyboinc.executor.dispatch.job_state import PendingJob
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.local.job_server import SCRATCH_DIRECTORY
 from pyboinc.executor.local.local_runner import writable_directories
-from pyboinc.executor.local.private_files.collisions import find_collision, forget_collision
 from pyboinc.executor.local.private_files.files_in_place import ChangeApplier
 from pyboinc.executor.local.private_files.unfinished_jobs import find_unfinished
 from pyboinc.executor.newer_files import NewerFiles
@@ -31,7 +30,6 @@ from pyboinc.jobs.jobdir.previous import WRITTEN_BY_EXECUTORS_FILE
 from pyboinc.master.batch import MasterBatch
 from pyboinc.reuse.runs.write_log import WriteKind
 from pyboinc.utils.filesystem import disk
-from pyboinc.utils.messages.formatting import Alert
 
 
 class _HeldBackJob(NamedTuple):
@@ -143,6 +141,8 @@ class PrivateChanges:
 
     def must_wait(self, queue: CallQueue) -> bool:
         """Whether the jobs of *queue* run one at a time, and one of them is pending."""
+        if queue.runs_alone:  # the calls of another function may use the same file names
+            return any(job.queue.runs_alone for job in self._jobs.values())
         return queue in self._serial_queues and self._has_job(queue)
 
     def release_held_back(self, finished: PendingJob) -> Iterator[tuple[PendingJob, JobOutput]]:
@@ -185,18 +185,6 @@ class PrivateChanges:
             if is_killed or stored.read_output(job.sequence) is None:
                 self._files.apply_unfinished(job, will_be_redone=True)
             job.forget()
-        forget_collision(self._scratch)
         # Outputs that are not handled yet may refer to files in the scratch directory.
         if not self._directory.collect_arrivals():
             disk.remove_tree(self._scratch)
-
-    def warn_of_collision(self) -> None:
-        """Warn if jobs have overwritten one real file together, for lack of private files."""
-        if path := find_collision(self._scratch):
-            self._batch.warn_once(
-                Alert(
-                    f"calls overwrite {path} at the same time, and this system has no private "
-                    "files (see pyboinc doctor): results may be wrong; give each call its own file "
-                    "name"
-                )
-            )

@@ -119,6 +119,7 @@ class FunctionSnapshot:
         _, _, bound_keywords = split_callable(live.runner.function)
         self.has_bound_keywords = bool(bound_keywords)
         self.private_files = live.runner.private_files
+        self.runs_alone = live.runner.runs_alone
         self.working_directory = os.getcwd()
         self.reads_command_line = not _COMMAND_LINE_NAMES.isdisjoint(live.dependencies.names_read)
         self.seeds = live.runner.random_streams.digests

@@ -20,7 +20,6 @@ from typing import Any, TextIO
 
 from pyboinc import slave
 from pyboinc.executor.local.local_runner import LocalRunner
-from pyboinc.executor.local.private_files.collisions import watch_for_collisions
 from pyboinc.executor.local.private_files.private_view import PrivateView, create_private_view
 from pyboinc.jobs.state_names import STATE_DIRECTORY
 from pyboinc.slave.calls.worker_name import name_as_worker
@@ -54,9 +53,9 @@ def serve_jobs(runner: LocalRunner, connection: socket, pipes: PipeEnds, lifelin
 
     state = runner.state_directory
     scratch = f"{state}/{SCRATCH_DIRECTORY}"
-    # `view` is None if the system has no overlay file systems.  Jobs then use the real files, and
-    # can only report that they overwrite each other's.
-    view = create_private_view(runner.writable_directories, [STATE_DIRECTORY, state], scratch)
+    view = None
+    if not runner.runs_alone:
+        view = create_private_view(runner.writable_directories, [STATE_DIRECTORY, state], scratch)
 
     job_lifeline, job_lifeline_writer = os.pipe()
     connection.sendall(pack((os.getpid(), memory_used())))
@@ -68,8 +67,6 @@ def serve_jobs(runner: LocalRunner, connection: socket, pipes: PipeEnds, lifelin
         processes.die_with_parent(job_lifeline, server_pid)
         processes.close_all(pipes.orders, pipes.pids, pipes.statuses, lifeline, job_lifeline_writer)
         redirect_output(request.slot)
-        if view is None:
-            watch_for_collisions(scratch)
         name_as_worker()
         # Give inherited `multiprocessing` queues and managers their own threads and connections.
         _multiprocessing_util._run_after_forkers()

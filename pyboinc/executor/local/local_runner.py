@@ -28,7 +28,6 @@ from pyboinc.executor.inherited_files import LogCapture
 from pyboinc.executor.local.call_writes import CallWrites
 from pyboinc.executor.local.finished_calls import CallLogReader, CallLogs, CallLogWriter
 from pyboinc.executor.local.local_instance import LocalCallInstance
-from pyboinc.executor.local.private_files.collisions import Turns
 from pyboinc.executor.local.private_files.lock_files import unhandled_lock
 from pyboinc.executor.local.private_files.private_view import PrivateView
 from pyboinc.executor.local.recording.call_recorder import CallRecorder
@@ -93,8 +92,6 @@ class _ProcessState:
     writes: CallWrites | None = None
     logs: LogCapture | None = None
     """Captures what calls write to files that the program already had open, such as a log."""
-    turns: Turns | None = None
-    """The locks on overwritten files, if the runner ``takes_turns``."""
     generators: list[tuple[GeneratorAdapter, str]] = field(default_factory=list)
     """The random generators that exist only in this process, for example because the initializer
     created them, each with the digest of its state."""
@@ -114,8 +111,8 @@ class LocalRunner:
     writable_directories: list[str]
     private_files: bool = True
     """Whether each job is a fork with private files, rather than one of many in a worker."""
-    takes_turns: bool = False
-    """Whether a call waits to overwrite a file until other calls that overwrote it have ended."""
+    runs_alone: bool = False
+    """Whether jobs run one at a time, because they cannot get the private files they ask for."""
     databases: list[str] = field(default_factory=list)
     """The SQLite databases that the function may use through the program's open connections."""
     kept_states: dict[str, str] | None = None
@@ -253,8 +250,6 @@ class LocalRunner:
             self.random_streams.run_initializer(self.initializer, modules)
             if process.recorder and not self.private_files:
                 process.recorder.events.reset()
-        if self.takes_turns:
-            process.turns = Turns(self.state_directory)
 
     def _before_lock(self, _event: str, arguments: tuple[Any, ...]) -> None:
         """A lock must be taken on the real file, so stop capturing a file that a call locks."""
@@ -330,8 +325,6 @@ class LocalRunner:
                 record = record._replace(seconds=seconds)
             if simulation_hooks.around_call:
                 simulation_hooks.around_call()
-            if self.process.turns:
-                self.process.turns.end_call()
             if len(calls) > 1:
                 job.fraction_done((position + 1) / len(calls))
 

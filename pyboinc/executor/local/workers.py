@@ -62,8 +62,6 @@ class WorkerOptions(NamedTuple):
     max_jobs_per_worker: int | None = None
     initial_workers: int = 1
     """How many workers start with the first job.  Others start when a job needs them."""
-    takes_turns: bool = False
-    """Whether a call waits to overwrite a file until other calls that overwrote it have ended."""
     cores: int = 1
     """How many cores each call has."""
     asks_for_gpu: bool = False

@@ -36,7 +36,10 @@ import pytest
 
 from pyboinc.errors import JobDirectoryError
 from pyboinc.executor.local.private_files.files_in_place import ChangeApplier
-from pyboinc.executor.local.private_files.private_view import create_private_view
+from pyboinc.executor.local.private_files.private_view import (
+    create_private_view,
+    supports_private_files,
+)
 from pyboinc.executor.own_files import MAX_INLINE_BYTES, Change
 from pyboinc.system import overlays
 from pyboinc.utils.filesystem import disk
@@ -110,7 +113,6 @@ class Program:
         results.mkdir()
         os.chdir(self.working_directory)
         view = create_private_view(self.folders, [".pyboinc"], str(self.scratch))
-        assert view is not None
 
         def work(number: int) -> None:
             view.begin_job()
@@ -183,12 +185,7 @@ class Barrier:
 
 def can_mount_overlays() -> bool:
     with tempfile.TemporaryDirectory() as folder:
-
-        def try_view() -> None:
-            os.chdir(folder)
-            assert create_private_view([folder], [], f"{folder}/own") is not None
-
-        return exits_successfully(fork(try_view))
+        return supports_private_files([folder], folder)
 
 
 pytestmark = [
@@ -540,7 +537,6 @@ def test_prepared_view_shows_edits_made_between_jobs(program: Program) -> None:
     def serve() -> None:
         os.chdir(program.folder)
         view = create_private_view(program.folders, [".pyboinc"], str(program.scratch))
-        assert view is not None
 
         def work(expected: tuple[str, bool]) -> None:
             view.begin_job()
@@ -868,7 +864,7 @@ def test_denied_syscall_falls_back_to_real_directory(program: Program) -> None:
         os.chdir(program.folder)
         before = [os.readlink(f"/proc/self/ns/{name}") for name in ("mnt", "user")]
         overlays._call_c_function = deny_after_steps
-        assert create_private_view(program.folders, [], str(program.scratch)) is None
+        assert not supports_private_files(program.folders, str(program.folder))
         assert [os.readlink(f"/proc/self/ns/{name}") for name in ("mnt", "user")] == before
         write("x", step)
 
@@ -884,7 +880,7 @@ def test_root_and_missing_directory_get_no_private_view(tmp_path: Path, folder: 
 
     def run() -> None:
         os.chdir(tmp_path)
-        assert create_private_view([folder], [], f"{tmp_path}/own") is None
+        assert not supports_private_files([folder], str(tmp_path))
         assert os.getcwd() == str(tmp_path)
 
     assert exits_successfully(fork(run))

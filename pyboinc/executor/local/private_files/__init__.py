@@ -19,5 +19,6 @@ directory when the job ends::
 * ``file_use.py`` and ``conflicts.py`` find the jobs that must be redone, because applying their
   files would undo another job's write.
 * ``unfinished_jobs.py`` keeps the files of jobs that died.
-* ``collisions.py`` handles calls that overwrite the same file when they have no private files.
+
+Where the system allows no overlays, the jobs use the real files, and so run one at a time.
 """

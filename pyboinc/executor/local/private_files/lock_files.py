@@ -20,10 +20,11 @@ Such a lock has these limits:
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 import re
 
-from pyboinc.executor.local.private_files.collisions import PathLocks
+from pyboinc.executor.own_files import content_hash
 
 _LOCK_NAME_PATTERN = re.compile(r"(?<![a-z])(lock|lck|mutex)[._-]?(file|dir|d)?$", re.IGNORECASE)
 """Matches the end of names such as ``db.lock``, ``lockfile`` or ``mutex.d``, but not ``block``."""
@@ -51,11 +52,43 @@ def unhandled_lock(error: BaseException | None) -> str:
     return ""
 
 
+class _PathLocks:
+    """Locks on paths, implemented as byte-range locks on the shared *file*; see fcntl(2)."""
+
+    def __init__(self, file: str) -> None:
+        self._descriptor = os.open(file, os.O_RDWR | os.O_CREAT, 0o666)
+        self._identity = os.fstat(self._descriptor)
+
+    def is_open(self) -> bool:
+        """Whether the lock file is still open.  A call may have closed or reused its descriptor."""
+        try:
+            return os.path.samestat(os.fstat(self._descriptor), self._identity)
+        except OSError:
+            return False
+
+    def try_lock(self, path: bytes) -> bool:
+        """Lock *path*, or return False if another process holds its lock."""
+        try:
+            self._set_lock(path, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except (BlockingIOError, PermissionError):
+            return False
+        return True
+
+    def unlock(self, path: bytes) -> None:
+        if self.is_open():
+            self._set_lock(path, fcntl.LOCK_UN)
+
+    def _set_lock(self, path: bytes, operation: int) -> None:
+        # Seven bytes keep the offset below the largest one that a file can have.
+        offset = int.from_bytes(content_hash(path).digest()[:7])
+        fcntl.lockf(self._descriptor, operation, 1, offset)
+
+
 class LockFiles:
     """The lock files of one job.  The real locks of all jobs are in the directory *scratch*."""
 
     def __init__(self, scratch: str) -> None:
-        self._locks = PathLocks(f"{scratch}/locks")
+        self._locks = _PathLocks(f"{scratch}/locks")
         self._held: set[str] = set()
         self._refused: set[str] = set()
 

@@ -23,7 +23,6 @@ import secrets
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import partial
 
 from pyboinc import system
 from pyboinc.executor.inherited_files import LogCapture
@@ -44,37 +43,32 @@ _MIN_POLLS = 4
 
 def create_private_view(
     directories: Sequence[str], shared: Sequence[str], scratch: str
-) -> PrivateView | None:
+) -> PrivateView:
     """Give each job that this process forks a private view of *directories*.
 
-    If the system does not allow this, change nothing and return None.  Otherwise the working
-    directory becomes ``/``.  Jobs still use the real files under the *shared* paths, which are
-    absolute or relative to the directories.  The directory *scratch* holds what jobs write, and
-    should be on the same disk.  It may be removed once all changes are applied and no job server is
-    left.
+    The working directory becomes ``/``.  Jobs still use the real files under the *shared* paths,
+    which are absolute or relative to the directories.  The directory *scratch* holds what jobs
+    write, and should be on the same disk.  It may be removed once all changes are applied and no
+    job server is left.
     """
-    if not system.HAS_OVERLAYS:
-        return None
     # Create the watchers before mounting, because they list the directories.  If the job server did
     # that through the overlays, these would cache entries that are outdated when a job starts.
     watcher = DirectoryWatcher(directories)
-    uses = FileUses(directories)
-    create = partial(PrivateView, directories, shared, scratch, watcher, uses)
-    # Try it in a child first: a failed setup can't be undone.
-    return create() if succeeds_in_fork(lambda: create().run_self_test()) else None
+    return PrivateView(directories, shared, scratch, watcher, FileUses(directories))
 
 
-def supports_private_files(directory: str) -> bool:
-    """Whether jobs in the writable *directory* would get a private view.
+def supports_private_files(directories: Sequence[str], parent: str) -> bool:
+    """Whether jobs can get a private view of *directories*.
 
-    The test leaves no files behind.  ``pyboinc doctor`` reports the answer.
+    The test keeps its files in the writable directory *parent*, and leaves none behind.
     """
     if not system.HAS_OVERLAYS:
         return False
-    scratch = f"{directory}/.pyboinc-{secrets.token_hex(4)}"
+    scratch = f"{parent}/.pyboinc-{secrets.token_hex(4)}"
     try:
+        # A child tries it, because a failed setup can't be undone.
         return succeeds_in_fork(
-            lambda: create_private_view([directory], [scratch], f"{scratch}/own") is not None
+            lambda: create_private_view(directories, [scratch], f"{scratch}/own").run_self_test()
         )
     finally:
         if os.path.exists(scratch):

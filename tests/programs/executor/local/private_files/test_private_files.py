@@ -194,10 +194,30 @@ if not os.path.exists("../killed"):
     assert (workdir / "rows").read_text() == "row"
 
 
-def test_collision_is_reported_without_overlays(tmp_path: Path) -> None:
-    before = "from pyboinc.system import overlays; del overlays.enter_namespace"
-    result = run(workdir_with(tmp_path, 'Path("out").write_text("x")\nmeet(number)', before))
-    assert result.stderr.count("out at the same time, and this system has no private") == 1, result
+TWO_SOLVERS = """
+import signal, subprocess
+from pyboinc import Executor
+from pyboinc.system import overlays
+
+def solve(number):
+    return int(subprocess.check_output(f"echo {number} > deck; sleep 0.05; cat deck", shell=True))
+
+def solve_too(number):
+    return solve(number)
+
+if __name__ == "__main__":
+    del overlays.enter_namespace
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    with Executor(4) as pool:
+        futures = [pool.submit([solve, solve_too][number % 2], number) for number in range(8)]
+        print([future.result() for future in futures])
+"""
+
+
+def test_calls_run_one_at_a_time_without_overlays(tmp_path: Path) -> None:
+    result = run(Workdir(tmp_path / "job", {"fit.py": TWO_SOLVERS}))
+    assert result.stdout == f"{list(range(8))}\n"
+    assert result.stderr.count("this system has no private files") == 1, result
 
 
 @pytest.mark.parametrize(
