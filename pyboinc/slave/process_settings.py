@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from contextlib import suppress
 from importlib import import_module
 from typing import Any, Callable, NamedTuple
@@ -45,14 +46,14 @@ def _set_print_options(numpy: Any, value: tuple[Any, ...]) -> None:
     numpy.set_printoptions(**{name: option for name, option in value if name in known})
 
 
-def _filters_with_errors(warnings: Any) -> tuple[Any, ...]:
+def _filters_with_errors(module: Any) -> tuple[Any, ...]:
     """Return the warning filters up to the last "error".  Later ones change only what is shown."""
-    filters = list(warnings.filters)
+    filters = list(module.filters)
     while filters and filters[-1][0] != "error":
         filters.pop()
     return tuple(
-        (action, _text(message), category.__module__, category.__name__, _text(module), line)
-        for action, message, category, module, line in filters
+        (action, _text(message), category.__module__, category.__name__, _text(origin), line)
+        for action, message, category, origin, line in filters
     )
 
 
@@ -60,11 +61,38 @@ def _text(pattern: Any) -> str:
     return str(getattr(pattern, "pattern", pattern) or "")
 
 
-def _add_filters(warnings: Any, filters: tuple[Any, ...]) -> None:
-    for action, message, package, name, module, line in reversed(filters):
+def _add_filters(module: Any, filters: tuple[Any, ...]) -> None:
+    for action, message, package, name, origin, line in reversed(filters):
         with suppress(ImportError, AttributeError):  # this host cannot issue such a warning
             category = getattr(import_module(package), name)
-            warnings.filterwarnings(action, message, category, module, line)
+            module.filterwarnings(action, message, category, origin, line)
+
+
+def _changed_options(pandas: Any) -> tuple[Any, ...]:
+    # No public function gives an option's default.
+    options = pandas._config.config._registered_options
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # some options are deprecated
+        values = {name: pandas.get_option(name) for name in options}
+    return tuple(item for item in values.items() if item[1] != options[item[0]].defval)
+
+
+def _set_options(pandas: Any, options: tuple[Any, ...]) -> None:
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        for name, value in options:
+            pandas.set_option(name, value)
+
+
+_SCREEN_PARAMETERS = ("backend", "backend_fallback", "interactive")
+
+
+def _changed_parameters(matplotlib: Any) -> tuple[Any, ...]:
+    current = matplotlib.rcParams
+    names = (name for name in current if name not in _SCREEN_PARAMETERS)
+    return tuple(
+        (name, current[name]) for name in names if current[name] != matplotlib.rcParamsDefault[name]
+    )
 
 
 PORTABLE_SETTINGS = {
@@ -82,4 +110,10 @@ PORTABLE_SETTINGS = {
 SETTINGS_FOR_HOSTS = {
     **PORTABLE_SETTINGS,
     "warnings.filters": ProcessSetting("warnings", _filters_with_errors, _add_filters),
+    "pandas.options": ProcessSetting("pandas", _changed_options, _set_options),
+    "matplotlib.rcParams": ProcessSetting(
+        "matplotlib",
+        _changed_parameters,
+        lambda matplotlib, value: matplotlib.rcParams.update(value),
+    ),
 }

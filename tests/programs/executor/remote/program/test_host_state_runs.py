@@ -200,6 +200,13 @@ RIGHT = {
     numpy.seterr(under="raise")
     sys.setrecursionlimit(5000)""",
     ),
+    "options of pandas": (
+        "import pandas; return str(pandas.Series([1 / 3] * 9))",
+        """
+    import pandas
+    pandas.set_option("display.max_rows", 4)
+    pandas.options.display.float_format = "{:.2f}".format""",
+    ),
     "warnings that are errors": (
         """import warnings
     try:
