@@ -2,7 +2,7 @@
 
 The program is a test suite, and each check is a test case.  A finding that makes the command fail
 also fails its test case; other findings appear in the case's output.  An *incomplete* check, which
-could not test something that it should have, is a skipped case.
+could not test something that it should have, is an error.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def _case_of(report: CheckReport, result: CheckResult) -> Element:
         failure = SubElement(case, "failure", message=heading_of(failing[0]), type=result.status)
         failure.text = "\n\n".join(_texts(report, failing))
     elif result.incomplete:
-        SubElement(case, "skipped", message=f"incomplete: {'; '.join(result.incomplete)}")
+        SubElement(case, "error", message=f"incomplete: {'; '.join(result.incomplete)}")
     elif result.status is CheckStatus.SKIPPED:
         SubElement(case, "skipped", message="; ".join(result.not_checked))
     others = _texts(report, [finding for finding in result.findings if finding not in failing])

@@ -42,9 +42,9 @@ def test_users_time_budget_makes_checks_incomplete_in_every_report(tmp_path: Pat
     assert result.stdout.splitlines()[-1] == (
         "incomplete: 0 errors, 0 warnings in 3 checks; not fully tested: order, checkpoint"
     )
-    skipped = [case.get("message") for case in fromstring(xml.read_bytes()).iter("skipped")]
-    assert len(skipped) == 2
-    assert all("--time-budget" in message for message in skipped)
+    errors = [case.get("message") for case in fromstring(xml.read_bytes()).iter("error")]
+    assert len(errors) == 2
+    assert all("--time-budget" in message for message in errors)
     assert '<b class="incomplete">incomplete: ' in page.read_text()
     report = simulate(master, *flags)
     assert (report["passed"], report["complete"]) == (False, False)

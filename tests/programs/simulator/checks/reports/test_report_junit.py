@@ -230,7 +230,7 @@ def test_interrupted_command_leaves_no_earlier_report(
 ) -> None:
     (workdir / "checks.xml").write_text(report_junit.render(report))
     assert run_cli("simulate", *REPORT_FLAGS).exit_code == 130
-    unfinished = {name: ["skipped"] for name in NAMES}
+    unfinished = {name: ["error"] for name in NAMES}
     outcomes = outcomes_by_case((workdir / "checks.xml").read_text())
     assert outcomes == unfinished | {"simulate": ["error"]}
     assert "was stopped" in (workdir / "checks.html").read_text()
