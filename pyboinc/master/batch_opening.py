@@ -151,6 +151,8 @@ class BatchOpener:
         interrupted = run.resumable
         if run.record or interrupted is None or not run.changed_data:
             return
+        if settings.backend == "simulated":  # only the killed program can have changed it
+            return
         run.resumable = None
         call_logs = disk.listing_if_any(directory.state / CALL_LOGS_DIRECTORY)
         has_work = call_logs or directory.outcomes() or jobs_on_hosts(directory, backend)

@@ -203,7 +203,7 @@ def report(experiments: Experiments, verdicts: Sequence[Verdict], result: CheckR
             outcome = verdict.compared.effect
         elif not verdict.is_same:
             is_wrong = any(verdict is other for other in differing)
-            outcome = "NOT THE SAME" if is_wrong else "the answer without the failed jobs"
+            outcome = "another answer" if is_wrong else "the answer without the failed jobs"
         result.exercised.append(f"{verdict}: {summarise_run(verdict.run)}: {outcome}")
     if len(tested) > _MAX_RUNS_LISTED:
         result.exercised.append(f"{len(verdicts)} runs in all, of which {len(differing)} differ")

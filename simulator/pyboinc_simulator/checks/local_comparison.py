@@ -118,7 +118,8 @@ def _examine_difference(
     is_repeatable = comparison.change.alters_answer
     finding = Finding(result.name, Severity.ERROR, _TITLE)
     # Local calls finish in any order, so such a difference is left to the check "order".
-    if experiments.attempt(Scenario.of(Event(Kind.REVERSED))).change.alters_answer:
+    depends_on_order = experiments.attempt(Scenario.of(Event(Kind.REVERSED))).change.alters_answer
+    if depends_on_order:
         doubt = ", and also depends on the order of results; see the check order"
     elif is_repeatable:
         legend = "locally (-) and on volunteers (+), of which either may be wrong:"
@@ -137,7 +138,8 @@ def _examine_difference(
     finding = _explain_by_workers(experiments, replace(finding, evidence=(f"locally: {change}",)))
     if finding.cause:
         return finding
-    result.incomplete.append(f"{_LOCAL_DIFFERS} (locally: {change}){doubt}")
+    reasons = result.not_checked if depends_on_order else result.incomplete
+    reasons.append(f"{_LOCAL_DIFFERS} (locally: {change}){doubt}")
     return None
 
 

@@ -379,6 +379,37 @@ def test_jobs_with_equal_inputs_draw_their_own_random_numbers(tmp_path: Path) ->
     assert {check["status"] for check in report["checks"]} == {"ok"}, report
 
 
+@pytest.mark.parametrize(("redirection", "status"), [(">", "ok"), (">>", "error")])
+def test_subprocess_may_overwrite_the_output_of_an_earlier_run(
+    tmp_path: Path, redirection: str, status: str
+) -> None:
+    end = f'os.system(f"echo {{sum(results.values())}} {redirection} total.txt")'
+    files = make_program(end=end) | {"total.txt": "0\n"}
+    assert run_check(tmp_path, files, "master-restart")["status"] == status
+
+
+SLOW_FIRST_CALL = """\
+import time
+from pyboinc import Pool
+
+def square(number):
+    time.sleep(0.3 * (number == 1))
+    return number * number
+
+if __name__ == "__main__":
+    with Pool(2) as pool:
+        print(list(pool.imap_unordered(square, [1, 2, 3])))
+"""
+
+
+def test_accepted_dependence_on_the_order_covers_the_local_run(tmp_path: Path) -> None:
+    accept = "order: values change places with the order of the results"
+    files = {"app_master.py": SLOW_FIRST_CALL, "pyboinc.toml": f'simulate.accept = ["{accept}"]'}
+    checks = run_checks(tmp_path, files, "baseline", "order")
+    assert [check["status"] for check in checks.values()] == ["ok", "ok"]
+    assert "see the check order" in " ".join(checks["baseline"]["not_checked"])
+
+
 SKIPS_SAVED_RESULTS = """\
 if not os.path.exists(f"{job.input}.txt"):
         print(job.input, file=open("run.log", "a"), flush=True)
