@@ -356,7 +356,7 @@ class Redirector:
         if any(is_within(path, real) for path in (*view.trees, view.scratch)):
             return False
         removed = view.recorded(RecordKind.REMOVED)
-        if not (os.listdir(mirrored) or any(is_within(path, real) for path in removed)):
+        if not (self._has_additions(mirrored) or any(is_within(path, real) for path in removed)):
             return False
         missing = list(islice(self._uncopied_below(real), MAX_GATHERED_FILES + 1))
         size = sum(status.st_size for _, status in missing)
@@ -367,6 +367,14 @@ class Redirector:
             with suppress(OSError):  # the subprocess could not read it either
                 self._fetch(path, status)
         return True
+
+    def _has_additions(self, mirrored: str) -> bool:
+        """Whether the mirror has more there than bare directories, such as the working one."""
+        view = self.view
+        return any(
+            names or not os.path.isdir(view.original(view.real(directory)))
+            for directory, _, names in os.walk(mirrored)
+        )
 
     def _uncopied_below(self, real: str) -> Iterator[tuple[str, os.stat_result]]:
         for path in (os.path.join(real, name) for name in self._uncopied_names(real)):

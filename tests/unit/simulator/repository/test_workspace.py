@@ -295,6 +295,14 @@ def test_subprocess_sees_what_the_program_has_replaced_outside(study, command):
     assert read_tree(data) == read_tree(study.parent / "expected")
 
 
+def test_directory_above_a_working_directory_outside_is_not_copied(study):
+    disk = study.parent / "disk"
+    with mirror_of(study) as files:
+        files.workspace.mirrored(disk / "data/d").mkdir(parents=True)
+        with running(files):
+            assert guard.translate(str(disk)) == str(disk)
+
+
 def test_subprocess_gets_the_files_and_directories_that_the_program_has_made_outside(study):
     disk = study.parent / "disk"
     with mirror_of(study) as files:
