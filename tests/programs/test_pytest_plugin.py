@@ -364,11 +364,11 @@ def test_keywords_are_the_flags_of_the_command(pyboinc_simulate: Any, tmp_path: 
 
 def test_warnings_of_passing_tests_are_listed(tmp_path: Path) -> None:
     write_app(tmp_path)
-    call = 'pyboinc_simulate("master.py", failure_rate=1e-12, select="faults")'
+    call = 'pyboinc_simulate("master.py", failure_rate=1e-12, select="faults", check=False)'
     (tmp_path / "test_it.py").write_text(f"def test_it(pyboinc_simulate): {call}")
     run = run_pytest(tmp_path, "-W", "error")
     assert run.returncode == 0, run.stdout
-    assert "test_it.py::test_it: warning [faults]: no fault struck" in run.stdout
+    assert "test_it.py::test_it: incomplete [faults]: no fault struck" in run.stdout
 
 
 def test_job_can_be_made_for_a_handler() -> None:

@@ -30,7 +30,7 @@ def run(*arguments: str) -> str:
     done = subprocess.run(
         command, capture_output=True, text=True, timeout=300, check=False, env=environ
     )
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
 

@@ -18,6 +18,7 @@ from job_hosts.fake_client import FakeClient
 from source import SUPPORT
 
 from pyboinc.backends.lab.api_client import PROTOCOL
+from pyboinc.jobs.jobdir.paths import JobPaths
 from pyboinc.lab.members.access_keys import AccessKeys
 from servers.lab_site import (
     MASTER_COMMAND,
@@ -182,6 +183,9 @@ def lab_server(path: Path) -> Iterator[Server]:
         keys = {name: key_of(person) for name, person in people.items()}
         keys |= {"none": "", "wrong": "0" * 32, "office": lab.password, "administrator": lab.key}
         (batch,) = (lab.workdir / "people/owner").iterdir()
+        # Jobs are sent out before the master has made its last change to the batch.
+        while "is_started" not in JobPaths(batch).lab.metadata.read_text():
+            assert wait_briefly(master), master.communicate()
         yield Server(
             [(row, row.at_lab) for row in TABLE if row.at_lab is not None],
             urlsplit(lab.address.url).port,
