@@ -117,7 +117,7 @@ def test_batch_resumes_without_previously_included_env_file(commit: str, tmp_pat
 
 def test_random_inputs_are_kept(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "arrays_drawn_at_random", tmp_path)
-    run = released.run("--use-old-calls")
+    run = released.run("--use-old-calls", "--trust-old-results")  # NumPy is newer by now
     numbers = released.inputs()
     assert len(numbers) == 8
     assert code_and_stdout(run) == (0, f"The answer is {sum(map(int, numbers))}\n")

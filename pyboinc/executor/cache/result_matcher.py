@@ -6,21 +6,16 @@ A result's *maker* is the run that it belongs to.  A result of an earlier releas
 from __future__ import annotations
 
 import os
-from collections import Counter
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cache, cached_property
+from itertools import chain
 
 from pyboinc.executor.cache.earlier_results import CacheEntry, EarlierResults
 from pyboinc.executor.cache.run_outputs import RunOutputs
 from pyboinc.executor.cache.stored_jobs import EarlierCall
-from pyboinc.executor.function_version import (
-    BOUND_ARGUMENTS,
-    VersionHeader,
-    changed_dependencies,
-    dependencies_in,
-)
-from pyboinc.executor.local.call_pickler import unique_key
+from pyboinc.executor.cache.trusted_calls import TrustedCalls
+from pyboinc.executor.function_version import changed_dependencies
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.master.resuming.changed_slaves import join_changes
@@ -78,7 +73,7 @@ class ResultMatcher:
         self._earlier = policy.earlier
         self._run = policy.run
         self._jobs_need_copy = jobs_need_copy
-        self._old_call_counts: Counter[bytes] = Counter()
+        self._trusted_calls = TrustedCalls(function, policy.earlier.stored, policy.run)
         self._notes: dict[str, None] = {}  # an ordered set
         self._trusted: set[tuple[int | None, str]] = set()
         self._is_explained = False
@@ -110,32 +105,16 @@ class ResultMatcher:
         return None
 
     def _candidates(self, call: PoolCall) -> Iterator[EarlierCall]:
-        identity = call.identity
-        call.identity = b""
-        keys = [call.key]
-        if self._policy.trusts_old_results and identity:
-            keys += [unique_key(old, identity, self._old_call_counts) for old in self._old_digests]
-        for key in keys:
+        for key in self._keys_of(call):
             yield from self._earlier.calls_with(key)
 
-    @cached_property
-    def _old_digests(self) -> list[bytes]:
-        """The digests that this function has had with other code or variables, newest first."""
-        function = self._function
-        header = VersionHeader.of(function.version)
-        digests: dict[str, None] = {}
-        for job in reversed(self._earlier.stored.jobs_of_function(function.name)):
-            version = self._earlier.stored.archive_of(job).version
-            old = VersionHeader.of(version)
-            maker = self._run.history.maker_of(job.sequence)
-            is_of_program = maker is None or maker.program == self._run.start.program
-            if is_of_program and old.number == header.number and self._binds_alike(version):
-                digests[old.function_digest] = None
-        return [bytes.fromhex(each) for each in digests if each != header.function_digest]
-
-    def _binds_alike(self, version: str) -> bool:
-        old = dependencies_in(version).get(BOUND_ARGUMENTS)
-        return old == dependencies_in(self._function.version).get(BOUND_ARGUMENTS)
+    def _keys_of(self, call: PoolCall) -> Iterable[bytes]:
+        """Return the keys under which *call* may be stored.  Only its first lookup has old ones."""
+        identity = call.identity
+        call.identity = b""
+        if not (self._policy.trusts_old_results and identity):
+            return [call.key]
+        return chain([call.key], self._trusted_calls.keys_of(call, identity))
 
     def _is_offered(self, maker: Run | None) -> bool:
         policy = self._policy

@@ -200,10 +200,7 @@ class StoredJobs:
         """Whether a call went to hosts as a plain tuple of arguments: ``f(2, 3)`` as ``(2, 3)``."""
         if sequence not in self._positional_calls:
             job = self.directory.spool.call(sequence)
-            contents: Sequence[Any] = ()
-            if not self.archive_of(job).is_local:
-                packed_calls = _read_input(self.directory, job)[1]  # after the keys
-                contents, _ = calls_and_attachments(packed_calls)
+            contents = () if self.archive_of(job).is_local else read_contents(self.directory, job)
             self._positional_calls[sequence] = {
                 position for position, content in enumerate(contents) if type(content) is tuple
             }
@@ -347,6 +344,12 @@ def read_call_keys(directory: JobDirectory, job: SpooledCall) -> Sequence[bytes]
     """Return the key of each call in *job*; none if it is from a release that had no keys."""
     keys, *_ = _read_input(directory, job)
     return list(split_keys(keys)) if type(keys) is bytes else []
+
+
+def read_contents(directory: JobDirectory, job: SpooledCall) -> Sequence[Any]:
+    """Return each call in *job* as ``PoolCall.content`` had it.  The job must have keys."""
+    packed_calls = _read_input(directory, job)[1]
+    return calls_and_attachments(packed_calls)[0]
 
 
 def _read_input(directory: JobDirectory, job: SpooledCall) -> Any:

@@ -170,6 +170,10 @@ class FunctionSnapshot:
     def _archive_directory(self) -> str:
         return f"{self.state_directory}/{ARCHIVES_DIRECTORY}/{self.local_archive.digest}"
 
+    def has_numbered_definitions(self) -> bool:
+        """Whether calls refer to a closure by a number, which may mean another in the next run."""
+        return False
+
     def encode_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[PoolCall]:
         """Encode one call per item of *arguments* now, before the program can mutate them."""
         return self.pickler.pickle_calls(function, arguments)

@@ -247,6 +247,36 @@ def test_trust_does_not_mix_up_the_arguments_of_a_partial(tmp_path):
     assert (study.answer("--trust-old-results"), study.computed) == ("2 12 22 32", "")
 
 
+SAMPLES = """
+class Sample(int):
+    def __mul__(self, other):
+        return int(self) * other
+inputs = [Sample(x) for x in (1, 1, 2)]
+"""
+
+
+def test_trust_survives_other_code_in_the_arguments(tmp_path):
+    """Another Python compiles their class to other code, just as this edit does."""
+    study = Study(tmp_path, body="return random.random()", setup=SAMPLES)
+    first, repeated, other = study.answer().split()
+    study.edit("int(self) * other", "other * int(self)")
+    study.edit("(1, 1, 2)", "(2, 1, 3, 1, 1)")
+    results = study.answer("--trust-old-results").split()
+    assert study.computed == "3 1"
+    assert [results[0], results[1], results[3]] == [other, first, repeated]
+    assert len(set(results)) == 5
+
+
+def test_trust_does_not_mix_up_closures_on_hosts(tmp_path):
+    setup = "def make(n): return lambda: n\ninputs = [make(n) for n in (1, 2)]"
+    study = Study(tmp_path, setup=setup)
+    study.edit("def work(x, offset=0):", "def work(x):\n    return x()\ndef unused(x, offset):")
+    hosts = {"PYBOINC_SERVE": "127.0.0.1:0", "PYBOINC_WORKERS": "1"}
+    assert study.answer(**hosts) == "1 2"
+    study.edit("in (1, 2)", "in (2, 1)")
+    assert study.answer("--trust-old-results", **hosts) == "2 1"
+
+
 def test_lasting_trust_follows_the_function_its_seed_and_the_data(tmp_path):
     study = Study(tmp_path, body="random.random()", setup="random.seed(1)")
     trust = {"PYBOINC_REUSE": "trust"}

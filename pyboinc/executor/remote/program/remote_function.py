@@ -281,6 +281,10 @@ class RemoteFunction(FunctionSnapshot):
                 if not _overlaps_any(finding.secret, known_secrets):
                     yield finding
 
+    def has_numbered_definitions(self) -> bool:
+        # Only what can be imported is named MODULE:NAME.
+        return any(":" not in name for name in self.encoder.definitions.copy())
+
     def encode_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[PoolCall]:
         arguments = list(arguments)
         plain_function, bound_arguments, bound_keywords = split_callable(function)
